@@ -17,7 +17,7 @@ from pathlib import Path
 from statistics import median
 
 from benchmarks.report import Figure, lacks, left_out, over
-from bootstrap.live_chaos import netns
+from chaos.live import netns
 from tests.support.fleets import fleet, one_federation
 from tests.support.processes import patiently
 

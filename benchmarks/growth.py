@@ -15,12 +15,12 @@ from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 from benchmarks.report import Figure, over
-from chaos.actions import Cut
-from chaos.faults import perform
-from chaos.host import Host, Running
-from chaos.runner import rare_collections
-from chaos.scenario import Scenario
-from chaos.world import SECOND, World
+from chaos.faults.dispatch import perform
+from chaos.scenarios.actions import Cut
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.host import Host, Running
+from chaos.simulator.runner import rare_collections
+from chaos.simulator.world import SECOND, World
 from consensus.blocks import join_tx
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.verifier import MemoVerifier

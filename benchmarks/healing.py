@@ -15,8 +15,8 @@ from pathlib import Path
 
 from benchmarks.consensus import decide
 from benchmarks.report import Figure, left_out, milliseconds
-from bootstrap.live_chaos import netns
-from bootstrap.live_chaos.netns import Lan
+from chaos.live import netns
+from chaos.live.netns import Lan
 from tests.support.processes import Federation, Home, agree
 
 PARTITION_S = 60.0

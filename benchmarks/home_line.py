@@ -18,7 +18,7 @@ from statistics import median
 from benchmarks.lending import AS_LENT
 from benchmarks.report import Figure, over
 from benchmarks.slow_line import DOWN, UP, Cost, SlowLine
-from bootstrap.live_chaos.conditions import LinkConditions
+from chaos.live.conditions import LinkConditions
 from tests.support.coding import git, repository, submit
 from tests.support.processes import Federation, Home, free_port
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from benchmarks.federations import MAX_CPU, MAX_RSS, cpu_seconds
 from benchmarks.report import Figure, over
-from bootstrap.live_chaos.swarm import INVITES
+from chaos.live.swarm import INVITES
 from tests.support.forking import forked
 from tests.support.processes import Federation, Home, Status, all_vote, zenmesh
 

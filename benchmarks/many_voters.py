@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from benchmarks.report import Figure, milliseconds, over
-from chaos.process import Process
-from chaos.runner import rare_collections
-from chaos.scenario import Scenario
-from chaos.world import SECOND, World
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.process import Process
+from chaos.simulator.runner import rare_collections
+from chaos.simulator.world import SECOND, World
 from mesh.protocol.commands import Operation, Propose
 from mesh.protocol.config import ProfileName
 from mesh.protocol.effects import Effect, Persist, Send

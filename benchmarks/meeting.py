@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from benchmarks.report import Figure, left_out, milliseconds
-from bootstrap.live_chaos import netns
-from bootstrap.live_chaos.netns import Lan
+from chaos.live import netns
+from chaos.live.netns import Lan
 from tests.support.processes import Federation, Home
 
 ROUNDS = 3

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from benchmarks.report import Figure
-from chaos.process import STATE
+from chaos.simulator.process import STATE
 from mesh.protocol.node.compaction import encode_chain
 from mesh.protocol.work.transfers import Transfers
 from tests.support.daily_use import DAY, LENDER, MEMBERS, NOT_MEMORY, OWNER, Team

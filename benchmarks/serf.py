@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from bootstrap.live_chaos.relays import free_port
+from chaos.live.relays import free_port
 from tests.support.processes import patiently
 
 START_S = 60.0

@@ -14,7 +14,7 @@ from random import Random
 from threading import Thread
 from typing import NamedTuple
 
-from bootstrap.live_chaos.conditions import Line, LinkConditions
+from chaos.live.conditions import Line, LinkConditions
 
 UP, DOWN = 0, 1
 QUIET_S = 1.0  # before a measurement, so that the last one's messages have arrived

@@ -17,15 +17,15 @@ from functools import partial
 import msgspec
 
 from benchmarks.report import Figure
-from chaos.actions import Remove, Write
 from chaos.checkers import ALL, Broken, Panel
-from chaos.faults import perform
-from chaos.generator import generate, users
-from chaos.named import named
-from chaos.runner import rare_collections
-from chaos.runner import run as run_scenario
-from chaos.scenario import Scenario
-from chaos.world import SECOND, World
+from chaos.faults.dispatch import perform
+from chaos.scenarios.actions import Remove, Write
+from chaos.scenarios.generator import generate, users
+from chaos.scenarios.named import named
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.runner import rare_collections
+from chaos.simulator.runner import run as run_scenario
+from chaos.simulator.world import SECOND, World
 from mesh.protocol.commands import MemoryPut
 from mesh.protocol.config import ProfileName
 from wire.rng import Rng

@@ -1,14 +1,20 @@
-"""The chaos harness: runs the real node in a deterministic simulation, injects faults, and checks invariants.
+"""The chaos harness: runs the real node under injected faults, and checks its invariants.
 
-    scenario   a seed, a configuration and a list of actions, as JSON
-    world      virtual time, hosts, links, gossip; runs the same `Node` and the same `Store` as the daemon
-    checkers   invariants, judged after every effect
-    twins      an exhaustive search of consensus schedules
+    scenarios   what a run does: a seed, a configuration and a list of actions, as JSON
+    simulator   virtual time, hosts, disks and links under the same `Node` and `Store` that the daemon runs
+    faults      crashes, network failures and Byzantine members in the simulator
+    workloads   simulated users and agents
+    checkers    invariants, checked after every effect
+    canaries    injected bugs that the checkers must find
+    fuzzing     runs many seeds, and shrinks a failing scenario
+    twins       an exhaustive search of consensus schedules
+    live        runs the same scenarios on real processes
+    timeline    renders a run as an HTML page
 
-Everything in the world follows from the scenario: the same file gives the same trace digest, in any process, under
-any `PYTHONHASHSEED`. Nothing here imports trio, libp2p or the runtime.
+A simulated run is deterministic: the same scenario produces the same trace digest in any process, under any
+`PYTHONHASHSEED`. Only `chaos.live` imports the runtime.
 
-This package is internal. docs/reference/stability.md says which names keep working.
+This package is internal. docs/reference/stability.md lists the names that are stable.
 """
 
 import zenmesh  # noqa: F401  it keeps the imports of earlier releases working

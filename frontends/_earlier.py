@@ -29,8 +29,8 @@ from zenmesh.codes import Code
 from zenmesh.common.old_sentences import frozen
 
 if TYPE_CHECKING:
-    from chaos.host import Host
-    from chaos.world import World
+    from chaos.simulator.host import Host
+    from chaos.simulator.world import World
     from mesh.agents.workspaces.interrupted import Interrupted
 
 VOTES_FILE, BALLOTS_FILE, INCARNATION_FILE = ReplicaDriver.name, Voting.name, Detector.name

@@ -14,6 +14,7 @@ from typing import Any
 
 # Folders that moved whole. The tables below name their modules by the new folder.
 FOLDERS = {f"bootstrap.{name}": f"frontends.{name}" for name in ("acp", "chat", "cli", "demo", "hive", "mcp", "web")}
+FOLDERS["bootstrap.live_chaos"] = "chaos.live"
 FOLDERS["bootstrap.pulls"] = "zenmesh.conversation.pulls"
 
 # By folder of `frontends.cli`: the modules that moved into it under the same name.
@@ -48,17 +49,45 @@ _AGENTS = {
         "setup_files standby steps talk"
     ),
 }
-_LIVE = "checks lag lans liar links netns plans play relays rules stories submitters swarm timeline worker writers"
+_LIVE = "checks lag lans liar links netns plans play relays rules submitters swarm timeline worker writers"
+# The same for `chaos`.
+_CHAOS = {
+    "scenarios": "actions fault_schedule generator governance_schedule named roles scenario summary",
+    "simulator": (
+        "chunk_store clocks disk federation gossip host links process relay rules runner simulation trace world"
+    ),
+    "faults": "byzantine",
+    "workloads": "coding workers",
+    "fuzzing": "campaign minimize",
+}
 
 MODULES = {
-    "bootstrap.live": "bootstrap.live_chaos",
-    **{f"bootstrap.live.{name}": f"bootstrap.live_chaos.{name}" for name in _LIVE.split()},
+    **{f"chaos.{name}": f"chaos.{folder}.{name}" for folder, names in _CHAOS.items() for name in names.split()},
+    "chaos.agenda": "chaos.simulator.event_queue",
+    "chaos.booking": "chaos.workloads.bookings",
+    "chaos.calling": "chaos.workloads.project_calls",
+    "chaos.cheats": "chaos.faults.forged_work",
+    "chaos.conversing": "chaos.workloads.conversations",
+    "chaos.faults": "chaos.faults.dispatch",
+    "chaos.governance_actions": "chaos.workloads.governance",
+    "chaos.hostility": "chaos.faults.hostile",
+    "chaos.hunting": "chaos.fuzzing.bug_search",
+    "chaos.ledger": "chaos.simulator.reference_chain",
+    "chaos.link_faults": "chaos.faults.network",
+    "chaos.listening": "chaos.workloads.dialogue",
+    "chaos.observing": "chaos.simulator.observation",
+    "chaos.planting": "chaos.canaries.patching",
+    "chaos.reviewing": "chaos.workloads.reviews",
+    "bootstrap.live.stories": "chaos.live.named",
+    "chaos.live.stories": "chaos.live.named",
+    "bootstrap.live": "chaos.live",
+    **{f"bootstrap.live.{name}": f"chaos.live.{name}" for name in _LIVE.split()},
     **{f"bootstrap.live.demo_{name}": f"frontends.demo.{name}" for name in ("agent", "editor", "work")},
     "bootstrap.live.demo": "frontends.demo.story",
-    "bootstrap.live.grounds": "bootstrap.live_chaos.networks",
-    "bootstrap.live.keeper": "bootstrap.live_chaos.watchdog",
-    "bootstrap.live.stage": "bootstrap.live_chaos.cluster",
-    "bootstrap.live.ways": "bootstrap.live_chaos.conditions",
+    "bootstrap.live.grounds": "chaos.live.networks",
+    "bootstrap.live.keeper": "chaos.live.watchdog",
+    "bootstrap.live.stage": "chaos.live.cluster",
+    "bootstrap.live.ways": "chaos.live.conditions",
     **{
         f"frontends.cli.{name}": f"frontends.cli.{folder}.{name}"
         for folder, names in _COMMANDS.items()
@@ -109,7 +138,7 @@ MODULES = {
     "bootstrap.takeovers": "bootstrap.identity.takeovers",
     "bootstrap.trace_file": "bootstrap.daemon.trace_file",
     "bootstrap.verifying": "bootstrap.client.verify",
-    "chaos.affairs": "chaos.governance_actions",
+    "chaos.affairs": "chaos.workloads.governance",
     "chaos.checkers.alone": "chaos.checkers.minority",
     "chaos.checkers.bound": "chaos.checkers.view_change",
     "chaos.checkers.footing": "chaos.checkers.durable_reads",
@@ -118,15 +147,15 @@ MODULES = {
     "chaos.checkers.onward": "chaos.checkers.monotonic_views",
     "chaos.checkers.prompt": "chaos.checkers.progress",
     "chaos.checkers.punctual": "chaos.checkers.clock_isolation",
-    "chaos.colony": "chaos.federation",
-    "chaos.deceits": "chaos.byzantine",
-    "chaos.intrigues": "chaos.fault_schedule",
-    "chaos.motions": "chaos.governance_schedule",
-    "chaos.shelf": "chaos.chunk_store",
+    "chaos.colony": "chaos.simulator.federation",
+    "chaos.deceits": "chaos.faults.byzantine",
+    "chaos.intrigues": "chaos.scenarios.fault_schedule",
+    "chaos.motions": "chaos.scenarios.governance_schedule",
+    "chaos.shelf": "chaos.simulator.chunk_store",
     "chaos.twins.council": "chaos.twins.queens",
     "chaos.twins.minds": "chaos.twins.explored_states",
     "chaos.twins.ways": "chaos.twins.patterns",
-    "chaos.ways": "chaos.link_faults",
+    "chaos.ways": "chaos.faults.network",
     "consensus.bft.desk": "consensus.bft.replica_state",
     "consensus.bft.heard": "consensus.bft.vote_recovery",
     "consensus.bft.ordering": "consensus.bft.normal_case",
@@ -253,7 +282,7 @@ NAMES = {
     },
     "mesh.protocol.work.plans.checks": {"NO_SANDBOX": "frontends._earlier.NO_SANDBOX"},
     "mesh.protocol.agent_io": {"WAITS": "frontends._earlier.WAITS"},
-    "chaos.trace": {"type_name": "wire.frame.type_name"},
+    "chaos.simulator.trace": {"type_name": "wire.frame.type_name"},
     "mesh.agents.acp.prompts": {"TITLE": "SESSION_TITLE"},
     "mesh.agents.presets": {
         "PRESETS": "zenmesh.presets.PRESETS",
@@ -295,21 +324,21 @@ NAMES = {
     },
     "bootstrap.client.directories": {"TOGETHER": "zenmesh.files.trees.node.TOGETHER"},
     "bootstrap.identity.identity": {"load_standing": "load_membership"},
-    "bootstrap.live_chaos.cluster": {"Stage": "LiveCluster"},
-    "bootstrap.live_chaos.conditions": {"Way": "LinkConditions"},
-    "bootstrap.live_chaos.liar": {"CrookedTongue": "CorruptingNetwork"},
-    "bootstrap.live_chaos.networks": {
+    "chaos.live.cluster": {"Stage": "LiveCluster"},
+    "chaos.live.conditions": {"Way": "LinkConditions"},
+    "chaos.live.liar": {"CrookedTongue": "CorruptingNetwork"},
+    "chaos.live.networks": {
         "LoopbackGround": "LoopbackNetwork",
         "LanGround": "LanNetwork",
         "make_ground": "make_network",
         "Ground": "FaultyNetwork",
     },
-    "bootstrap.live_chaos.plans": {"Trouble": "FaultKind"},
-    "bootstrap.live_chaos.play": {"play": "bootstrap.live_chaos._earlier.play"},
-    "bootstrap.live_chaos.stories": {"Story": "bootstrap.live_chaos._earlier.Story"},
-    "bootstrap.live_chaos.timeline": {"Deed": "StoryStep"},
-    "chaos.actions": {"Deceit": "ByzantineFault"},
-    "chaos.byzantine": {"Deceiver": "ByzantineQueen"},
+    "chaos.live.plans": {"Trouble": "FaultKind"},
+    "chaos.live.play": {"play": "chaos.live._earlier.play"},
+    "chaos.live.named": {"Story": "chaos.live._earlier.Story"},
+    "chaos.live.timeline": {"Deed": "StoryStep"},
+    "chaos.scenarios.actions": {"Deceit": "ByzantineFault"},
+    "chaos.faults.byzantine": {"Deceiver": "ByzantineQueen"},
     "chaos.canaries.durability": {
         "Trusting": "TornTailAccepted",
         "Scribbling": "UnwrittenRecords",
@@ -362,10 +391,10 @@ NAMES = {
     "chaos.checkers.no_false_blame": {"Honour": "NoFalseBlame"},
     "chaos.checkers.progress": {"Prompt": "Progress"},
     "chaos.checkers.view_change": {"Bound": "ViewChangeSafety"},
-    "chaos.chunk_store": {"Shelf": "SimulatedChunks"},
-    "chaos.governance_actions": {"AFFAIRS": "GOVERNANCE_ACTIONS"},
-    "chaos.governance_schedule": {"Way": "GovernanceFields", "way_of": "governance_fields"},
-    "chaos.link_faults": {"WAYS": "LINK_FAULTS"},
+    "chaos.simulator.chunk_store": {"Shelf": "SimulatedChunks"},
+    "chaos.workloads.governance": {"AFFAIRS": "GOVERNANCE_ACTIONS"},
+    "chaos.scenarios.governance_schedule": {"Way": "GovernanceFields", "way_of": "governance_fields"},
+    "chaos.faults.network": {"WAYS": "LINK_FAULTS"},
     "chaos.twins.patterns": {"WAYS": "PATTERNS", "Way": "DeliveryPattern"},
     "chaos.twins.queens": {"Council": "TwinQueens"},
     "consensus.bft.pacemaker": {"Pace": "TimeoutBounds"},
@@ -412,13 +441,13 @@ NAMES = {
     },
     "bootstrap.home.home": {"DEFAULT_HOME": "bootstrap.home.format.DEFAULT_HOME"},
     "chaos.canaries": {
-        "hunt": "chaos.hunting.hunt",
-        "noticed": "chaos.hunting.noticed",
-        "Catch": "chaos.hunting.Catch",
-        "MOST_SEEDS": "chaos.hunting.MOST_SEEDS",
+        "hunt": "chaos.fuzzing.bug_search.hunt",
+        "noticed": "chaos.fuzzing.bug_search.noticed",
+        "Catch": "chaos.fuzzing.bug_search.Catch",
+        "MOST_SEEDS": "chaos.fuzzing.bug_search.MOST_SEEDS",
     },
     "chaos.checkers.lending": {"may_have_agents": "frontends._earlier.may_have_agents"},
-    "chaos.federation": {"Colony": "SimulatedFederation"},
+    "chaos.simulator.federation": {"Colony": "SimulatedFederation"},
     "chaos.twins.explored_states": {"Mind": "ProcessState", "Minds": "ExploredStates"},
     "consensus.bft.normal_case": {"Ordering": "NormalCase"},
     "consensus.bft.replica_state": {"Desk": "ReplicaState"},
@@ -598,11 +627,11 @@ def _of_cache(method: str) -> Callable[[Any], object]:
 
 # By present module: an old attribute of a class in it, and how to read it from an object.
 ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
-    "bootstrap.live_chaos.cluster": {
-        f"LiveCluster.{step}": _method(f"bootstrap.live_chaos._earlier.{step}")
+    "chaos.live.cluster": {
+        f"LiveCluster.{step}": _method(f"chaos.live._earlier.{step}")
         for step in ("isolate", "kill", "kill_all", "last", "partition", "pause", "start_all", "worsen")
     },
-    "bootstrap.live_chaos.stories": {"NamedRun.play": lambda _: _load("bootstrap.live_chaos._earlier.play_story")},
+    "chaos.live.named": {"NamedRun.play": lambda _: _load("chaos.live._earlier.play_story")},
     "consensus.chain": {
         "Chain.way_to": attrgetter("proof_of"),
         "Chain.landmarks": attrgetter("checkpoints"),

@@ -11,30 +11,6 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
-from chaos.actions import (
-    AnyAction,
-    Book,
-    ByzantineFault,
-    Cheat,
-    Crash,
-    Cut,
-    Deceive,
-    Judge,
-    Lie,
-    Link,
-    Move,
-    Propose,
-    Say,
-    Silence,
-    Start,
-    Step,
-    Task,
-    Trick,
-    Turn,
-    Twin,
-    Verdict,
-    Write,
-)
 from chaos.canaries.booking import BookedAgentLent, BookedTwice
 from chaos.canaries.departures import ReviewOutlivesMembership
 from chaos.canaries.durability import SendBeforePersist, TornTailAccepted, UnwrittenRecords
@@ -75,10 +51,34 @@ from chaos.canaries.voting import (
     TimerNeverResets,
     VoteBeforeFsync,
 )
-from chaos.fleet import story as fleet
-from chaos.generator import generate
-from chaos.rules import Rules
-from chaos.scenario import Policy, Scenario
+from chaos.scenarios import founding as fleet
+from chaos.scenarios.actions import (
+    AnyAction,
+    Book,
+    ByzantineFault,
+    Cheat,
+    Crash,
+    Cut,
+    Deceive,
+    Judge,
+    Lie,
+    Link,
+    Move,
+    Propose,
+    Say,
+    Silence,
+    Start,
+    Step,
+    Task,
+    Trick,
+    Turn,
+    Twin,
+    Verdict,
+    Write,
+)
+from chaos.scenarios.generator import generate
+from chaos.scenarios.scenario import Policy, Scenario
+from chaos.simulator.rules import Rules
 from wire.rng import Rng
 
 FEWEST = 3  # the smallest federation that can show a bug

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from chaos.host import Running
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from mesh.protocol.work.lender.lending import Lending
 
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.rules import Rules
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.lender.project.reviews import Reviews
 from mesh.protocol.work.lender.roster import Covers
 from wire.time import Instant
 
 if TYPE_CHECKING:
-    from chaos.host import Running
+    from chaos.simulator.host import Running
 
 
 class ReviewOutlivesMembership(Rules):

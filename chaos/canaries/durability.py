@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from chaos.rules import Rules
+from chaos.simulator.rules import Rules
 from mesh.protocol.effects import Effect
 from mesh.protocol.group_commit import Commit
 from mesh.storage.store import Doubt, Recovered

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from chaos.fleet.world import FleetProcess
-from chaos.host import Running
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.fleet_world import FleetProcess
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from mesh.protocol.members.fleet.election import Election, Heard
 from wire.ids import PeerId
 

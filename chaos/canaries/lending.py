@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from chaos.host import Running
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.attempt import Attempt
 from mesh.protocol.work.borrower.borrowing import Borrowing

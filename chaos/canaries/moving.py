@@ -10,9 +10,9 @@ from typing import Any
 from msgspec import Struct, structs
 
 from chaos.canaries.voting import VoteBeforeFsync
-from chaos.chunk_store import SimulatedChunks
-from chaos.host import Running
-from chaos.rules import Rules
+from chaos.simulator.chunk_store import SimulatedChunks
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from mesh.protocol.chunk_io import StoreDelta
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.work.migration.target import Arrivals

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from chaos.host import Running
-from chaos.rules import Rules
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from mesh.protocol.work.borrower.attempt import task_of
 from mesh.protocol.work.borrower.reports import Reports
 from mesh.protocol.work.borrower.task import Task

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from chaos.host import Running
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.directory.asking import Asking
 from mesh.protocol.work.directory.project_calls import Words

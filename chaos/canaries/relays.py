@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.rules import Rules
 from mesh.protocol.peers.relay_admission import Places
 from wire.ids import PeerId
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.rules import Rules
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.lender.project.review import Review
@@ -14,7 +14,7 @@ from mesh.protocol.work.messages import ReviewState
 from mesh.protocol.work.plans.dependencies import Dependencies
 
 if TYPE_CHECKING:
-    from chaos.host import Running
+    from chaos.simulator.host import Running
 
 
 class SentBackCounts(Rules):

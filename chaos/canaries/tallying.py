@@ -6,9 +6,9 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
-from chaos.host import Running
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from consensus.blocks import BallotTx, Block, decode_tx
 from consensus.chain import Chain
 from consensus.governance.proposals import peek_ballot

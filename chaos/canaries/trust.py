@@ -6,9 +6,9 @@ from typing import TypeVar
 
 from msgspec import structs
 
-from chaos.host import Running
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from crdt.replica import Receipt
 from crdt.sync.messages import Hello, VectorRow, Want, Wants
 from crdt.sync.session import SyncEvent, SyncSession, _Heard

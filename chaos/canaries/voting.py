@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import ClassVar
 
-from chaos.host import Running
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from consensus.bft.messages import Phase
 from consensus.bft.normal_case import NormalCase
 from consensus.bft.pacemaker import Pacemaker

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from chaos.checkers.base import Checker, PerProcess
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 from crdt.ops import Author
 from crdt.owner_log import Flag
 from crdt.replica import Row

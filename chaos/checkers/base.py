@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import ClassVar, Generic, TypeVar
 
-from chaos.host import Host, Running
-from chaos.world import World
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
 from crdt.replica import Row
 from mesh.protocol.commands import Operation
 from mesh.protocol.effects import Effect, Persist

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 from chaos.checkers.base import Checker
 from chaos.checkers.lending import honest
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 from mesh.protocol.effects import Effect, Persist, RecordKind, Send
 from mesh.protocol.events import InEvent, MessageReceived
 from mesh.protocol.work.lender.lending import Lending

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator
 from operator import attrgetter
 
 from chaos.checkers.base import Checker
-from chaos.host import Running
-from chaos.process import MAX_INBOX
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.process import MAX_INBOX
+from chaos.simulator.world import World
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.discovery.announcing import MAX_HELD, Announcing
 from mesh.protocol.discovery.handshake import Handshake

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 
 from chaos.checkers.base import Checker
-from chaos.host import Host
-from chaos.world import World
+from chaos.simulator.host import Host
+from chaos.simulator.world import World
 from crdt.owner_log import Flag
 from mesh.protocol.lifecycle import Lifecycle
 from mesh.protocol.node.lifecycle_tracker import LifecycleTracker

@@ -14,9 +14,9 @@ import msgspec
 from chaos.checkers.base import Checker
 from chaos.checkers.lending import honest
 from chaos.checkers.succession import Origins
-from chaos.coding import CODER, EDITS, HISTORY, Lines, host_of
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
+from chaos.workloads.coding import CODER, EDITS, HISTORY, Lines, host_of
 from mesh.protocol.effects import Persist, RecordKind
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.commands import TaskState

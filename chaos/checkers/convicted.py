@@ -12,8 +12,8 @@ from collections.abc import Iterator, Sequence
 
 from chaos.checkers.base import Checker
 from chaos.checkers.statements import promised
-from chaos.host import Host, Running
-from chaos.world import World
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
 from consensus.membership import MemberState
 from mesh.protocol.effects import Effect, Trace
 from mesh.protocol.trace import TraceKind

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.statements import promised
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 from consensus.blocks import block_hash
 
 

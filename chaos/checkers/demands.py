@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 import msgspec
 
-from chaos.actions import Batch, Task, Turn
 from chaos.checkers.base import Checker
-from chaos.host import Host, Running
-from chaos.world import World
+from chaos.scenarios.actions import Batch, Task, Turn
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
 from mesh.protocol.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct
 from wire.ids import PeerId

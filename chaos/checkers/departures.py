@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator, Sequence
 
 from chaos.checkers.base import Checker
 from chaos.checkers.lending import honest
-from chaos.host import Host, Running
-from chaos.world import World
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import InEvent
 from mesh.protocol.node.node import Node

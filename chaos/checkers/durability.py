@@ -14,8 +14,8 @@ import cbor2
 from msgspec import Struct
 
 from chaos.checkers.base import Checker, PerProcess
-from chaos.host import Host, Running
-from chaos.world import World
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
 from crdt.batch import Header, parse, parse_header
 from crdt.ops import Author
 from crdt.sync.messages import Batches, Hello, Snapshot, VectorRow

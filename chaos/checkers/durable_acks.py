@@ -13,8 +13,8 @@ from typing import NamedTuple
 import cbor2
 
 from chaos.checkers.base import Checker
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 from crdt.batch import SignedHeader, parse, parse_header
 from crdt.ops import Author
 from mesh.protocol.effects import Effect, Persist, RecordKind, SaveFile, Send, Subscribe

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from chaos.checkers.base import Checker
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 from crdt.batch import parse
 from crdt.ops import Author
 from crdt.replica import Row

@@ -11,10 +11,10 @@ from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.convergence import forked
 from chaos.checkers.demands import allowed
 from chaos.checkers.succession import was_replaced
-from chaos.coding import CODER, MAINTAINER
-from chaos.host import Host, Running
-from chaos.workers import POOL, answer_to
-from chaos.world import World
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
+from chaos.workloads.coding import CODER, MAINTAINER
+from chaos.workloads.workers import POOL, answer_to
 from mesh.protocol.agent_io import AnswerEffect, DropRun, RunEnded, RunTask
 from mesh.protocol.commands import Success
 from mesh.protocol.effects import Effect, Instruct, Reply

@@ -8,9 +8,9 @@ from itertools import pairwise
 from chaos.checkers.base import Checker
 from chaos.checkers.demands import honest_borrower
 from chaos.checkers.lending import is_sound
-from chaos.coding import STEP_TOKENS
-from chaos.host import Host, Running
-from chaos.world import World
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
+from chaos.workloads.coding import STEP_TOKENS
 from mesh.protocol.agent_io import RunTask
 from mesh.protocol.commands import Operation
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind

@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from chaos.checkers.base import Checker, PerProcess
-from chaos.host import Running
-from chaos.ledger import quorum
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.reference_chain import quorum
+from chaos.simulator.world import World
 from consensus.validators import Validator
 from mesh.protocol.commands import Leave, Operation, Propose, Resign, Success, Vote
 from mesh.protocol.effects import Effect, Reply

@@ -10,8 +10,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from chaos.checkers.base import Checker, PerProcess
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 from crdt.batch import parse
 from crdt.ops import Author
 from crdt.owner_log import Flag

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 
 from chaos.checkers.base import Checker
 from chaos.checkers.statements import VOTES, kept_in
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 from mesh.protocol.effects import Persist
 from wire.ids import PublicKey
 from wire.types import MessageType

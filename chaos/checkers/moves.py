@@ -11,8 +11,8 @@ from collections.abc import Iterator, Sequence
 from chaos.checkers.base import Checker
 from chaos.checkers.lending import honest
 from chaos.checkers.succession import was_replaced
-from chaos.host import Host, Running
-from chaos.world import World
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
 from mesh.protocol.agent_io import RunTask, ThawRun
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind, Send, Subscribe
 from mesh.protocol.work.lender.roster import borrower_of

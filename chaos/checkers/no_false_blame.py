@@ -13,8 +13,8 @@ from collections.abc import Iterator
 
 from chaos.checkers.base import Checker
 from chaos.checkers.statements import promised
-from chaos.host import Host, Running
-from chaos.world import World
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
 from mesh.protocol.effects import Disconnect, Effect, Excuse, Penalize
 from wire.errors import Offence
 from wire.ids import PeerId

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from chaos.checkers.base import Checker, PerProcess
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 from crdt.batch import parse
 from mesh.protocol.effects import Persist, RecordKind
 

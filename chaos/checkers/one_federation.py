@@ -6,10 +6,10 @@ from collections.abc import Iterator, Sequence
 
 from chaos.checkers.base import Checker
 from chaos.checkers.panel import Panel
-from chaos.fleet.world import FleetWorld, member_node
-from chaos.host import Host, Running
-from chaos.ledger import may_decide
-from chaos.world import World
+from chaos.simulator.fleet_world import FleetWorld, member_node
+from chaos.simulator.host import Host, Running
+from chaos.simulator.reference_chain import may_decide
+from chaos.simulator.world import World
 from mesh.protocol.effects import Effect, Joined
 from mesh.protocol.events import InEvent
 from mesh.protocol.lifecycle import Lifecycle

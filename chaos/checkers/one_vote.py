@@ -11,8 +11,8 @@ from functools import lru_cache
 
 from chaos.checkers.base import Checker
 from chaos.checkers.statements import STATEMENTS, said_in
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 from consensus.blocks import BallotTx, decode_tx
 from consensus.governance.proposals import BallotBody, peek_ballot
 from mesh.protocol.effects import Effect, Send

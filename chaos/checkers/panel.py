@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from typing import NoReturn, get_args
 
 from chaos.checkers.base import Checker, PerProcess, Violation
-from chaos.host import Host, Running
-from chaos.trace import Kind
-from chaos.world import World
+from chaos.simulator.host import Host, Running
+from chaos.simulator.trace import Kind
+from chaos.simulator.world import World
 from crdt.replica import Row
 from mesh.protocol.commands import Operation
 from mesh.protocol.effects import Effect, Persist, Send

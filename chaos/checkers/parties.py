@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from chaos.cheats import FORGED, false_result
 from chaos.checkers.base import Checker
-from chaos.host import Running
-from chaos.world import World
+from chaos.faults.forged_work import FORGED, false_result
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 from mesh.protocol.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind, Send
 from mesh.protocol.events import InEvent, MessageReceived

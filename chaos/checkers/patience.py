@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from chaos.checkers.statements import kept_in
-from chaos.host import Host, Running
-from chaos.world import World
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
 from consensus.bft.pacemaker import TimeoutBounds
 from mesh.protocol.effects import Persist, RecordKind
 from mesh.protocol.governance.replica_driver import ReplicaDriver

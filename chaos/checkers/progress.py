@@ -1,8 +1,8 @@
 """L1, L2: after the faults end, submitted transactions are decided, and proposals close soon after their deadline.
 
-The check applies if the core is a quorum by the manual (`chaos.ledger.may_decide`), whatever the nodes say. Decisions
-must come within the scenario's `settle_s`, and within the time that views may take (`patience`). After a failed view,
-the next timeout must not exceed that backoff.
+The check applies if the core is a quorum by the manual (`chaos.simulator.reference_chain.may_decide`), whatever the
+nodes say. Decisions must come within the scenario's `settle_s`, and within the time that views may take (`patience`).
+After a failed view, the next timeout must not exceed that backoff.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from collections.abc import Iterator, Sequence
 from chaos.checkers.base import Checker
 from chaos.checkers.convergence import expected
 from chaos.checkers.patience import MOST_DOUBLINGS, Patience
-from chaos.host import Host, Running
-from chaos.world import World
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
 from consensus.bft.effects import NoteKind
 from consensus.bft.pacemaker import TimeoutBounds
 from consensus.membership import MemberState

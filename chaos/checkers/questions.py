@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from chaos.calling import QUESTION
 from chaos.checkers.base import Checker
 from chaos.checkers.demands import honest_borrower
 from chaos.checkers.lending import is_sound
 from chaos.checkers.succession import was_replaced
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
+from chaos.workloads.project_calls import QUESTION
 from mesh.protocol.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct
 

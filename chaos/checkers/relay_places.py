@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 from chaos.checkers.base import Checker
 from chaos.checkers.statements import promised
-from chaos.host import Running
-from chaos.relay import alias_of
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.relay import alias_of
+from chaos.simulator.world import World
 from consensus.membership import Membership
 from mesh.protocol.events import InEvent
 

@@ -14,9 +14,9 @@ from chaos.checkers.base import Checker
 from chaos.checkers.convergence import forked
 from chaos.checkers.lending import honest, is_sound
 from chaos.checkers.succession import Origins, was_replaced
-from chaos.host import Host, Running
-from chaos.reviewing import reviews_of
-from chaos.world import World
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
+from chaos.workloads.reviews import reviews_of
 from mesh.protocol.archive_io import Search
 from mesh.protocol.commands import Operation
 from mesh.protocol.effects import Persist, RecordKind

@@ -9,9 +9,9 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import NamedTuple
 
-from chaos.host import Running
-from chaos.ledger import quorum
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.reference_chain import quorum
+from chaos.simulator.world import World
 from consensus.bft.messages import NewView, NewViewHeader, PrePrepare, ViewChange, ViewChangeHeader, Vote
 from consensus.bft.safety import MAX_RECORD, Record
 from consensus.blocks import Certificate, Core, open_certificate

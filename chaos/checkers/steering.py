@@ -10,12 +10,12 @@ from collections.abc import Iterator
 
 import msgspec
 
-from chaos.cheats import FORGED
 from chaos.checkers.conversations import Continued
-from chaos.conversing import sayings_in
-from chaos.host import Running
-from chaos.listening import heard_in
-from chaos.world import World
+from chaos.faults.forged_work import FORGED
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
+from chaos.workloads.conversations import sayings_in
+from chaos.workloads.dialogue import heard_in
 from mesh.protocol.agent_io import RunTask, TellRun
 from mesh.protocol.commands import Operation, Success
 from mesh.protocol.effects import Effect, Instruct, Persist, RecordKind, Reply

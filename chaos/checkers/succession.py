@@ -15,8 +15,8 @@ from typing import NamedTuple
 from chaos.checkers.base import Checker
 from chaos.checkers.convergence import expected, in_service
 from chaos.checkers.patience import Patience
-from chaos.host import Host, Running
-from chaos.world import World
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
 from consensus.certificates import Backup
 from consensus.membership import MemberState
 from mesh.protocol.config import ProfileName

@@ -12,8 +12,8 @@ from collections.abc import Iterator, Sequence
 from chaos.checkers.base import Checker
 from chaos.checkers.convergence import forked
 from chaos.checkers.lending import is_sound
-from chaos.host import Host, Running
-from chaos.world import World
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
 from mesh.protocol.archive_io import Search
 from mesh.protocol.effects import Effect as AnyEffect
 from mesh.protocol.effects import Persist, RecordKind, Subscribe

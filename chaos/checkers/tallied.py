@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 
 from chaos.checkers.base import Checker, PerProcess
 from chaos.checkers.statements import promised
-from chaos.host import Running
-from chaos.ledger import least
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.reference_chain import least
+from chaos.simulator.world import World
 from consensus.blocks import MAX_BLOCK, BallotTx, Block, ProposalTx, decode_tx
 from consensus.governance.proposals import Choice, ProposalBody, Subject, peek_ballot, peek_proposal
 from consensus.governance.state import Outcome

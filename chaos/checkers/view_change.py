@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 from chaos.checkers.base import Checker
 from chaos.checkers.statements import Statement, kept_in, promised, read, said_in, voters_of
-from chaos.host import Running
-from chaos.ledger import quorum
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.reference_chain import quorum
+from chaos.simulator.world import World
 from consensus.bft.messages import NewView, ViewChangeHeader, open_view_change
 from mesh.protocol.effects import Effect, Persist, Send
 from mesh.protocol.governance.replica_driver import ReplicaDriver

@@ -22,8 +22,8 @@ from chaos.checkers.statements import (
     voters_of,
     wrong_with,
 )
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 from consensus.bft.safety import MAX_RECORD, Record
 from consensus.blocks import MAX_BLOCK, Block, block_hash
 from mesh.protocol.effects import Effect, Persist, RecordKind, Send, Subscribe

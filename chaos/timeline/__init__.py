@@ -18,12 +18,12 @@ from importlib import resources
 from typing import Any
 
 from chaos.checkers.base import Violation
-from chaos.named import again
-from chaos.scenario import Scenario
+from chaos.scenarios.named import again
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.trace import VALUES, Kind, Record, Trace, Value
 from chaos.timeline.arrows import arrows
 from chaos.timeline.milestones import milestones
 from chaos.timeline.spans import lanes, lasting
-from chaos.trace import VALUES, Kind, Record, Trace, Value
 
 KINDS = tuple(Kind)
 _PARTS = ("html", "css", "js")

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
 
-from chaos.trace import Kind, Record
+from chaos.simulator.trace import Kind, Record
 
 Arrow = tuple[int, int, int, int, int, int, int]  # start, end, source and target lane, fate, two record indexes
 

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from chaos.trace import Kind, Record
+from chaos.simulator.trace import Kind, Record
 from mesh.protocol.trace import TraceKind
 
 _FIELD = re.compile(r"(\w+)=(.*?)(?= \w+=|\Z)", re.DOTALL)

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Any
 
-from chaos.trace import Kind, Record
+from chaos.simulator.trace import Kind, Record
 
 MILLISECOND = 1_000  # microseconds
 LAST_LINE_MS = 1_100  # a node that runs writes a line each second

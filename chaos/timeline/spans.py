@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from chaos.actions import Clog, Cut, Lag, Lie, Link, Pause, Silence
-from chaos.scenario import Scenario, hosts_of
-from chaos.trace import Kind, Record
+from chaos.scenarios.actions import Clog, Cut, Lag, Lie, Link, Pause, Silence
+from chaos.scenarios.scenario import Scenario, hosts_of
+from chaos.simulator.trace import Kind, Record
 
 Lasting = Cut | Clog | Link | Silence | Pause | Lag | Lie
 Stretch = tuple[int, int, str, int]  # from, until, state, the record that began it (-1: none)

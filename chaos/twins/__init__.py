@@ -14,7 +14,7 @@ replicas of `consensus.bft`, with real signatures:
     exploring         the breadth-first search
     judging           the invariants of each step
 
-Whole nodes, disk faults and wrong clocks are not modelled here. `chaos.world` simulates them.
+Whole nodes, disk faults and wrong clocks are not modelled here. `chaos.simulator.world` simulates them.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
-from chaos.rules import Rules
+from chaos.simulator.rules import Rules
 from chaos.twins.explored_states import ExploredStates, Input, Letter, Meet, Submit, Tick
 from chaos.twins.judging import Broken
 from chaos.twins.patterns import CUTS, OPEN, PATTERNS, DeliveryPattern, spelled

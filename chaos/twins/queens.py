@@ -11,9 +11,9 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any
 
-from chaos.federation import TERM, Home, found
-from chaos.planting import plant_again
-from chaos.rules import Rules
+from chaos.canaries.patching import plant_again
+from chaos.simulator.federation import TERM, Home, found
+from chaos.simulator.rules import Rules
 from consensus.bft.replica import Replica
 from consensus.bft.replica_state import ReplicaConfig
 from consensus.bft.safety import SafetyRules

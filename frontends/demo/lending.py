@@ -12,7 +12,7 @@ import shutil
 import signal
 from dataclasses import dataclass, replace
 
-from bootstrap.live_chaos.swarm import Swarm
+from chaos.live.swarm import Swarm
 from frontends.demo import coder, shop
 from frontends.demo.stage import SCRIPTED, Story, make_project, missing, until
 from zenmesh.common import launch

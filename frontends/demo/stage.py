@@ -19,7 +19,7 @@ from typing import Any
 
 import typer
 
-from bootstrap.live_chaos.swarm import ZENMESH, Swarm
+from chaos.live.swarm import ZENMESH, Swarm
 from frontends.demo import coder
 from mesh.agents.sandbox.remedies import how_to_install, sandbox_remedy
 from mesh.agents.sandbox.sandbox import find_sandbox

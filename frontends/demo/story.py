@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from bootstrap.live_chaos.swarm import INVITES, Swarm
+from chaos.live.swarm import INVITES, Swarm
 from frontends.demo import lending, projects, work
 from frontends.demo.stage import NO_GIT, SCRIPTED, Story, make_project, missing, shop_of, temporary_swarms, until
 from wire.errors import Unavailable

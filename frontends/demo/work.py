@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import zenmesh
-from bootstrap.live_chaos.swarm import Swarm
+from chaos.live.swarm import Swarm
 from zenmesh.common import launch
 from zenmesh.errors import ZenmeshError
 

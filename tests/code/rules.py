@@ -84,6 +84,10 @@ def _anything(source: Source) -> bool:
     return True
 
 
+def _deterministic(source: Source) -> bool:
+    return source.is_python and source.within(*PURE, "chaos") and not source.within("chaos/live")
+
+
 def _test(source: Source) -> bool:
     return source.is_python and source.within("tests") and not source.within("tests/support")
 
@@ -94,5 +98,5 @@ RULES: dict[str, Rule] = {
     "traces of a machine": Rule(judges=_anything, check=traces_of_a_machine),
     "real sleep": Rule(judges=_test, check=real_sleep),
     "raise in except*": Rule(judges=_python, check=raise_in_except_star),
-    "hash order": Rule(judges=lambda source: source.is_python and source.within(*PURE, "chaos"), check=hash_order),
+    "hash order": Rule(judges=_deterministic, check=hash_order),
 }

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from typer.main import get_command
 
-from bootstrap.live_chaos.netns import Lan
+from chaos.live.netns import Lan
 from frontends.cli.main import build
 from tests.support.documents import Command, Document, documents
 from tests.support.typist import Typist

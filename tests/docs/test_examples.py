@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from bootstrap.home.config import POOL_FIELDS, check_config
-from chaos.runner import run
-from chaos.scenario import load
+from chaos.scenarios.scenario import load
+from chaos.simulator.runner import run
 from mesh.protocol.agent_io import Mode, Pool
 from tests.support.agents import working
 from tests.support.documents import documents

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.live_chaos.netns import Lan
 from bootstrap.version import VERSION
+from chaos.live.netns import Lan
 from mesh.agents.gateway import bridge
 from tests.support.coding import KEY, repository
 from tests.support.installing import copy_source

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.live_chaos import netns
+from chaos.live import netns
 from tests.interop.js_process import Event, JsPeer, install
 from tests.support.processes import Federation, Home, Status, patiently, zenmesh
 

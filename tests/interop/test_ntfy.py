@@ -16,7 +16,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from bootstrap.live_chaos.relays import free_port
+from chaos.live.relays import free_port
 from tests.support import npm, small_acp_agent
 from tests.support.coding import last_task, repository, typed
 from tests.support.documents import ROOT

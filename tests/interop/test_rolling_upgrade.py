@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.live_chaos.swarm import Swarm
-from bootstrap.live_chaos.writers import Writer
+from chaos.live.swarm import Swarm
+from chaos.live.writers import Writer
 from tests.support.cases import in_soak
 from tests.support.earlier import COMMIT, SUPPORTED, Earlier
 from tests.support.processes import QUICK, Federation, Home, Status, agree, all_vote

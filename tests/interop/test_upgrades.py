@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.live_chaos.netns import Lan
+from chaos.live.netns import Lan
 from tests.support import earlier
 from tests.support.cases import in_soak
 from tests.support.coding import git, repository

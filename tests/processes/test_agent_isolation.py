@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.live_chaos.relays import free_port
+from chaos.live.relays import free_port
 from mesh.agents.sandbox.remedies import sandbox_remedy
 from mesh.api.client import CallFailed
 from tests.support.agents import bubblewrap

@@ -12,8 +12,8 @@ from typing import Any
 import psutil
 import pytest
 
-from bootstrap.live_chaos.stories import make_plan, scenario_of
-from chaos.scenario import dump
+from chaos.live.named import make_plan, scenario_of
+from chaos.scenarios.scenario import dump
 from tests.support.commands import conforms
 from tests.support.forking import FRESH_NODES
 from tests.support.processes import ZENMESH, patiently, zenmesh

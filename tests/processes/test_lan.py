@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.live_chaos.netns import Lan, command
+from chaos.live.netns import Lan, command
 from tests.support.forking import forked
 from tests.support.processes import Federation, Home, agree
 

@@ -18,8 +18,8 @@ import pytest
 
 from bootstrap.client.directories import upload
 from bootstrap.home.socket_path import find_socket
-from bootstrap.live_chaos.conditions import CLEAR, CUT, Network, Way
-from bootstrap.live_chaos.relays import NODE_HOST, Relays, free_port
+from chaos.live.conditions import CLEAR, CUT, Network, Way
+from chaos.live.relays import NODE_HOST, Relays, free_port
 from frontends.demo.agent import index
 from mesh.api.client import Client
 from mesh.protocol.work.migration.source import Step

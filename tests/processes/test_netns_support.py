@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from bootstrap.live_chaos import netns
-from bootstrap.live_chaos.conditions import Way
-from bootstrap.live_chaos.lans import Lans
+from chaos.live import netns
+from chaos.live.conditions import Way
+from chaos.live.lans import Lans
 from tests.support.processes import patiently
 
 pytestmark = pytest.mark.netns

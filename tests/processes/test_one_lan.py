@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.live_chaos.netns import Lan
+from chaos.live.netns import Lan
 from tests.support.forking import forked
 from tests.support.pairings import asking, code_at
 from tests.support.processes import LOOPBACK, ZENMESH, Federation, Home

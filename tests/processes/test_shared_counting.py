@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.live_chaos.cluster import LiveCluster
-from bootstrap.live_chaos.conditions import CUT
-from bootstrap.live_chaos.networks import make_network
-from bootstrap.live_chaos.swarm import Swarm
+from chaos.live.cluster import LiveCluster
+from chaos.live.conditions import CUT
+from chaos.live.networks import make_network
+from chaos.live.swarm import Swarm
 from tests.support.processes import patiently
 from wire.errors import ZenmeshError
 

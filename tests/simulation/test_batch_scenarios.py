@@ -2,13 +2,13 @@
 
 import pytest
 
-from chaos.actions import Batch, Crash, Left, Start, Task
 from chaos.checkers.lending import unfinished
-from chaos.faults import perform
-from chaos.runner import run
-from chaos.scenario import Scenario
-from chaos.workers import POOL
-from chaos.world import SECOND, World
+from chaos.faults.dispatch import perform
+from chaos.scenarios.actions import Batch, Crash, Left, Start, Task
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.runner import run
+from chaos.simulator.world import SECOND, World
+from chaos.workloads.workers import POOL
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.lender.backlog import Backlogs
 

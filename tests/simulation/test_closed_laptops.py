@@ -6,12 +6,12 @@ from itertools import combinations, permutations
 
 import pytest
 
-from chaos.actions import Crash, Start
-from chaos.host import Running
-from chaos.planting import plant
-from chaos.rules import Rules
-from chaos.runner import run
-from chaos.scenario import Scenario
+from chaos.canaries.patching import plant
+from chaos.scenarios.actions import Crash, Start
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
+from chaos.simulator.runner import run
 from consensus.blocks import SuspendTx, encode_tx
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.failover.detector import Detector

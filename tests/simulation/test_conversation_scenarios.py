@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from chaos.actions import Cancel, Cheat, Crash, MoveConversations, Say, Trick, Turn
-from chaos.coding import Workspaces
-from chaos.runner import run
-from chaos.scenario import Scenario
+from chaos.scenarios.actions import Cancel, Cheat, Crash, MoveConversations, Say, Trick, Turn
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.runner import run
+from chaos.workloads.coding import Workspaces
 from mesh.protocol.work.borrower import submission
 from mesh.protocol.work.borrower.conversations.steering import Steering
 from mesh.protocol.work.borrower.tasks import Tasks

@@ -12,12 +12,12 @@ from enum import StrEnum
 
 import pytest
 
-from chaos.actions import AnyAction, ByzantineFault, Cut, Deceive, Left, Propose, Start, Write
-from chaos.disk import Crash
-from chaos.process import Process
-from chaos.rules import Rules
-from chaos.runner import run
-from chaos.scenario import Scenario
+from chaos.scenarios.actions import AnyAction, ByzantineFault, Cut, Deceive, Left, Propose, Start, Write
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.disk import Crash
+from chaos.simulator.process import Process
+from chaos.simulator.rules import Rules
+from chaos.simulator.runner import run
 from mesh.protocol.effects import Effect
 from mesh.protocol.group_commit import Commit
 from tests.support.write_ahead import ROWS

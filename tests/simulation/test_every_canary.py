@@ -12,12 +12,12 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.canaries import CANARIES, Canary
-from chaos.hunting import hunt, noticed
-from chaos.minimize import Minimizer
-from chaos.process import Process
-from chaos.rules import Rules
-from chaos.runner import rules_of, run
-from chaos.scenario import dump, load
+from chaos.fuzzing.bug_search import hunt, noticed
+from chaos.fuzzing.minimize import Minimizer
+from chaos.scenarios.scenario import dump, load
+from chaos.simulator.process import Process
+from chaos.simulator.rules import Rules
+from chaos.simulator.runner import rules_of, run
 from tests.support.caught import FOLDER, MOST_ACTIONS, Enough, enough, scenario_of
 from wire.errors import UsageError
 
@@ -55,7 +55,7 @@ class Misfit(Rules):
 
 
 def test_a_canary_that_fits_the_code_no_more_is_not_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("chaos.hunting.MOST_SEEDS", 1)
+    monkeypatch.setattr("chaos.fuzzing.bug_search.MOST_SEEDS", 1)
     assert hunt(Canary(name="misfit", what="-", rules=Misfit)) is None
 
 

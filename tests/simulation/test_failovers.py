@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.actions import AnyAction, Crash, Cut, Pause, Propose, Start, Write
-from chaos.runner import Report, run
-from chaos.scenario import Scenario
-from chaos.trace import Kind
+from chaos.scenarios.actions import AnyAction, Crash, Cut, Pause, Propose, Start, Write
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.runner import Report, run
+from chaos.simulator.trace import Kind
 from tests.support.caught import scenario_of
 
 FAILED_WITHIN_S = 9

@@ -6,14 +6,14 @@ import re
 
 import pytest
 
-from chaos.actions import Cut, Disk, DiskFault
 from chaos.checkers.one_federation import unfinished_founding
-from chaos.faults import perform
-from chaos.fleet.world import FleetWorld, member_node
-from chaos.named import named
-from chaos.runner import run
-from chaos.scenario import Scenario
-from chaos.world import SECOND
+from chaos.faults.dispatch import perform
+from chaos.scenarios.actions import Cut, Disk, DiskFault
+from chaos.scenarios.named import named
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.fleet_world import FleetWorld, member_node
+from chaos.simulator.runner import run
+from chaos.simulator.world import SECOND
 from consensus.governance.proposals import Subject
 from consensus.invitations import MAX_WITHOUT_VOTE
 from consensus.secret import Secret

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from chaos.named import named
-from chaos.runner import run
-from chaos.world import World
+from chaos.scenarios.named import named
+from chaos.simulator.runner import run
+from chaos.simulator.world import World
 from mesh.protocol.commands import FollowDecisions
 from mesh.protocol.governance.decision_feed import DecisionFeed
 from mesh.protocol.node.node import Node

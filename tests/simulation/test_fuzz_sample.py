@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.campaign import Plan, campaign, judge
+from chaos.fuzzing.campaign import Plan, campaign, judge
 
 # The number of swarms, the seed, and whether the queens govern (None: the seed decides).
 SAMPLE = [(5, 101, None), (4, 4, True), (10, 1, True), (3, 2, False)]

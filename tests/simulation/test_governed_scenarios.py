@@ -8,14 +8,27 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.actions import AnyAction, Crash, Cut, Detail, Disk, DiskFault, Leave, Propose, Start, Stop, Twin, Write
 from chaos.checkers.statements import VOTES, said_in
-from chaos.process import Process
-from chaos.rules import Rules
-from chaos.runner import Report, run
-from chaos.scenario import Scenario
-from chaos.trace import Kind
-from chaos.world import World
+from chaos.scenarios.actions import (
+    AnyAction,
+    Crash,
+    Cut,
+    Detail,
+    Disk,
+    DiskFault,
+    Leave,
+    Propose,
+    Start,
+    Stop,
+    Twin,
+    Write,
+)
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.process import Process
+from chaos.simulator.rules import Rules
+from chaos.simulator.runner import Report, run
+from chaos.simulator.trace import Kind
+from chaos.simulator.world import World
 from mesh.protocol.effects import Effect, RecordKind
 from mesh.storage.store import Doubt, Recovered
 

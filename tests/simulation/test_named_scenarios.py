@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from chaos.actions import Crash, Cut, Left, Lie, Propose, Remove, Start, Twin, Vote, Write
-from chaos.named import NAMED, again, named
-from chaos.runner import run
-from chaos.scenario import Scenario
-from chaos.trace import Kind
+from chaos.scenarios.actions import Crash, Cut, Left, Lie, Propose, Remove, Start, Twin, Vote, Write
+from chaos.scenarios.named import NAMED, again, named
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.runner import run
+from chaos.simulator.trace import Kind
 from mesh.protocol.node.node import Node
 from wire.errors import UsageError
 

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from chaos.runner import run
-from chaos.scenario import Scenario, dump, load
+from chaos.scenarios.scenario import Scenario, dump, load
+from chaos.simulator.runner import run
 
 FILES = sorted((Path(__file__).parent / "regressions").glob("*.json"))
 assert FILES

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from chaos.actions import Clog, Cut, Lag, Left, Link, Task
-from chaos.faults import perform
-from chaos.host import Host
-from chaos.scenario import Scenario
-from chaos.world import SECOND, World
+from chaos.faults.dispatch import perform
+from chaos.scenarios.actions import Clog, Cut, Lag, Left, Link, Task
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.host import Host
+from chaos.simulator.world import SECOND, World
 from mesh.protocol.commands import FailureKind, Propose, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import QuorumState, common_reach

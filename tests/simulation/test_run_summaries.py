@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from chaos.actions import Crash, Cut, Task
-from chaos.minimize import without
-from chaos.named import named
-from chaos.runner import Report, run
-from chaos.scenario import Scenario, dump, load
+from chaos.fuzzing.minimize import without
+from chaos.scenarios.actions import Crash, Cut, Task
+from chaos.scenarios.named import named
+from chaos.scenarios.scenario import Scenario, dump, load
+from chaos.simulator.runner import Report, run
 from wire.errors import UsageError
 
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from chaos.named import named
-from chaos.runner import run
-from chaos.scenario import Scenario, dump
+from chaos.scenarios.named import named
+from chaos.scenarios.scenario import Scenario, dump
+from chaos.simulator.runner import run
 from tests.support.processes import zenmesh
 
 

@@ -34,7 +34,7 @@ BYTES_A_ROUND = 200
 def test_no_container_of_a_node_grows(monkeypatch: pytest.MonkeyPatch) -> None:
     for bound in BOUNDS:
         monkeypatch.setattr(f"mesh.protocol.work.{bound}", 2)
-    monkeypatch.setattr("chaos.process.Limits", partial(Limits, retained_bytes=10_000))
+    monkeypatch.setattr("chaos.simulator.process.Limits", partial(Limits, retained_bytes=10_000))
     team, measured = Team(), []
     for rounds in (WARM_ROUNDS, ROUNDS, ROUNDS):
         for _ in range(rounds):
@@ -59,7 +59,7 @@ def test_no_container_of_a_node_grows(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_the_journal_of_a_node_that_restarts_often_is_compacted(monkeypatch: pytest.MonkeyPatch) -> None:
     limit = 30_000
-    monkeypatch.setattr("chaos.process.NodeConfig", partial(NodeConfig, compact_bytes=limit))
+    monkeypatch.setattr("chaos.simulator.process.NodeConfig", partial(NodeConfig, compact_bytes=limit))
     team, sizes = Team(), []
     for _ in range(8):
         team.write(LENDER, limit // 3)

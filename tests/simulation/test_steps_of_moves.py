@@ -11,12 +11,12 @@ from functools import partial
 
 import pytest
 
-from chaos.actions import AnyAction, Crash, Cut, Disk, DiskFault, Left, Lie, Move, Start, Task
-from chaos.faults import perform
-from chaos.process import Process
-from chaos.rules import Rules, Speaker
-from chaos.runner import run
-from chaos.scenario import Scenario
+from chaos.faults.dispatch import perform
+from chaos.scenarios.actions import AnyAction, Crash, Cut, Disk, DiskFault, Left, Lie, Move, Start, Task
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.process import Process
+from chaos.simulator.rules import Rules, Speaker
+from chaos.simulator.runner import run
 from wire.frame import code_of
 from wire.rng import Rng
 from wire.types import MessageType

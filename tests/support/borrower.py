@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from chaos.workers import Run
+from chaos.workloads.workers import Run
 from mesh.protocol.agent_io import Pool
 from mesh.protocol.commands import Failure, GetStatus
 from mesh.protocol.outbox import pack

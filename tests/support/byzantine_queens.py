@@ -10,10 +10,10 @@ from typing import TypeVar
 
 from msgspec import Struct
 
-from chaos.actions import ByzantineFault
-from chaos.byzantine import ByzantineQueen
-from chaos.scenario import Scenario
-from chaos.world import World
+from chaos.faults.byzantine import ByzantineQueen
+from chaos.scenarios.actions import ByzantineFault
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.world import World
 from consensus.bft.messages import CONTENT, Phase, PrePrepare, ViewChange, Vote
 from consensus.bft.safety import SafetyRules, Signed
 from consensus.bft.viewchange import ViewChangeRules

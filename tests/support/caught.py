@@ -14,9 +14,9 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from chaos.canaries import CANARIES
-from chaos.hunting import hunt
-from chaos.minimize import Minimizer
-from chaos.scenario import Scenario, dump, load
+from chaos.fuzzing.bug_search import hunt
+from chaos.fuzzing.minimize import Minimizer
+from chaos.scenarios.scenario import Scenario, dump, load
 
 FOLDER = Path(__file__).parents[1] / "simulation" / "canaries"
 MOST_ACTIONS = 15

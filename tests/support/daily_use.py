@@ -10,12 +10,12 @@ from __future__ import annotations
 
 from collections import Counter
 
-from chaos import actions
-from chaos.actions import AnyAction, Verdict
-from chaos.faults import perform
-from chaos.scenario import Scenario
-from chaos.workers import POOL
-from chaos.world import SECOND, World
+from chaos.faults.dispatch import perform
+from chaos.scenarios import actions
+from chaos.scenarios.actions import AnyAction, Verdict
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.world import SECOND, World
+from chaos.workloads.workers import POOL
 from mesh.protocol.config import ProfileName
 from mesh.protocol.core.verifier import MemoVerifier
 from mesh.protocol.node.node import Node

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from bootstrap.live_chaos.netns import Lan
+from chaos.live.netns import Lan
 from tests.support.forking import forked
 from tests.support.processes import ZENMESH, Federation, Home, zenmesh
 

@@ -17,7 +17,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import httpx
 
-from bootstrap.live_chaos.relays import free_port
+from chaos.live.relays import free_port
 from tests.support import npm
 from tests.support.forge_reviews import BLOB, Reviews
 from tests.support.processes import patiently

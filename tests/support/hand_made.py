@@ -21,10 +21,10 @@ from typing import Any, Protocol, cast
 import pytest
 
 from chaos.checkers import Checker
-from chaos.host import Host
-from chaos.process import Process
-from chaos.scenario import Scenario
-from chaos.world import World
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.host import Host
+from chaos.simulator.process import Process
+from chaos.simulator.world import World
 from crdt import batch
 from crdt.batch import Head, Header
 from crdt.ops import Author

@@ -13,9 +13,9 @@ from types import SimpleNamespace
 from typing import Any
 
 from chaos.checkers import Checker
-from chaos.host import Host
-from chaos.scenario import Scenario
-from chaos.world import World
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.host import Host
+from chaos.simulator.world import World
 from consensus.bft.messages import CONTENT, Phase
 from consensus.bft.safety import SafetyRules, Signed
 from consensus.blocks import (

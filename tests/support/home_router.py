@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from bootstrap.live_chaos.netns import Lan, command
+from chaos.live.netns import Lan, command
 from tests.support.processes import patiently
 
 PUBLIC = "11.0.0.1"

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import queen, read_key
-from bootstrap.live_chaos.liar import CorruptingNetwork
-from chaos.byzantine import changed_ballot, heavy, opposite
+from chaos.faults.byzantine import changed_ballot, heavy, opposite
+from chaos.live.liar import CorruptingNetwork
 from consensus.bft.messages import CONTENT, Phase, PrePrepare
 from consensus.blocks import Block, Core, block_hash, sign_core
 from consensus.governance.proposals import BallotBody

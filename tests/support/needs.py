@@ -15,7 +15,7 @@ from importlib.util import find_spec
 
 import pytest
 
-from bootstrap.live_chaos import netns
+from chaos.live import netns
 from mesh.agents.sandbox.sandbox import find_sandbox
 from tests.support import earlier
 

@@ -9,7 +9,7 @@ arrival.ratio                                    # 1 if the link's whole bandwid
 
 from __future__ import annotations
 
-from chaos.links import Conditions
+from chaos.simulator.links import Conditions
 from consensus.tickets import parse_ticket
 from mesh.protocol.commands import MemoryPut, Success
 from mesh.protocol.events import Command

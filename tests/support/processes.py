@@ -33,8 +33,8 @@ from typing import IO, Any
 
 from bootstrap.home.config import render_config
 from bootstrap.home.socket_path import find_socket
-from bootstrap.live_chaos.relays import free_port
-from bootstrap.live_chaos.swarm import INVITES
+from chaos.live.relays import free_port
+from chaos.live.swarm import INVITES
 from mesh.api.client import CallFailed, Client
 from tests.support import forking
 from wire.errors import NotRunning

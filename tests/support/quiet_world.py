@@ -13,11 +13,11 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import cast
 
-from chaos.host import Host
-from chaos.process import Process
-from chaos.rules import Rules
-from chaos.scenario import Scenario
-from chaos.world import SECOND, World
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.host import Host
+from chaos.simulator.process import Process
+from chaos.simulator.rules import Rules
+from chaos.simulator.world import SECOND, World
 from mesh.protocol.events import GossipReceived, InEvent, MessageReceived, PeerDown
 from wire.errors import DecodeError
 from wire.ids import PeerId

@@ -24,7 +24,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from bootstrap.live_chaos.relays import free_port
+from chaos.live.relays import free_port
 from tests.support.npm import CACHE, INSTALL_S
 from tests.support.processes import patiently
 

@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from bootstrap.live_chaos.netns import Lan, command
-from bootstrap.live_chaos.relays import free_port
+from chaos.live.netns import Lan, command
+from chaos.live.relays import free_port
 from mesh.protocol.peers.relay_address import RelayAddress, parse_relay
 from tests.support.forking import forked
 from tests.support.processes import QUICK, ZENMESH, Home, Launch, Process, patiently

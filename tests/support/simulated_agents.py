@@ -1,4 +1,4 @@
-"""Connects the agents of `chaos.workers` to the small world, with a behaviour that the test sets.
+"""Connects the agents of `chaos.workloads.workers` to the small world, with a behaviour that the test sets.
 
     agents = SimulatedAgents(sim, {"beta": (Pool(type="indexer", command=("x",), count=2),)})
     agents.takes = 3 * SECOND                       # each task
@@ -15,10 +15,10 @@ from collections.abc import Callable
 
 import msgspec
 
-from chaos.chunk_store import SimulatedChunks
-from chaos.coding import Workspaces
-from chaos.disk import SimulatedDisk
-from chaos.workers import Run, Site, Workers
+from chaos.simulator.chunk_store import SimulatedChunks
+from chaos.simulator.disk import SimulatedDisk
+from chaos.workloads.coding import Workspaces
+from chaos.workloads.workers import Run, Site, Workers
 from mesh.protocol.agent_io import Pool, RunEnded, RunTask
 from mesh.protocol.chunk_io import MissingFound
 from mesh.protocol.events import Notice

@@ -12,14 +12,14 @@ from typing import Any
 
 import msgspec
 
-import chaos.host
-import chaos.process
-import chaos.trace
-import chaos.world
-from chaos.clocks import WALL_START_MS, Clocks
-from chaos.disk import SimulatedDisk
-from chaos.process import STATE
-from chaos.scenario import Scenario
+import chaos.simulator.host
+import chaos.simulator.process
+import chaos.simulator.trace
+import chaos.simulator.world
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.clocks import WALL_START_MS, Clocks
+from chaos.simulator.disk import SimulatedDisk
+from chaos.simulator.process import STATE
 from mesh.protocol.archive_io import WriteArchive
 from mesh.protocol.commands import Operation, Outcome
 from mesh.protocol.effects import Conclude, Deliberate, Effect, Halt, Instruct, Joined, Send, Trace
@@ -36,7 +36,7 @@ from wire.types import Channel
 __all__ = ["WALL_START_MS", "Host", "World"]
 
 
-class Host(chaos.host.Host):
+class Host(chaos.simulator.host.Host):
     """A simulated machine, and the reports of its node."""
 
     def __init__(self, name: str, home: Any, address: str, assemble: Callable[[Host, Recovered], Machine]) -> None:
@@ -106,7 +106,7 @@ class Host(chaos.host.Host):
         self.disk = disk
 
 
-class Process(chaos.process.Process):
+class Process(chaos.simulator.process.Process):
     """A process that may begin as a joiner. The test provides its agents."""
 
     world: World
@@ -159,7 +159,7 @@ class Process(chaos.process.Process):
             self.feed(PeerUp(peer=peer, address=link.beyond[host.name].address, inbound=False))
 
 
-class _NoTrace(chaos.trace.Trace):
+class _NoTrace(chaos.simulator.trace.Trace):
     """A trace that records nothing. This saves time, and the real trace's running hash cannot be put in an image."""
 
     def __init__(self) -> None:
@@ -171,7 +171,7 @@ class _NoTrace(chaos.trace.Trace):
     content = note
 
 
-class World(chaos.world.World):
+class World(chaos.simulator.world.World):
     """A world that begins without hosts."""
 
     processes = Process

@@ -17,7 +17,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from chaos.disk import SimulatedDisk
+from chaos.simulator.disk import SimulatedDisk
 from mesh.protocol.chunk_io import StoreChunk
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.effects import Instruct, Send

@@ -21,7 +21,7 @@ from pathlib import Path
 from types import TracebackType
 
 from bootstrap.home.socket_path import find_socket
-from bootstrap.live_chaos.netns import Lan
+from chaos.live.netns import Lan
 from mesh.api.client import CallFailed, Client
 from tests.support.documents import Command
 from wire.errors import NotRunning

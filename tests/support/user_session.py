@@ -18,7 +18,7 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from bootstrap.live_chaos.netns import Lan
+from chaos.live.netns import Lan
 from tests.support.processes import Ran, patiently
 
 UID = 54321

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
-from bootstrap.live_chaos.swarm import Swarm
+from chaos.live.swarm import Swarm
 from tests.support.processes import QUICK
 
 if TYPE_CHECKING:

@@ -24,8 +24,8 @@ import pytest
 
 import zenmesh
 from bootstrap.home.home import Home as HomeFiles
-from bootstrap.live_chaos.netns import Lan
-from bootstrap.live_chaos.swarm import Swarm
+from chaos.live.netns import Lan
+from chaos.live.swarm import Swarm
 from frontends.web import diffs
 from frontends.web.app import LOGIN, MAX_BODY, TOKEN, App
 from frontends.web.connections import MAX_CONNECTIONS, MAX_HANDSHAKES

@@ -8,10 +8,10 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from chaos import timeline
-from chaos.actions import Action, Crash, Cut, Pause, Start, Write
 from chaos.checkers import Violation
-from chaos.runner import run
-from chaos.scenario import Scenario
+from chaos.scenarios.actions import Action, Crash, Cut, Pause, Start, Write
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.runner import run
 from tests.support.web import chromium, faults_of
 
 pytestmark = pytest.mark.chromium

@@ -12,11 +12,11 @@ from wire.errors import UsageError
 from wire.text import saved_text
 
 if TYPE_CHECKING:
-    from chaos.scenario import Scenario
+    from chaos.scenarios.scenario import Scenario
 
 
 def read(file: Path) -> Scenario:
-    from chaos.scenario import load
+    from chaos.scenarios.scenario import load
 
     try:
         return load(saved_text(file.read_bytes()).encode())
@@ -30,7 +30,7 @@ def read(file: Path) -> Scenario:
 
 def write_new(wanted: Path, scenario: Scenario) -> Path:
     """Write a scenario to `wanted`, or to a numbered variant if that file exists. Return the path used."""
-    from chaos.scenario import dump
+    from chaos.scenarios.scenario import dump
 
     for path in _names(wanted):
         try:

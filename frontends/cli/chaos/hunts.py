@@ -18,7 +18,7 @@ from frontends.cli.options import JsonOption, between
 from wire.errors import UsageError
 
 if TYPE_CHECKING:
-    from chaos.campaign import Plan, Verdict
+    from chaos.fuzzing.campaign import Plan, Verdict
 
 SEEDS = 200
 
@@ -53,8 +53,8 @@ def fuzz(
     as_json: JsonOption = False,
 ) -> int:
     """Run random scenarios until an invariant fails. Each seed gives one scenario."""
-    from chaos.campaign import Plan
-    from chaos.runner import rules_of
+    from chaos.fuzzing.campaign import Plan
+    from chaos.simulator.runner import rules_of
 
     if not out.is_dir():
         raise UsageError(f"--out {out}: there is no such directory")
@@ -80,7 +80,7 @@ def fuzz(
 
 def _hunt(plan: Plan, first: int, most: int | None, limit_s: float | None, jobs: int, as_json: bool) -> list[Verdict]:
     """Run seeds from `first` on, up to `most` seeds or `limit_s` seconds. Return the verdicts, sorted by seed."""
-    from chaos.campaign import campaign
+    from chaos.fuzzing.campaign import campaign
 
     began = time.monotonic()
 
@@ -140,8 +140,8 @@ def _show_fuzz(result: Result) -> None:
 
 def canaries(jobs: JobsOption = 2, as_json: JsonOption = False) -> int:
     """Plant known bugs, and verify that the checkers catch them. Exit 1 when one survives."""
-    from chaos.campaign import chase_all
     from chaos.canaries import CANARIES
+    from chaos.fuzzing.campaign import chase_all
 
     rows = {}
     with meter(len(CANARIES), as_json) as show:

@@ -26,8 +26,8 @@ from frontends.cli.options import JsonOption, between
 from wire.errors import UsageError
 
 if TYPE_CHECKING:
-    from bootstrap.live_chaos.play import Verdict
-    from chaos.scenario import Scenario
+    from chaos.live.play import Verdict
+    from chaos.scenarios.scenario import Scenario
 
 MAX_FAULTS = 8  # that are printed
 
@@ -63,7 +63,7 @@ def live(
     ] = None,
 ) -> int:
     """Test real nodes, and your own agents, under faults."""
-    from bootstrap.live_chaos.play import play_scenario
+    from chaos.live.play import play_scenario
 
     scenario, folder, again = _chosen(name, swarms, seed, lasting)
     for option, file in (("--trace", trace), ("--save", save)):
@@ -81,7 +81,7 @@ def live(
 
 def _chosen(name: str, swarms: int | None, seed: int | None, lasting: str | None) -> tuple[Scenario, Path, str]:
     """Return the scenario, the folder of its programs, and the command that runs it again."""
-    from bootstrap.live_chaos.stories import STORIES, make_plan, scenario_of
+    from chaos.live.named import STORIES, make_plan, scenario_of
 
     file = Path(name)
     if name not in STORIES and (file.suffix or os.path.exists(name)):
@@ -97,7 +97,7 @@ def _chosen(name: str, swarms: int | None, seed: int | None, lasting: str | None
 
 
 def _write_page(file: Path, scenario: Scenario, verdict: Verdict, again: str) -> None:
-    from bootstrap.live_chaos.timeline import live_page
+    from chaos.live.timeline import live_page
 
     evidence = verdict.evidence
     text = live_page(
@@ -116,7 +116,7 @@ def _write_page(file: Path, scenario: Scenario, verdict: Verdict, again: str) ->
 
 
 def _result(scenario: Scenario, verdict: Verdict) -> dict[str, Any]:
-    from bootstrap.live_chaos.lag import lags, waits
+    from chaos.live.lag import lags, waits
 
     evidence = verdict.evidence
     ended = [task.row for task in evidence.tasks if task.row.get("state") == "DONE"]

@@ -26,9 +26,9 @@ from wire.errors import FailureKind, UsageError
 
 if TYPE_CHECKING:
     from chaos.checkers import Violation
-    from chaos.minimize import Minimizer
-    from chaos.runner import Report
-    from chaos.scenario import Scenario
+    from chaos.fuzzing.minimize import Minimizer
+    from chaos.scenarios.scenario import Scenario
+    from chaos.simulator.runner import Report
 
 BROKEN = int(FailureKind.FAILED)
 
@@ -46,7 +46,7 @@ FileArgument = Annotated[Path, typer.Argument(metavar="FILE", help="A scenario, 
 
 def list_(as_json: JsonOption = False) -> None:
     """List the named scenarios."""
-    from chaos.named import NAMED
+    from chaos.scenarios.named import NAMED
 
     rows = [{"name": name, "swarms": entry.swarms, "what": entry.what} for name, entry in NAMED.items()]
     hand_over({"scenarios": rows}, as_json, _show_list)
@@ -75,7 +75,7 @@ def run(
     as_json: JsonOption = False,
 ) -> int:
     """Run a named scenario in the simulated world."""
-    from chaos.named import again, named
+    from chaos.scenarios.named import again, named
 
     faults_s = None if faults_for is None else seconds_of_faults(faults_for)
     scenario = named(name, seed=seed, swarms=swarms, faults_s=faults_s, canary=canary)
@@ -108,7 +108,7 @@ def seconds_of_faults(option: str) -> int:
 
 
 def _run(scenario: Scenario, again: str, trace: Path | None, as_json: bool) -> dict[str, Any]:
-    from chaos.runner import run as run_in_world
+    from chaos.simulator.runner import run as run_in_world
 
     if trace is not None and not trace.parent.is_dir():
         raise UsageError(f"--trace {trace}: there is no directory {trace.parent}")
@@ -201,7 +201,7 @@ def minimize(
     as_json: JsonOption = False,
 ) -> int:
     """Shrink a failing scenario. The result goes into a new file."""
-    from chaos.minimize import Minimizer, size
+    from chaos.fuzzing.minimize import Minimizer, size
 
     wanted = out or file.with_suffix(".min.json")
     scenario = read(file)

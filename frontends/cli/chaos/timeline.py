@@ -24,7 +24,7 @@ def timeline(
     as_json: JsonOption = False,
 ) -> None:
     """Draw the traces of your own nodes as a page."""
-    from bootstrap.live_chaos.own_traces import own_page, read_traces
+    from chaos.live.user_traces import own_page, read_traces
 
     if any(out.resolve() == file.resolve() for file in files):
         raise UsageError(f"--out {out} is one of the traces: name another file")

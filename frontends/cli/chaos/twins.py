@@ -37,7 +37,7 @@ def twins(
     as_json: JsonOption = False,
 ) -> int:
     """Explore every schedule of four queens, one of which runs twice. Each queen gets the twin in turn."""
-    from chaos.runner import rules_of
+    from chaos.simulator.runner import rules_of
     from chaos.twins import QUEENS, Grain, Plan, explore
 
     rules, found = rules_of(canary), []

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.agenda import Agenda, Entry
+from chaos.simulator.event_queue import Agenda, Entry
 
 STEP = 5_000  # microseconds: a slot is some 8,000 wide
 

@@ -6,12 +6,12 @@ from collections.abc import Callable
 
 import pytest
 
-from chaos.actions import ByzantineFault, Deceive
-from chaos.byzantine import BOAST, LIES
-from chaos.faults import heal, perform
-from chaos.rules import Chances
-from chaos.scenario import Scenario
-from chaos.world import SECOND, World
+from chaos.faults.byzantine import BOAST, LIES
+from chaos.faults.dispatch import heal, perform
+from chaos.scenarios.actions import ByzantineFault, Deceive
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.rules import Chances
+from chaos.simulator.world import SECOND, World
 from consensus import evidence
 from consensus.accusations import open_accusation
 from consensus.bft.messages import NewView, PrePrepare, ViewChange, ViewChangeHeader, open_view_change
@@ -260,7 +260,7 @@ def test_omitting_a_message_does_not_change_the_draws_for_others() -> None:
 
 
 def test_the_counts_of_repeated_messages_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("chaos.rules._MOST_COUNTED", 2)
+    monkeypatch.setattr("chaos.simulator.rules._MOST_COUNTED", 2)
     chances = Chances(Rng(1))
     first = drawn(chances, ("s1", "s2", b"a"))
     drawn(chances, ("s1", "s2", b"b"), ("s1", "s2", b"c"))

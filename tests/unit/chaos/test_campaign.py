@@ -11,8 +11,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from chaos.campaign import Plan, Verdict, campaign, judge
 from chaos.checkers import Violation
+from chaos.fuzzing.campaign import Plan, Verdict, campaign, judge
 
 PLAN = Plan(swarms=2, faults_s=3)
 
@@ -35,7 +35,9 @@ def test_an_endless_campaign_stops_at_its_time_limit(jobs: int) -> None:
 
 @pytest.mark.long
 def test_the_workers_end_when_their_parent_is_killed() -> None:
-    script = f"from chaos.campaign import Plan, campaign\nfor _ in campaign({PLAN}, range(10**6), jobs=2): print()"
+    script = (
+        f"from chaos.fuzzing.campaign import Plan, campaign\nfor _ in campaign({PLAN}, range(10**6), jobs=2): print()"
+    )
     with subprocess.Popen([sys.executable, "-uc", script], stdout=subprocess.PIPE) as parent:
         assert parent.stdout.readline()
         parent.kill()
@@ -48,7 +50,7 @@ def failing(plan: Plan, seed: int) -> Verdict:
 
 
 def test_no_seed_is_started_after_the_first_violation(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("chaos.campaign.judge", failing)
+    monkeypatch.setattr("chaos.fuzzing.campaign.judge", failing)
 
     def seeds() -> Iterator[int]:
         yield from range(4)
@@ -59,7 +61,7 @@ def test_no_seed_is_started_after_the_first_violation(monkeypatch: pytest.Monkey
 
 @pytest.mark.long
 def test_running_seeds_finish_after_the_first_violation(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("chaos.campaign.judge", failing)  # spawned processes find it in this module
+    monkeypatch.setattr("chaos.fuzzing.campaign.judge", failing)  # spawned processes find it in this module
     told = sorted(verdict.seed for verdict in campaign(PLAN, range(100_000), jobs=2))
     assert told == list(range(len(told)))
     assert 4 <= len(told) < 100_000

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from chaos.checkers import ALL, Broken, Checker, Panel, Violation
-from chaos.host import Host
-from chaos.process import Process
-from chaos.trace import Kind, Record
-from chaos.world import World
+from chaos.simulator.host import Host
+from chaos.simulator.process import Process
+from chaos.simulator.trace import Kind, Record
+from chaos.simulator.world import World
 from crdt.replica import Row
 from mesh.protocol.commands import MemoryGet, Operation
 from mesh.protocol.effects import Effect, Halt, Persist, RecordKind

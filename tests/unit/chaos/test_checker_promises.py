@@ -8,7 +8,7 @@ from chaos.checkers.base import Checker
 from chaos.checkers.bounds import CAPS, Bounds
 from chaos.checkers.convergence import Convergence
 from chaos.checkers.durability import CLAIMS, Acknowledged, DurableFirst
-from chaos.process import MAX_INBOX
+from chaos.simulator.process import MAX_INBOX
 from crdt.batch import parse
 from crdt.owner_log import Flag
 from crdt.sync import messages as sync

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from chaos.checkers.succession import WITHIN, Succession, awaited
-from chaos.scenario import Scenario
+from chaos.scenarios.scenario import Scenario
 from consensus.membership import MemberState
 from mesh.protocol.config import PROFILES, ProfileName
 from mesh.protocol.lifecycle import Lifecycle

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from chaos.actions import Clock, Disk, DiskFault, Left
-from chaos.clocks import WALL_START_MS, Clocks
-from chaos.disk import Crash, SimulatedDisk
-from chaos.faults import heal, perform
-from chaos.host import Host
-from chaos.world import SECOND, World
+from chaos.faults.dispatch import heal, perform
+from chaos.scenarios.actions import Clock, Disk, DiskFault, Left
+from chaos.simulator.clocks import WALL_START_MS, Clocks
+from chaos.simulator.disk import Crash, SimulatedDisk
+from chaos.simulator.host import Host
+from chaos.simulator.world import SECOND, World
 from tests.support.quiet_world import quiet
 from wire.rng import Rng
 

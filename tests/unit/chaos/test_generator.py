@@ -7,7 +7,7 @@ import functools
 import pytest
 from msgspec.structs import replace
 
-from chaos.actions import (
+from chaos.scenarios.actions import (
     Amend,
     AnyAction,
     Batch,
@@ -46,12 +46,12 @@ from chaos.actions import (
     Vote,
     Write,
 )
-from chaos.fault_schedule import successions
-from chaos.generator import AMONG, KINDS, MEMOLESS, few, generate
-from chaos.governance_schedule import MOTIONS, motions
-from chaos.runner import core_of
-from chaos.scenario import Policy, Scenario, dump, hosts_of, load, spares_of
-from chaos.world import World
+from chaos.scenarios.fault_schedule import successions
+from chaos.scenarios.generator import AMONG, KINDS, MEMOLESS, few, generate
+from chaos.scenarios.governance_schedule import MOTIONS, motions
+from chaos.scenarios.scenario import Policy, Scenario, dump, hosts_of, load, spares_of
+from chaos.simulator.runner import core_of
+from chaos.simulator.world import World
 from wire.errors import UsageError
 from wire.rng import Rng
 

@@ -6,12 +6,12 @@ from collections import Counter
 
 import pytest
 
-from chaos.actions import Lie, Silence, Twin
-from chaos.faults import heal, perform
-from chaos.rules import Rules
-from chaos.scenario import Scenario
-from chaos.workers import Run, Seeded
-from chaos.world import SECOND, World
+from chaos.faults.dispatch import heal, perform
+from chaos.scenarios.actions import Lie, Silence, Twin
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.rules import Rules
+from chaos.simulator.world import SECOND, World
+from chaos.workloads.workers import Run, Seeded
 from mesh.protocol.agent_io import RunTask
 from tests.support.quiet_world import TOPIC, gossip_of, heard, meet, quiet, say
 from wire.rng import Rng

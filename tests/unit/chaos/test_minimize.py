@@ -9,12 +9,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from chaos.actions import AnyAction, Crash, Cut, Hangup, Silence, Start, Twin, Write
 from chaos.checkers import Violation
-from chaos.minimize import Minimizer, ddmin, without
-from chaos.runner import Report
-from chaos.scenario import Scenario
-from chaos.trace import Trace
+from chaos.fuzzing.minimize import Minimizer, ddmin, without
+from chaos.scenarios.actions import AnyAction, Crash, Cut, Hangup, Silence, Start, Twin, Write
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.runner import Report
+from chaos.simulator.trace import Trace
 
 needles = st.sets(st.integers(0, 40))
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.actions import Clog, Cut
-from chaos.faults import perform
-from chaos.gossip import DEGREE_HIGH, HEARTBEAT, WINDOW
-from chaos.trace import Kind
-from chaos.world import SECOND, World
+from chaos.faults.dispatch import perform
+from chaos.scenarios.actions import Clog, Cut
+from chaos.simulator.gossip import DEGREE_HIGH, HEARTBEAT, WINDOW
+from chaos.simulator.trace import Kind
+from chaos.simulator.world import SECOND, World
 from mesh.protocol.events import GossipReceived, StreamOffence
 from tests.support.quiet_world import TOPIC, gossip_of, meet, quiet, recorder
 from wire.errors import Offence

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.actions import Clog, Cut, Hangup, Link, Roam
-from chaos.faults import heal, perform
-from chaos.links import MAX_WAITING, Conditions
-from chaos.trace import Kind
-from chaos.world import SECOND, World
+from chaos.faults.dispatch import heal, perform
+from chaos.scenarios.actions import Clog, Cut, Hangup, Link, Roam
+from chaos.simulator.links import MAX_WAITING, Conditions
+from chaos.simulator.trace import Kind
+from chaos.simulator.world import SECOND, World
 from mesh.protocol.events import AddressesChanged, DialFailed, PeerUp
 from mesh.protocol.peers.relaying import through
 from tests.support.quiet_world import arrivals, awake, heard, losses, meet, quiet, recorder, say

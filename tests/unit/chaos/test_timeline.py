@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from chaos.actions import Cut, Pause, Write
 from chaos.checkers import Violation
-from chaos.scenario import Scenario
+from chaos.scenarios.actions import Cut, Pause, Write
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.trace import Kind, Trace
 from chaos.timeline import page
 from chaos.timeline.arrows import Fate
-from chaos.trace import Kind, Trace
 
 SCENARIO = Scenario(seed=7, swarms=3, name="made-up", actions=(Write(at_ms=1, host="s1", key="k"),))
 EVIL = "</script><img src=x onerror=alert(1)><!--\u2028@@DATA@@"

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.actions import AnyAction, Crash, Lag, Left, Pause, Start, Stop, Write
 from chaos.checkers import ALL, Panel
-from chaos.faults import heal, perform
-from chaos.process import MAX_INBOX
-from chaos.scenario import Scenario
-from chaos.trace import Kind
-from chaos.world import SECOND, World
+from chaos.faults.dispatch import heal, perform
+from chaos.scenarios.actions import AnyAction, Crash, Lag, Left, Pause, Start, Stop, Write
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.process import MAX_INBOX
+from chaos.simulator.trace import Kind
+from chaos.simulator.world import SECOND, World
 from mesh.protocol.commands import GetStatus, MemoryPut, Success
 from mesh.protocol.effects import Effect
 from mesh.protocol.events import InEvent, WallClock

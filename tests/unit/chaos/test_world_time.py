@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.scenario import Scenario
-from chaos.world import World
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.world import World
 from wire.rng import Rng
 
 

@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from chaos.campaign import Plan
 from chaos.canaries import CANARIES
-from chaos.hunting import hunt
-from chaos.named import NAMED
-from chaos.scenario import load
+from chaos.fuzzing.bug_search import hunt
+from chaos.fuzzing.campaign import Plan
+from chaos.scenarios.named import NAMED
+from chaos.scenarios.scenario import load
 from frontends.cli.chaos import hunts as chaos_hunts
 from frontends.cli.main import COMMANDS
 from mesh.protocol.commands import FailureKind
@@ -210,7 +210,7 @@ def test_what_holds_cannot_be_minimized(hasty: Path) -> None:
 
 def test_an_interrupted_search_keeps_what_it_has(hasty: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ddmin: Callable[..., Any] = lambda items, fails: fails(items[1:]) and _interrupt()  # noqa: E731
-    monkeypatch.setattr("chaos.minimize.ddmin", ddmin)
+    monkeypatch.setattr("chaos.fuzzing.minimize.ddmin", ddmin)
     result = result_of("minimize", str(hasty))
     assert (result["actions"], result["least"]) == (4, False)
 
@@ -244,7 +244,7 @@ def test_an_option_chooses_the_kind_of_governance(
     option: str | None, governs: bool | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     plans: list[Plan] = []
-    monkeypatch.setattr("chaos.campaign.campaign", lambda plan, *_, **__: plans.append(plan) or iter(()))
+    monkeypatch.setattr("chaos.fuzzing.campaign.campaign", lambda plan, *_, **__: plans.append(plan) or iter(()))
     result = result_of("fuzz", *QUICK, *([option] if option else []))
     assert result["govern"] is governs
     drawn = {plans[0].scenario(seed).govern for seed in range(40)}
@@ -311,9 +311,9 @@ def test_canaries_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     assert catch is not None
     table = {"caught": CANARIES[CANARY], "sane": CANARIES[CANARY]}
     monkeypatch.setattr("chaos.canaries.CANARIES", table)
-    monkeypatch.setattr("chaos.runner.CANARIES", table)
+    monkeypatch.setattr("chaos.simulator.runner.CANARIES", table)
     monkeypatch.setattr(
-        "chaos.campaign.chase_all",
+        "chaos.fuzzing.campaign.chase_all",
         lambda names, jobs: [(name, catch if name == "caught" else None) for name in names],
     )
     caught, sane = result_of("canaries", code=1)["canaries"]

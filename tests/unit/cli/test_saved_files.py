@@ -11,8 +11,8 @@ import pytest
 
 from bootstrap.client.verify import verify
 from bootstrap.home.home import read_genesis
-from chaos.named import named
-from chaos.scenario import dump
+from chaos.scenarios.named import named
+from chaos.scenarios.scenario import dump
 from frontends.cli.asking import typed_text
 from tests.support.commands import command, machine
 from tests.unit.cli.test_cli_verify import Files, files  # noqa: F401  the fixture is used by its name

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from bootstrap.live_chaos.checks import CHECKS, MAX_RSS, Evidence, Sighting, Task, Write, judge
+from chaos.live.checks import CHECKS, MAX_RSS, Evidence, Sighting, Task, Write, judge
 from frontends.cli.chaos.live import _cores
 
 

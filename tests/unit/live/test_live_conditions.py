@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from bootstrap.live_chaos.conditions import CLEAR, CUT, RETRANSMIT_S, SEGMENT, Line, LinkConditions, Network, segments
+from chaos.live.conditions import CLEAR, CUT, RETRANSMIT_S, SEGMENT, Line, LinkConditions, Network, segments
 
 BAD = LinkConditions(loss=0.1)
 

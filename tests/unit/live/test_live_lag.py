@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from bootstrap.live_chaos.lag import Lag, lags
+from chaos.live.lag import Lag, lags
 
 
 def written(at: int, seq: int) -> dict[str, Any]:

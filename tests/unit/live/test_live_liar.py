@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from bootstrap.live_chaos.liar import CorruptingNetwork
+from chaos.live.liar import CorruptingNetwork
 from mesh.protocol.events import NetworkEvent, PeerDown
 from wire.ids import PeerId
 from wire.rng import Rng

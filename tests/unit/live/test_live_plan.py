@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from bootstrap.live_chaos import networks
-from bootstrap.live_chaos.networks import LanNetwork, LoopbackNetwork, make_network
-from bootstrap.live_chaos.plans import WORSE, FaultKind, Plan
-from bootstrap.live_chaos.stories import STORIES, make_plan
-from bootstrap.live_chaos.writers import Pace
+from chaos.live import networks
+from chaos.live.named import STORIES, make_plan
+from chaos.live.networks import LanNetwork, LoopbackNetwork, make_network
+from chaos.live.plans import WORSE, FaultKind, Plan
+from chaos.live.writers import Pace
 from tests.support.commands import command
 from wire.errors import UsageError
 

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from bootstrap.live_chaos.conditions import LinkConditions
-from bootstrap.live_chaos.relays import NODE_HOST, RELAY_HOST, Relays, free_port
+from chaos.live.conditions import LinkConditions
+from chaos.live.relays import NODE_HOST, RELAY_HOST, Relays, free_port
 
 QUIET_S = 0.3  # the wait for silence; too short a wait could pass a broken relay, but never fail a good one
 PATIENCE_S = 20.0

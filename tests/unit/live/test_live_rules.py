@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from bootstrap.live_chaos import rules
-from bootstrap.live_chaos.conditions import LinkConditions
+from chaos.live import rules
+from chaos.live.conditions import LinkConditions
 
 HERE = 'iifname "p0" oifname "p2"'
 BACK = 'iifname "p2" oifname "p0"'

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from bootstrap.live_chaos.cluster import LiveCluster
-from bootstrap.live_chaos.own_check import run_check
-from bootstrap.live_chaos.settings import settings_of
-from bootstrap.live_chaos.stories import STORIES, make_plan, scenario_of
-from chaos.runner import run
-from chaos.scenario import Scenario, dump, load
+from chaos.live.cluster import LiveCluster
+from chaos.live.named import STORIES, make_plan, scenario_of
+from chaos.live.settings import settings_of
+from chaos.live.user_check import run_check
+from chaos.scenarios.scenario import Scenario, dump, load
+from chaos.simulator.runner import run
 from tests.support.commands import command
 from tests.support.documents import ROOT
 

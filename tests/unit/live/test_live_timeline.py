@@ -6,11 +6,11 @@ import json
 import re
 from typing import Any
 
-from bootstrap.live_chaos.conditions import LinkConditions
-from bootstrap.live_chaos.timeline import StoryStep, live_page
+from chaos.live.conditions import LinkConditions
+from chaos.live.timeline import StoryStep, live_page
+from chaos.simulator.trace import Kind
 from chaos.timeline import KINDS
 from chaos.timeline.arrows import Fate
-from chaos.trace import Kind
 
 BEGIN = 1_700_000_000_000
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.disk import Crash, SimulatedDisk
+from chaos.simulator.disk import Crash, SimulatedDisk
 from mesh.storage.chunks import FETCHED_GRACE_S, OWN_GRACE_S, UNSETTLED, ChunkStore, MissingChunk, missing
 from wire import cbor
 from wire.errors import DecodeError, DiskFull, StoreError

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.disk import Crash, SimulatedDisk
+from chaos.simulator.disk import Crash, SimulatedDisk
 from mesh.storage.store import Record, Recovered, Store
 from wire.rng import Rng
 

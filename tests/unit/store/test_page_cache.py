@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.disk import Crash, SimulatedDisk
+from chaos.simulator.disk import Crash, SimulatedDisk
 from mesh.storage.store import Doubt, Record, Recovered, Store
 from wire.errors import StoreError
 

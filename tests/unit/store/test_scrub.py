@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.disk import SimulatedDisk
+from chaos.simulator.disk import SimulatedDisk
 from mesh.storage.files import Damage
 from mesh.storage.journal import Record
 from mesh.storage.scrub import PIECE

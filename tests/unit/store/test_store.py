@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from chaos.disk import Crash, SimulatedDisk
+from chaos.simulator.disk import Crash, SimulatedDisk
 from mesh.storage.store import Doubt, Record, Recovered, Store
 from tests.support.store import flip, flip_file
 from wire.errors import DiskFull, StoreError

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.links import DIAL_TIMEOUT
+from chaos.simulator.links import DIAL_TIMEOUT
 from consensus.accusations import Accusation, seal_accusation
 from consensus.blocks import SuspendTx, encode_tx
 from consensus.membership import MemberState

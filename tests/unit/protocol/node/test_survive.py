@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.links import DIAL_TIMEOUT
+from chaos.simulator.links import DIAL_TIMEOUT
 from crdt.owner_log import Flag
 from mesh.protocol.commands import Failure, GetPeers, MemoryGet, MemoryPut, Success
 from mesh.protocol.effects import RecordKind, Send

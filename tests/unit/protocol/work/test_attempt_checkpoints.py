@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from chaos.coding import Lines, host_of
-from chaos.workers import Run
+from chaos.workloads.coding import Lines, host_of
+from chaos.workloads.workers import Run
 from mesh.protocol.agent_io import HISTORY_SHARE, Lack, Mode, Pool, PoolsChanged, Project, RunEnded, RunUsage, Service
 from mesh.protocol.features import Feature
 from mesh.protocol.work.borrower.conversations.rewinding import RewindConversation

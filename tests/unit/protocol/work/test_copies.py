@@ -4,7 +4,7 @@ import dataclasses
 
 import pytest
 
-from chaos.coding import MAINTAINER
+from chaos.workloads.coding import MAINTAINER
 from mesh.protocol.agent_io import DeleteKept
 from mesh.protocol.chunk_io import DeleteChunks
 from mesh.protocol.commands import Leave

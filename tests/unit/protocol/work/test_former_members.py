@@ -3,7 +3,7 @@
 import pytest
 
 from chaos.checkers.departures import kept_for_former_members
-from chaos.coding import MAINTAINER
+from chaos.workloads.coding import MAINTAINER
 from consensus.governance.proposals import Choice
 from mesh.protocol.agent_io import DeleteKept, PoolsChanged
 from mesh.protocol.chunk_io import DeleteChunks

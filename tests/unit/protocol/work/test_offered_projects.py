@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.coding import MAINTAINER
+from chaos.workloads.coding import MAINTAINER
 from mesh.protocol.agent_io import ProjectSeen
 from mesh.protocol.events import Notice
 from mesh.protocol.work.commands import GetAgents, TaskSubmit

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from chaos.listening import heard_in
+from chaos.workloads.dialogue import heard_in
 from mesh.protocol.agent_io import Pool, Reply, RunEnded, RunOutput
 from mesh.protocol.features import Feature
 from mesh.protocol.task_events import Plan, encode

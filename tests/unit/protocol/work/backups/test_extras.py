@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.coding import MAINTAINER
+from chaos.workloads.coding import MAINTAINER
 from mesh.protocol.agent_io import RunUsage
 from mesh.protocol.call_io import ForTask
 from mesh.protocol.outbox import pack

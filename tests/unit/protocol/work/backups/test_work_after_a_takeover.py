@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.coding import MAINTAINER
+from chaos.workloads.coding import MAINTAINER
 from mesh.protocol.agent_io import Mode, PoolsChanged, RunUsage
 from mesh.protocol.commands import GetStatus
 from mesh.protocol.effects import RecordKind

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.coding import CODER
+from chaos.workloads.coding import CODER
 from mesh.protocol.agent_io import Mode, PoolsChanged, ProjectSeen, RunUsage
 from mesh.protocol.call_io import ForTask
 from mesh.protocol.features import Feature

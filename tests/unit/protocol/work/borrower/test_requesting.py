@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.coding import CODER, MAINTAINER
+from chaos.workloads.coding import CODER, MAINTAINER
 from frontends.mcp.tools import Tools
 from mesh.agents.acp.project_tools import ProjectTools
 from mesh.protocol.agent_io import PoolsChanged

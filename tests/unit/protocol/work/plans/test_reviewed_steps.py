@@ -2,7 +2,7 @@
 
 import pytest
 
-from chaos.coding import MAINTAINER
+from chaos.workloads.coding import MAINTAINER
 from mesh.protocol.work.commands import TaskOptions, TaskSay
 from mesh.protocol.work.plan_commands import CancelPlan, PlanStep, RunPlan, ShowPlan
 from mesh.protocol.work.review_commands import AcceptReview, ListReviews, RejectReview, SendReviewBack

@@ -1,0 +1,293 @@
+"""Performs the actions of a scenario, and heals hosts for the liveness phase.
+
+`DEEDS` has one function per action. An action with a duration undoes itself at its end. An action that does not
+apply, such as starting a running host, does nothing, and the summary says why.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Callable, Sequence
+from copy import copy
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from chaos.faults.hostile import HOSTILITY
+from chaos.faults.network import LINK_FAULTS, MILLISECOND, restore, sides
+from chaos.scenarios.actions import (
+    Action,
+    AnyAction,
+    Batch,
+    Clock,
+    Crash,
+    Disk,
+    DiskFault,
+    Lag,
+    Move,
+    Pause,
+    Remove,
+    Start,
+    Stop,
+    Task,
+    Write,
+)
+from chaos.scenarios.roles import LEADER, PATIENCE_MS, ROLES, Vacant, aim
+from chaos.scenarios.scenario import hosts_of
+from chaos.simulator.disk import SimulatedDisk
+from chaos.simulator.host import Host
+from chaos.simulator.observation import leader, lender, obstacle
+from chaos.simulator.trace import Kind
+from chaos.simulator.world import SECOND, World
+from chaos.workloads.bookings import BOOKING
+from chaos.workloads.conversations import CONVERSING
+from chaos.workloads.governance import GOVERNANCE_ACTIONS
+from chaos.workloads.reviews import REVIEWING
+from chaos.workloads.workers import POOL
+from mesh.protocol.commands import MemoryPut, MemoryRemove
+from mesh.protocol.work.commands import MoveAgent, TaskItem, TaskSubmit, TaskSubmitMany
+from mesh.protocol.work.migration.source import Moves
+from mesh.storage.task_archive import MemoryArchive
+
+_USER: tuple[type[Action], ...] = (Write, Remove, Task, Move, *CONVERSING, *REVIEWING, *BOOKING, *GOVERNANCE_ACTIONS)
+_LOOK_MS, _PATIENCE_MS = 50, 10_000  # the poll interval and timeout of waiting for an agent to start work
+
+
+def perform(world: World, action: AnyAction) -> None:
+    """Perform `action` now. Hosts that do not exist yet are skipped."""
+    if any(word in ROLES for word in hosts_of(action)):
+        _aim(world, action, min(world.now + PATIENCE_MS * MILLISECOND, world.scenario.faults_s * SECOND))
+        return
+    if why := obstacle(world, action):
+        world.summary.skip(action, why)
+    if not isinstance(action, _USER):
+        world.performed.append(action)
+        named = sides(action) or " ".join(hosts_of(action))
+        world.trace.note(world.now, "", Kind.FAULT, type(action).__name__.lower(), named)
+    DEEDS[type(action)](world, action)
+
+
+def _aim(world: World, action: AnyAction, until: int) -> None:
+    """Perform an action as soon as hosts have its roles, or give up at the time `until`."""
+    try:
+        aimed = aim(action, list(world.hosts), lambda role: leader(world) if role == LEADER else lender(world))
+    except Vacant as vacant:
+        if world.now + _LOOK_MS * MILLISECOND < until:
+            world.later(_LOOK_MS * MILLISECOND, partial(_aim, world, action, until))
+        else:
+            world.summary.skip(action, str(vacant))
+    else:
+        perform(world, msgspec.structs.replace(aimed, at_ms=world.now // MILLISECOND))
+
+
+def heal(world: World, core: Sequence[Host]) -> None:
+    """Permanently remove all faults from these hosts, their clocks and disks, and the links between them."""
+    for host in core:
+        host.lag = 0
+        world.rules.lies.pop(host.name, None)
+        world.rules.deceivers.pop(host.name, None)
+        host.clocks.mend(world.now)
+        host.disk.failing.clear()
+        host.disk.capacity = host.disk.crash_at = None
+        if host.process is not None:
+            host.process.fuse = None
+        for other in core:
+            if other is not host:
+                restore(world, host, other)
+    for host in core:
+        if host.process is None:
+            world.start(host)
+        elif host.process.paused or host.process.inbox:  # or new events would overtake those that lag
+            host.process.resume()
+
+
+# processes
+
+
+def _crash(world: World, action: Crash) -> None:
+    host = world.hosts.get(action.host)
+    if host is None or host.process is None:
+        return
+    if action.for_ms is not msgspec.UNSET:
+        world.later(action.for_ms * MILLISECOND, partial(world.start, host))
+    if action.steps:
+        host.disk.crash_at = host.disk.calls + action.steps
+        host.process.fuse = action.steps
+        host.leaves = action.leaves
+        return
+    world.crashed(host, f"crashed ({action.leaves})", leaves=action.leaves)
+
+
+def _start(world: World, action: Start) -> None:
+    host = world.hosts.get(action.host)
+    if host is not None:
+        world.start(host)
+
+
+def _stop(world: World, action: Stop) -> None:
+    host = world.hosts.get(action.host)
+    if host is not None:
+        world.stop(host)
+
+
+def _pause(world: World, action: Pause) -> None:
+    host = world.hosts.get(action.host)
+    process = host.process if host is not None else None
+    if process is None or process.paused:
+        return
+    process.paused = True
+    world.trace.note(world.now, action.host, Kind.STATE, "paused", None)
+
+    def resume() -> None:
+        if process.alive and process.paused:
+            world.trace.note(world.now, action.host, Kind.STATE, "resumed", None)
+            process.resume()
+
+    world.later(action.for_ms * MILLISECOND, resume)
+
+
+def _lag(world: World, action: Lag) -> None:
+    host = world.hosts.get(action.host)
+    if host is None:
+        return
+    host.lag = action.ms * MILLISECOND
+
+    def catch_up() -> None:
+        host.lag = 0
+        if host.process is not None and not host.process.paused:
+            host.process.resume()
+
+    world.later(action.for_ms * MILLISECOND, catch_up)
+
+
+# disks and clocks
+
+
+def _disk(world: World, action: Disk) -> None:
+    host = world.hosts.get(action.host)
+    if host is None:
+        return
+    match action.fault:
+        case DiskFault.FULL:
+            host.disk.capacity = host.disk.used()
+            world.later(action.for_ms * MILLISECOND, partial(_end_disk_fault, world, host, action.fault))
+        case DiskFault.FSYNC_ERROR:
+            host.disk.failing["sync"] = errno.EIO
+            world.later(action.for_ms * MILLISECOND, partial(_end_disk_fault, world, host, action.fault))
+        case DiskFault.BIT_ROT:
+            rng = world.rng.split(f"rot/{action.host}/{action.at_ms}")
+            host.rotten = host.disk.rot(rng) is not None or host.rotten
+        case DiskFault.LOST if host.process is None:
+            host.disk, host.robbed = SimulatedDisk(rng=host.disk.rng), True
+            host.archive = MemoryArchive()
+        case DiskFault.ROLLBACK if host.process is None:
+            host.disk, host.robbed = SimulatedDisk.holding(host.image, host.disk.rng), True
+            host.archive = copy(host.archive_image or MemoryArchive())
+        case _:
+            pass
+
+
+def _end_disk_fault(world: World, host: Host, fault: DiskFault) -> None:
+    """End a disk fault, on whichever disk the host has now."""
+    if fault is DiskFault.FULL:
+        host.disk.capacity = None
+    else:
+        host.disk.failing.pop("sync", None)
+    world.trace.note(world.now, host.name, Kind.DISK, "mended", fault)
+
+
+def _clock(world: World, action: Clock) -> None:
+    host = world.hosts.get(action.host)
+    if host is None:
+        return
+    host.clocks.drift(world.now, action.drift_ppm)
+    host.clocks.wall_offset_ms = action.skew_ms
+    host.clocks.frozen_ms = None
+    if action.frozen:
+        host.clocks.freeze(world.now)
+    if host.process is not None:
+        host.process.reschedule()
+    if action.for_ms is not None:
+        world.later(action.for_ms * MILLISECOND, partial(_set_clock, world, host, action))
+
+
+def _set_clock(world: World, host: Host, action: Clock) -> None:
+    """Correct the clock, unless a later action has changed it."""
+    if (host.clocks.wall_offset_ms, host.clocks.drift_ppm) == (action.skew_ms, action.drift_ppm):
+        host.clocks.mend(world.now)
+        if host.process is not None:
+            host.process.reschedule()
+        world.trace.note(world.now, host.name, Kind.FAULT, "clock set", "")
+
+
+# users
+
+
+def _write(world: World, action: Write) -> None:
+    host = world.hosts.get(action.host)
+    if host is not None:
+        text = world.rng.split(f"value/{action.key}/{action.at_ms}").bytes(max(1, action.size // 2)).hex()
+        world.ask_for(action, host, MemoryPut(key=action.key, value=f'"{text}"'.encode()))
+
+
+def _task(world: World, action: Task) -> None:
+    host = world.hosts.get(action.host)
+    if host is not None:
+        given = msgspec.json.encode(action)
+        submit = TaskSubmit(
+            type=POOL.type, input=given, priority=action.priority, swarms=action.targets, budget=action.budget
+        )
+        world.ask_for(action, host, submit)
+
+
+def _batch(world: World, action: Batch) -> None:
+    host = world.hosts.get(action.host)
+    if host is not None:
+        items = (TaskItem(input=msgspec.Raw(msgspec.json.encode(action))),) * action.count
+        submit = TaskSubmitMany(
+            type=POOL.type, items=items, priority=action.priority, swarms=action.targets, budget=action.budget
+        )
+        world.ask_for(action, host, submit)
+
+
+def _move(world: World, action: Move) -> None:
+    host, other = world.hosts.get(action.host), world.hosts.get(action.other or "")
+    if host is None or (other is None and action.other is not None):
+        return
+    working = [] if host.process is None else host.process.node.services.find(Moves).movable()
+    if working:
+        swarm = None if other is None else other.home.owner or other.name
+        world.ask_for(action, host, MoveAgent(agent=working[0], swarm=swarm))
+        return
+    world.summary.skip(action, f"no agent works at {host.name}")
+    if world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
+        world.later(_LOOK_MS * MILLISECOND, partial(_move, world, action))
+
+
+def _remove(world: World, action: Remove) -> None:
+    host = world.hosts.get(action.host)
+    if host is not None:
+        world.ask_for(action, host, MemoryRemove(key=action.key))
+
+
+DEEDS: dict[type[Action], Callable[[World, Any], None]] = {
+    Crash: _crash,
+    Start: _start,
+    Stop: _stop,
+    Pause: _pause,
+    Lag: _lag,
+    **LINK_FAULTS,
+    Disk: _disk,
+    Clock: _clock,
+    **HOSTILITY,
+    Write: _write,
+    Remove: _remove,
+    Task: _task,
+    Batch: _batch,
+    Move: _move,
+    **CONVERSING,
+    **REVIEWING,
+    **BOOKING,
+    **GOVERNANCE_ACTIONS,
+}

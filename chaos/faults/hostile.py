@@ -1,0 +1,86 @@
+"""Performs the hostile actions: a copied home, selective silence, garbage, and Byzantine queens.
+
+A host that does any of these is marked `byzantine` permanently, even after the action ends.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from copy import copy
+from typing import Any
+
+from chaos.faults.byzantine import ByzantineQueen
+from chaos.faults.forged_work import cheat
+from chaos.faults.network import MILLISECOND, cut
+from chaos.scenarios.actions import Action, Cheat, Cut, Deceive, Lie, Silence, Twin
+from chaos.simulator.disk import SimulatedDisk
+from chaos.simulator.host import Host
+from chaos.simulator.world import World
+from consensus.chain import Chain
+
+
+def _twin(world: World, action: Twin) -> None:
+    host = world.hosts.get(action.host)
+    name = f"{action.host}'"
+    if host is None or name in world.hosts:
+        return
+    twin = world.settle_in(host.home, name)
+    twin.disk = SimulatedDisk.holding(host.disk.image(), twin.disk.rng)
+    twin.boots, twin.archive = host.boots, copy(host.archive)
+    twin.byzantine = host.byzantine = True
+    world.start(twin)
+
+
+def _silence(world: World, action: Silence) -> None:
+    host = world.hosts.get(action.host)
+    if host is not None:
+        host.byzantine = True
+        cut(world, Cut(at_ms=0, sources=(action.host,), targets=action.towards, for_ms=action.for_ms, both=False))
+
+
+def _lie(world: World, action: Lie) -> None:
+    host = world.hosts.get(action.host)
+    if host is not None:
+        host.byzantine = True
+        world.rules.lies[host.name] = action.rate
+
+        def stop() -> None:
+            world.rules.lies.pop(action.host, None)
+
+        world.later(action.for_ms * MILLISECOND, stop)
+
+
+def _deceive(world: World, action: Deceive) -> None:
+    host = world.hosts.get(action.host)
+    if host is None:
+        return
+    host.byzantine = True
+    liar = world.rules.deceivers.get(host.name)
+    if liar is None:
+        liar = world.rules.deceivers[host.name] = _byzantine_queen(world, host)
+    liar.lies[action.lie] = action.rate
+
+    def stop() -> None:
+        liar.lies.pop(action.lie, None)
+
+    world.later(action.for_ms * MILLISECOND, stop)
+
+
+def _byzantine_queen(world: World, host: Host) -> ByzantineQueen:
+
+    def chain() -> Chain | None:
+        return None if host.process is None else host.process.node.context.chain
+
+    def wall_ms() -> int:
+        return host.clocks.wall_ms(world.now)
+
+    return ByzantineQueen(host.home.swarm, host.home.queen, world.colony.federation, chain, wall_ms)
+
+
+HOSTILITY: dict[type[Action], Callable[[World, Any], None]] = {
+    Twin: _twin,
+    Silence: _silence,
+    Lie: _lie,
+    Deceive: _deceive,
+    Cheat: cheat,
+}

@@ -1,0 +1,124 @@
+"""Performs the network actions: cuts, full queues, bad links, broken connections and new addresses.
+
+Cuts and clogs on a link are counted, and each is lifted after its own duration. No new fault applies to a link that
+`restore` has healed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, Literal
+
+from chaos.scenarios.actions import Action, AnyAction, Clog, Cut, Hangup, Link, Roam
+from chaos.simulator.host import Host
+from chaos.simulator.links import Conditions
+from chaos.simulator.world import World
+
+MILLISECOND = 1_000
+
+_Direction = tuple[Host, Host, Conditions]  # source, target, and the conditions in that direction
+
+
+def restore(world: World, source: Host, target: Host) -> None:
+    """Permanently remove all faults from the link from `source` to `target`."""
+    link = world.links.conditions(source, target)
+    was_open = link.open
+    _set(link, Conditions())
+    link.cuts, link.clogs, link.healed = 0, 0, True
+    if not was_open:
+        world.links.healed(source, target)
+
+
+def cut(world: World, action: Cut) -> None:
+    """Block traffic from the action's sources to its targets, for its duration."""
+    _close(world, _breakable(world, action.sources, action.targets, action.both), "cuts", action.for_ms)
+
+
+def _clog(world: World, action: Clog) -> None:
+    _close(world, _breakable(world, action.sources, action.targets, both=False), "clogs", action.for_ms)
+
+
+def _close(world: World, directions: Sequence[_Direction], what: Literal["cuts", "clogs"], for_ms: int) -> None:
+    """Add a cut or clog to each link for `for_ms`. A link opens again when its last cut and clog have ended."""
+    for _, _, link in directions:
+        setattr(link, what, getattr(link, what) + 1)
+
+    def lift() -> None:
+        for source, target, link in directions:
+            if left := getattr(link, what):
+                setattr(link, what, left - 1)
+                if link.open:
+                    world.links.healed(source, target)
+
+    world.later(for_ms * MILLISECOND, lift)
+
+
+def _link(world: World, action: Link) -> None:
+    worse = Conditions(
+        delay=action.delay_ms * MILLISECOND,
+        jitter=action.jitter_ms * MILLISECOND,
+        bytes_per_s=action.bytes_per_s,
+        loss=action.loss,
+        corrupt=action.corrupt,
+        duplicate=action.duplicate,
+        reorder=action.reorder,
+    )
+    directions = _breakable(world, action.sources, action.targets, both=True)
+    for _, _, link in directions:
+        _set(link, worse)
+
+    def restore_links() -> None:
+        for _, _, link in directions:
+            _set(link, Conditions())
+
+    world.later(action.for_ms * MILLISECOND, restore_links)
+
+
+def _set(link: Conditions, to: Conditions) -> None:
+    """Copy the delay, bandwidth and error rates of `to` into `link`. Its cuts and clogs are unchanged."""
+    link.delay, link.jitter, link.bytes_per_s = to.delay, to.jitter, to.bytes_per_s
+    link.loss, link.corrupt, link.duplicate, link.reorder = to.loss, to.corrupt, to.duplicate, to.reorder
+
+
+def _hangup(world: World, action: Hangup) -> None:
+    host, other = world.hosts.get(action.host), world.hosts.get(action.other)
+    if host is not None and other is not None:
+        world.links.hang_up(host, other)
+
+
+def _roam(world: World, action: Roam) -> None:
+    host = world.hosts.get(action.host)
+    if host is not None:
+        world.roam(host)
+
+
+def _breakable(world: World, sources: Sequence[str], targets: Sequence[str], both: bool) -> list[_Direction]:
+    """Return the links from the sources to the targets (and back, with `both`) that are not permanently healed."""
+    pairs = [
+        (world.hosts[source], world.hosts[target])
+        for source in sources
+        for target in targets
+        if source != target and source in world.hosts and target in world.hosts
+    ]
+    if both:
+        pairs += [(target, source) for source, target in pairs]
+    directions = [(source, target, world.links.conditions(source, target)) for source, target in pairs]
+    return [link for link in directions if not link[2].healed]
+
+
+def sides(action: AnyAction) -> str:
+    """Describe the hosts and the direction of a network action. Return "" for other actions."""
+    if not isinstance(action, Cut | Clog | Link):
+        return ""
+    one_way = isinstance(action, Clog) or (isinstance(action, Cut) and not action.both)
+    arrow = "->" if one_way else "|"
+    return f"{' '.join(action.sources)} {arrow} {' '.join(action.targets)}"
+
+
+LINK_FAULTS: dict[type[Action], Callable[[World, Any], None]] = {
+    Cut: cut,
+    Clog: _clog,
+    Link: _link,
+    Hangup: _hangup,
+    Roam: _roam,
+}

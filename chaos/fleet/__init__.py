@@ -1,1 +1,0 @@
-"""The simulated fleet: hosts with one secret and empty disks, which must found exactly one federation."""

@@ -1,0 +1,1 @@
+"""Runs many seeds in search of a violation, and shrinks a failing scenario."""

@@ -1,0 +1,44 @@
+"""Runs seeds with a planted bug until a checker catches it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from chaos.canaries import Canary
+from chaos.checkers import ALL, OWN_INVARIANTS, Violation
+from chaos.checkers.one_federation import OneFederation
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.runner import run
+
+MOST_SEEDS = 100
+_WITNESSES = {OWN_INVARIANTS, OneFederation.name, *(checker.name for checker in ALL)}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Catch:
+    """The scenario and violation that caught a canary, and the number of seeds tried."""
+
+    seeds: int
+    scenario: Scenario
+    violation: Violation
+
+
+def hunt(canary: Canary) -> Catch | None:
+    """Run seeds until a checker reports a violation. Return None if none does."""
+    for seed in range(1, MOST_SEEDS + 1):
+        scenario = canary.scenario(seed)
+        if scenario is None:
+            continue
+        violation = noticed(canary, scenario)
+        if violation is not None:
+            return Catch(seeds=seed, scenario=scenario, violation=violation)
+    return None
+
+
+def noticed(canary: Canary, scenario: Scenario) -> Violation | None:
+    """Run `scenario` with the canary, and return the violation that a checker reports.
+
+    An unexpected exception does not count: the canary may no longer match the node's code.
+    """
+    violation = run(scenario, rules=canary.rules).violation
+    return violation if violation is not None and violation.checker in _WITNESSES else None

@@ -1,0 +1,324 @@
+"""Controls the swarms, writers and network of a live run, and collects the evidence.
+
+A player calls its steps, such as `form`, `end`, `set_links` and `agree`. A step that waits in vain raises `Stuck`.
+That ends the run, but the checks still run.
+"""
+
+from __future__ import annotations
+
+import signal
+import time
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from bootstrap.home.config import read_fields, render_config
+from chaos.live.checks import Evidence, Finding, Sighting, Status, caught
+from chaos.live.conditions import LinkConditions
+from chaos.live.networks import FaultyNetwork
+from chaos.live.settings import SHARED, built_in_pool, merged
+from chaos.live.submitters import Submitter
+from chaos.live.swarm import INVITES, LIAR, Swarm
+from chaos.live.timeline import StoryStep
+from chaos.live.user_traces import lines_of
+from chaos.live.writers import Writer
+from wire.errors import ZenmeshError
+
+PATIENCE_S = 90.0  # the timeout of every wait; many nodes on a small machine are slow
+POLL_S = 0.1
+
+Tell = Callable[[str], None]
+
+
+class Stuck(ZenmeshError):
+    """A condition that the run waited for did not come true."""
+
+
+class LiveCluster:
+    """The swarms of a live run, each a real process. `tell` is called with a description of each step."""
+
+    def __init__(self, names: Sequence[str], ground: FaultyNetwork, directory: Path, tell: Tell) -> None:
+        self.shared = directory / "shared"  # for the scenario's agents and its check
+        self.swarms = [Swarm(name, directory / name, environment={SHARED: str(self.shared)}) for name in names]
+        self.paused: set[str] = set()
+        self.writers: list[Writer] = []
+        self.evidence = Evidence(swarms=names)
+        self._network = ground
+        self._directory = directory
+        self._tell = tell
+        self.submitters: list[Submitter] = []
+        self._began_writing: float | None = None
+        self._began_working: float | None = None
+        self.deeds: list[StoryStep] = []
+
+    def swarm(self, name: str) -> Swarm:
+        return self.swarms[self.evidence.swarms.index(name)]
+
+    # forming and load
+
+    def form(self, agents: int = 0, settings: Mapping[str, Mapping[str, Any]] | None = None) -> None:
+        """Create the homes and the federation, and wait until all swarms agree and vote, and their agents are ready.
+
+        Each swarm lends `agents` built-in agents, unless its `settings`, the fields of its config.toml, name pools.
+        """
+        self.say(f"{len(self.swarms)} swarms make their homes and meet on {self._network.name}")
+        self.shared.mkdir()
+        first, *others = self.swarms
+        for number, swarm in enumerate(self.swarms):
+            swarm.zenmesh("init", "--swarm", swarm.name, "--project", "chaos")
+            config = swarm.path / "config.toml"
+            changes = {"agents": [built_in_pool(agents)] if agents else [], **(settings or {}).get(swarm.name, {})}
+            config.write_text(render_config(merged(read_fields(config), changes)), "utf-8")
+            self._network.settle(number, swarm)
+            swarm.arguments += ("--trace", str(self.trace_file(swarm.name)))
+            swarm.launch = self._network.launch(number)
+        first.zenmesh("federation", "create", "--name", "chaos", *INVITES)
+        self._start(first)
+        self.until(lambda looks: all(map(_operational, looks.values())), f"{first.name} runs", [first])
+        for swarm in others:
+            swarm.zenmesh("join", first.call("invite")["ticket"])
+            self._start(swarm)
+        self.agree()
+        self.until(lambda looks: not any(map(_has_learner, looks.values())), "all swarms have a vote")
+        self.until(lambda looks: all(map(_has_its_agents, self.swarms)), "all agents are ready")
+
+    def write(self, pause_s: float) -> None:
+        """Start a writer for each swarm. Each writes one value every `pause_s`."""
+        self.say(f"every swarm writes {60 / pause_s:.0f} times a minute")
+        self.writers = [Writer(swarm, pause_s) for swarm in self.swarms]
+        self._began_writing = time.monotonic()
+        for writer in self.writers:
+            writer.start()
+
+    def work(self, pause_s: float) -> None:
+        """Start a submitter for every second swarm. Each submits a task every `pause_s`."""
+        self.say(f"every second swarm has {60 / pause_s:.0f} tasks a minute for the agents of all")
+        self.submitters = [Submitter(swarm, pause_s) for swarm in self.swarms[::2]]
+        self._began_working = time.monotonic()
+        for submitter in self.submitters:
+            submitter.start()
+
+    def finish_working(self) -> None:
+        """Stop submitting tasks, and wait until the accepted tasks have ended."""
+        if self._began_working is not None:
+            self.evidence.working_s = time.monotonic() - self._began_working
+            self._began_working = None
+            for submitter in self.submitters:
+                submitter.stop()
+            for submitter in self.submitters:
+                submitter.finish(PATIENCE_S)
+
+    def wait_for_writes(self, each: int) -> None:
+        """Wait until every swarm has acknowledged `each` more writes."""
+        for writer in self.writers:
+            if not writer.wait_for(each, PATIENCE_S):
+                raise Stuck(f"no {each} writes were acknowledged within {PATIENCE_S:.0f} s by {writer.name}")
+
+    # faults
+
+    def start(self, swarm: Swarm) -> None:
+        """Start a node again, with the state on its disk."""
+        self.say(f"{swarm.name} starts again", started=(swarm.name,))
+        swarm.start()
+
+    def end(self, swarm: Swarm, how: signal.Signals) -> None:
+        """End a node with SIGKILL or SIGTERM."""
+        done = "is killed (kill -9)" if how is signal.SIGKILL else "is stopped (SIGTERM)"
+        self.say(f"{swarm.name} {done}", killed=(swarm.name,))
+        self.paused.discard(swarm.name)
+        swarm.end(how)
+
+    def freeze(self, swarm: Swarm) -> None:
+        """Stop a node with SIGSTOP. Its connections stay open, and its agents go on."""
+        self.say(f"{swarm.name} hangs (SIGSTOP)", paused=(swarm.name,))
+        self.paused.add(swarm.name)
+        swarm.send(signal.SIGSTOP)
+
+    def resume(self, swarm: Swarm) -> None:
+        self.say(f"{swarm.name} goes on (SIGCONT)", resumed=(swarm.name,))
+        self.paused.discard(swarm.name)
+        swarm.send(signal.SIGCONT)
+
+    def set_links(self, links: Mapping[tuple[str, str], LinkConditions]) -> None:
+        """Set the conditions from each source to each target. All other links become clear."""
+        number = self.evidence.swarms.index
+        self._network.set_links({(number(one), number(other)): way for (one, other), way in links.items()})
+
+    def heal(self) -> None:
+        """Make all links clear."""
+        self.say("all links are repaired", healed=True)
+        self._network.heal()
+
+    def lacks(self, way: LinkConditions) -> str:
+        """Return why this network cannot provide these conditions, or "" if it can."""
+        return self._network.lacks(way)
+
+    def leave_out(self, deeds: Mapping[str, str]) -> None:
+        """Report the actions that are skipped, and why."""
+        self.evidence.left_out = [f"{deed}: {why}" for deed, why in deeds.items()]
+        for text in self.evidence.left_out:
+            self.say(f"left out on {self._network.name}: {text}")
+
+    def find_neighbours(self, lans: Sequence[Sequence[int]]) -> None:
+        """Wait until mDNS on each LAN shows exactly that LAN's swarms. A swarm of another LAN is an error."""
+        for number, lan in enumerate(lans, 1):
+            names = {self.swarms[member].name for member in lan}
+            self.say(f"LAN {number}: {' '.join(sorted(names))}")
+            end = time.monotonic() + PATIENCE_S
+            while (found := self.swarms[lan[0]].discover()) != names:
+                if found - names or time.monotonic() > end:
+                    raise Stuck(f"on LAN {number} mDNS shows {sorted(found)} and not {sorted(names)}")
+        self.say("on each LAN mDNS shows the swarms that are there, and no others")
+
+    def corrupt(self, number: int) -> None:
+        """Restart a swarm as a Byzantine node that corrupts its messages. It is exempt from the checks."""
+        swarm = self.swarms[number]
+        self.evidence.hostile = (*self.evidence.hostile, swarm.name)
+        self.say(
+            f"{swarm.name} turns hostile: three in ten of its messages are lies",
+            lies=swarm.name,
+            killed=(swarm.name,),
+        )
+        self.paused.discard(swarm.name)
+        swarm.end(signal.SIGTERM)
+        swarm.command = LIAR
+        self._start(swarm)
+
+    def wait_for_blame(self) -> None:
+        """Wait until every honest node has penalized every Byzantine swarm."""
+        self.until(lambda looks: not self._uncaught(looks), "every honest node has caught the liar", self.honest)
+
+    def agree(self) -> None:
+        """Wait until all honest nodes are operational, are linked to each other, and hold the same state."""
+        honest = [swarm.name for swarm in self.honest]
+        self.until(lambda looks: _agreed(looks, honest, len(self.swarms)), "all nodes have converged", self.honest)
+        self.say(f"everyone{' honest' if self.evidence.hostile else ''} is operational and has converged")
+
+    @property
+    def honest(self) -> list[Swarm]:
+        return [swarm for swarm in self.swarms if swarm.name not in self.evidence.hostile]
+
+    @property
+    def awake(self) -> list[Swarm]:
+        """The swarms that are neither down nor paused."""
+        return [swarm for swarm in self.swarms if swarm.process is not None and swarm.name not in self.paused]
+
+    def finish_writing(self) -> None:
+        """Stop the writers, after their current writes have been answered."""
+        for writer in self.writers:
+            writer.stop()
+        if self._began_writing is not None:
+            self.evidence.writing_s = time.monotonic() - self._began_writing
+            self._began_writing = None
+
+    # observing
+
+    def say(self, text: str, **deed: Any) -> None:
+        """Record and print one step. `deed` holds fields of `StoryStep`."""
+        self._did(text, **deed)
+        self._tell(text)
+
+    def _did(self, text: str, **deed: Any) -> None:
+        self.deeds.append(StoryStep(wall_ms=time.time_ns() // 1_000_000, text=text, **deed))
+
+    def _start(self, swarm: Swarm) -> None:
+        self._did(f"{swarm.name} starts", started=(swarm.name,))
+        swarm.start()
+
+    def look(self, swarms: Sequence[Swarm] | None = None) -> dict[str, Status]:
+        """Return the status of each swarm that answers, and record it as evidence."""
+        looks: dict[str, Status] = {}
+        for swarm in swarms or self.swarms:
+            if swarm in self.awake and (status := swarm.ask("status")):
+                looks[swarm.name] = status
+                self.evidence.sightings.append(Sighting(swarm=swarm.name, status=status))
+        return looks
+
+    def until(
+        self, holds: Callable[[Mapping[str, Status]], bool], what: str, swarms: Sequence[Swarm] | None = None
+    ) -> None:
+        """Wait until all `swarms` answer and `holds` is true of their statuses. Raises Stuck."""
+        asked = swarms or self.swarms
+        end = time.monotonic() + PATIENCE_S
+        while len(looks := self.look(asked)) < len(asked) or not holds(looks):
+            ended = [f"{name} {what}" for name, what in self._ended()]
+            if ended or time.monotonic() > end:
+                raise Stuck(
+                    f"waited for: {what}; " + (", ".join(ended) or f"it did not happen within {PATIENCE_S:.0f} s")
+                )
+            time.sleep(POLL_S)
+
+    def close(self, stuck: str | None) -> Evidence:
+        """Stop the writers, collect the final state, end all processes, and return the evidence."""
+        self.finish_writing()
+        self.finish_working()
+        self.evidence.stuck = [] if stuck is None else [("", stuck)]
+        self.evidence.ended = self._ended()
+        self.evidence.final = self.look()
+        self.evidence.tasks = [*self.evidence.tasks, *(task for one in self.submitters for task in one.tasks)]
+        self.evidence.worked = [key for swarm in self.swarms for key in swarm.worked()]
+        self.evidence.written = [
+            *self.evidence.written,
+            *(write for one in self.writers for write in one.acknowledged),
+        ]
+        keys = sorted({write.key for write in self.evidence.written})
+        self.evidence.read = {
+            swarm.name: {key: swarm.ask("memory/get", key=key).get("values", {}) for key in keys}
+            for swarm in self.swarms
+            if swarm.name in self.evidence.final
+        }
+        self.end_all()
+        files = {name: self.trace_file(name) for name in self.evidence.swarms}
+        self.evidence.traced = {name: list(lines_of(file)) if file.exists() else [] for name, file in files.items()}
+        return self.evidence
+
+    def end_all(self) -> None:
+        """End every process; safe to call twice."""
+        for writer in self.writers:
+            writer.stop()
+        for submitter in self.submitters:
+            submitter.stop()
+            submitter.finish(0.0)
+        for swarm in self.swarms:
+            if swarm.process is not None:
+                swarm.process.terminate()
+        for swarm in self.swarms:
+            swarm.end(signal.SIGTERM)
+
+    def trace_file(self, name: str) -> Path:
+        return self._directory / f"{name}.trace"
+
+    def _uncaught(self, looks: Mapping[str, Status]) -> list[str]:
+        """Return the nodes in `looks` that have not penalized every hostile swarm yet."""
+        hostile = set(self.evidence.hostile)
+        return [name for name, look in looks.items() if hostile - caught(look)]
+
+    def _ended(self) -> list[Finding]:
+        ended = [(swarm.name, swarm.process.poll()) for swarm in self.honest if swarm.process is not None]
+        return [(name, f"ended with exit code {code}") for name, code in ended if code is not None]
+
+
+def _operational(look: Status) -> bool:
+    return bool(look["lifecycle"] == "OPERATIONAL")
+
+
+def _has_learner(look: Status) -> bool:
+    """Return True while a new member waits for its vote. That block can change the leader."""
+    return any(row["state"] == "LEARNER" for row in look["members"])
+
+
+def _has_its_agents(swarm: Swarm) -> bool:
+    """Return True if all agents of a swarm are ready. Raises Stuck if one cannot start."""
+    rows = swarm.ask("agents").get("agents")
+    for row in rows or ():
+        if row.get("problem"):
+            raise Stuck(f"the agent {row['agent']} of {swarm.name} does not start: {row['problem']}")
+    return rows is not None and all(row["state"] != "starting" for row in rows)
+
+
+def _agreed(looks: Mapping[str, Status], honest: Sequence[str], count: int) -> bool:
+    same = {(status["state_root"], status["height"], status["lifecycle"]) for status in looks.values()}
+    rows = [row for look in looks.values() for row in look["members"]]
+    linked = all(row["connected"] for row in rows if row["swarm"] in honest)
+    full = all(len(look["members"]) == count for look in looks.values())
+    return linked and full and len(same) == 1 and next(iter(same))[2] == "OPERATIONAL"

@@ -1,0 +1,147 @@
+"""Forwards one connection through a relay, under the current conditions of its link.
+
+    source ──► reader ──► queue, with the time of arrival ──► sender ──► sink
+                 └────────── over a clear link ─────────────────────────►
+
+Each direction has two threads, so that delayed data does not block reading. If the link is clear and the queue is
+empty, the reader forwards directly, so that relays do not slow a busy federation. All threads read the current
+conditions from one `Board`. When the conditions change, waiting data is released under the new ones.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import queue
+import socket
+import struct
+import threading
+import time
+from random import Random
+
+from chaos.live.conditions import CLEAR, Line, LinkConditions, Network, segments
+
+CHUNK = 1 << 14
+MOST_CHUNKS = 128  # queued per direction; beyond that the sender gets backpressure
+_RESET = struct.pack("ii", 1, 0)  # SO_LINGER: close with a reset
+
+Queue = queue.Queue[tuple[bytes, float]]  # data, and its time of arrival
+
+
+class Board:
+    """The current network conditions, shared between threads."""
+
+    def __init__(self) -> None:
+        self._network = Network()
+        self._changed = threading.Condition()
+        self._is_closed = False
+
+    def show(self, network: Network) -> None:
+        """Set new conditions and wake the waiting threads."""
+        with self._changed:
+            self._network = network
+            self._changed.notify_all()
+
+    @property
+    def network(self) -> Network:
+        return self._network
+
+    def close(self) -> None:
+        """End all current and future waits."""
+        with self._changed:
+            self._is_closed = True
+            self._changed.notify_all()
+
+    def wait_open(self, one: int, other: int) -> LinkConditions:
+        """Wait until the link between two nodes is open, and return its conditions."""
+        with self._changed:
+            self._changed.wait_for(lambda: self._is_closed or self._network.between(one, other).is_open)
+            return CLEAR if self._is_closed else self._network.between(one, other)
+
+    def hold(self, one: int, other: int, way: LinkConditions, seconds: float) -> None:
+        """Wait for `seconds`, or until the link's conditions differ from `way`."""
+        with self._changed:
+            self._changed.wait_for(
+                lambda: self._is_closed or self._network.between(one, other) != way, max(0.0, seconds)
+            )
+
+
+class Link:
+    """Joins a dialer's connection to a connection to its target."""
+
+    def __init__(self, board: Board, dialer: tuple[int, socket.socket], target: tuple[int, socket.socket]) -> None:
+        self._board = board
+        self._ends = (dialer[1], target[1])
+        self._was_reset = False
+        self._directions = ((dialer, target), (target, dialer))
+
+    def carry(self) -> None:
+        """Forward bytes both ways until an end closes or the link resets. Both ends are then shut down."""
+        threads = []
+        for (one, source), (other, sink) in self._directions:
+            under_way: Queue = queue.Queue(MOST_CHUNKS)
+            for task in (functools.partial(self._read, source), self._send):
+                threads.append(threading.Thread(target=task, args=(under_way, sink, one, other), daemon=True))
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+
+    def _read(self, source: socket.socket, under_way: Queue, sink: socket.socket, one: int, other: int) -> None:
+        """Read from the source. EOF (b"") always goes through the queue, so that the sending thread sees it."""
+        data = b"begin"
+        while data:
+            try:
+                data = source.recv(CHUNK)
+            except OSError:
+                data = b""
+            if data and not under_way.unfinished_tasks and self._board.network.between(one, other) == CLEAR:
+                self._let_out(data, sink)
+            else:
+                under_way.put((data, time.monotonic()))
+
+    def _send(self, under_way: Queue, sink: socket.socket, one: int, other: int) -> None:
+        """Send the queued data when it is due, and then EOF."""
+        random = Random()
+        line, way = Line(random), CLEAR
+        data = b"begin"
+        while data:
+            data, arrived = under_way.get()
+            for segment in segments(data, self._board.network.between(one, other)):
+                if self._was_reset:
+                    break
+                before, way = way, self._board.wait_open(one, other)
+                if way != before:
+                    line = Line(random)
+                due = line.due(len(segment), arrived, way)
+                if due is None:
+                    self._reset()
+                    break
+                self._board.hold(one, other, way, due - time.monotonic())
+                self._board.wait_open(one, other)
+                self._let_out(segment, sink)
+            under_way.task_done()
+        self._hang_up()
+
+    def _let_out(self, segment: bytes, sink: socket.socket) -> None:
+        try:
+            sink.sendall(segment)
+        except OSError:
+            self._hang_up()  # the reader threads then get EOF and end
+
+    def _hang_up(self) -> None:
+        if not self._was_reset:
+            self._shut(socket.SHUT_RDWR)
+
+    def _reset(self) -> None:
+        """Break the connection. The threads read EOF and end, and closing the sockets then sends a reset."""
+        self._was_reset = True
+        for end in self._ends:
+            with contextlib.suppress(OSError):
+                end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
+        self._shut(socket.SHUT_RD)
+
+    def _shut(self, how: int) -> None:
+        for end in self._ends:
+            with contextlib.suppress(OSError):
+                end.shutdown(how)

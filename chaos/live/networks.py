@@ -1,0 +1,128 @@
+"""The networks of a live run: LANs of network namespaces or, without root, loopback with relays.
+
+| network | cuts, loss and bandwidth limits | delay | how nodes find each other | needs |
+|---|---|---|---|---|
+| `LanNetwork` | nftables drops the frames | none | tickets, mDNS, announcements | root, `ip`, `nft` |
+| `LoopbackNetwork` | relays hold the bytes, or reset connections | relays | tickets, announcements | nothing |
+"""
+
+from __future__ import annotations
+
+import functools
+import subprocess
+from collections.abc import Collection, Sequence
+from typing import Any, Protocol
+
+from chaos.live.conditions import LinkConditions, Links
+from chaos.live.lans import Lans
+from chaos.live.netns import missing, sweep
+from chaos.live.relays import Relays
+from chaos.live.swarm import Launch, Swarm
+from wire.errors import Unavailable, UsageError
+
+
+class FaultyNetwork(Protocol):
+    """A network that can be partitioned and degraded. Swarms are identified by number."""
+
+    name: str
+
+    def lacks(self, way: LinkConditions) -> str:
+        """Return why this network cannot provide these conditions, or "" if it can."""
+
+    def settle(self, number: int, swarm: Swarm) -> None:
+        """Configure the new home of swarm `number` for this network."""
+
+    def launch(self, number: int) -> Launch:
+        """Return the function that starts the node of swarm `number`."""
+
+    def partition(self, *groups: Sequence[int]) -> None:
+        """Partition the network into groups."""
+
+    def worsen(self, nodes: Collection[int], way: LinkConditions) -> None:
+        """Apply the conditions `way` to all links of these swarms, replacing any earlier degradation."""
+
+    def set_links(self, links: Links) -> None:
+        """Set the conditions of these links, replacing any earlier degradation."""
+
+    def heal(self) -> None:
+        """End the partition and all degradation."""
+
+    def close(self) -> None:
+        """Release all resources."""
+
+
+def make_network(count: int, *, root: bool | None, lans: Sequence[Sequence[int]] = ()) -> FaultyNetwork:
+    """Use namespaces if they are available, else loopback. `root=True` requires namespaces; False forces loopback.
+
+    Raises:
+        Unavailable: namespaces are required and not available.
+        UsageError: several `lans` are required, and namespaces are not available.
+    """
+    reason = "--no-root was given" if root is False else missing()
+    if lans and reason is not None:
+        raise UsageError(
+            f"several LANs need network namespaces, as loopback has only itself, and there are none: {reason}; "
+            f"run it as root, with the commands ip and nft installed and without --no-root"
+        )
+    if root and reason is not None:
+        raise Unavailable(f"no network namespaces: {reason}")
+    if reason is not None:
+        return LoopbackNetwork(count)
+    sweep()
+    return LanNetwork(lans or [range(count)])
+
+
+class LanNetwork:
+    """A namespace per swarm, on one LAN or on several that a router joins."""
+
+    name = "network namespaces"
+
+    def __init__(self, lans: Sequence[Sequence[int]]) -> None:
+        self._lans = Lans(lans)
+        self._lans.__enter__()
+        self.partition, self.worsen, self.heal = self._lans.partition, self._lans.worsen, self._lans.heal
+        self.set_links, self.close = self._lans.set_links, self._lans.close
+
+    def lacks(self, way: LinkConditions) -> str:
+        """Return a reason if the conditions include a delay, else "". nftables can only drop frames."""
+        return "nothing there delays frames (use --no-root)" if way.delay_ms or way.jitter_ms else ""
+
+    def settle(self, number: int, swarm: Swarm) -> None:
+        """Enable mDNS. Each namespace has its own default port."""
+        swarm.arguments += ("--mdns",)
+
+    def launch(self, number: int) -> Launch:
+        return functools.partial(self._lans.exec, number)
+
+
+class LoopbackNetwork:
+    """All nodes on loopback, each behind its own relay."""
+
+    name = "loopback relays"
+
+    def __init__(self, count: int) -> None:
+        self._relays = Relays(count)
+        self.partition, self.worsen, self.heal = self._relays.partition, self._relays.worsen, self._relays.heal
+        self.set_links, self.close = self._relays.set_links, self._relays.close
+
+    def lacks(self, way: LinkConditions) -> str:
+        return ""
+
+    def settle(self, number: int, swarm: Swarm) -> None:
+        """Make the node listen behind its relay and announce the relay's address."""
+        config = swarm.path / "config.toml"
+        text = config.read_text("utf-8")
+        assert "\nannounce = []\n" in text, "a fresh home announces nothing"
+        announced = f'\nannounce = ["{self._relays.announce(number)}"]\n'
+        config.write_text(text.replace("\nannounce = []\n", announced), "utf-8")
+        swarm.arguments += ("--no-mdns", "--listen", self._relays.listen(number))
+
+    def launch(self, number: int) -> Launch:
+        """Return a function that starts the node and registers its process id with the relays."""
+
+        def start(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
+            process: subprocess.Popen[bytes] = subprocess.Popen(command, **options)
+            self._relays.pids[number] = process.pid
+            return process
+
+        return start

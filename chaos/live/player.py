@@ -1,0 +1,261 @@
+"""Plays a scenario on a live cluster: its actions at their times, and then the liveness phase.
+
+One thread injects all faults, and asks the nodes for their status in between. A fault with a duration schedules its
+own end. At `faults_s` every fault ends, and all nodes must converge.
+"""
+
+from __future__ import annotations
+
+import sched
+import signal
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing
+from typing import Any
+
+from msgspec import UNSET
+
+from chaos.faults.network import sides
+from chaos.live import worker
+from chaos.live.cluster import POLL_S, LiveCluster
+from chaos.live.conditions import CUT, LinkConditions
+from chaos.live.swarm import Swarm
+from chaos.live.users import REQUESTS, NoEffect, Users
+from chaos.scenarios.actions import (
+    Action,
+    AnyAction,
+    Clog,
+    Crash,
+    Cut,
+    Lie,
+    Link,
+    Pause,
+    Propose,
+    Silence,
+    Start,
+    Stop,
+)
+from chaos.scenarios.roles import LEADER, PATIENCE_MS, ROLES, Vacant, agreed_leader, aim
+from chaos.scenarios.scenario import Scenario, hosts_of
+from chaos.scenarios.summary import NO_LINK, TOO_LATE, Summary
+
+LOOK_S = 1.0  # between two looks at all nodes
+
+Pairs = list[tuple[str, str]]  # the source and the target of each link
+
+
+class Player:
+    """Plays one scenario on a federation that has formed."""
+
+    def __init__(self, cluster: LiveCluster, scenario: Scenario, summary: Summary) -> None:
+        self._cluster = cluster
+        self._scenario = scenario
+        self._summary = summary
+        self._users = Users(cluster, scenario, summary)
+        self._began = time.monotonic()
+        self._agenda = sched.scheduler(self._now, time.sleep)
+        self._bad_links: list[tuple[Pairs, LinkConditions]] = []
+
+    def play(self) -> None:
+        """Play the faults and the liveness phase. Raises Stuck."""
+        with closing(self._users):
+            self._schedule()
+            self._load()
+            self._agenda.run()
+            self._settle()
+
+    def _now(self) -> float:
+        return time.monotonic() - self._began
+
+    def _schedule(self) -> None:
+        left_out = {}
+        for action in self._scenario.actions:
+            if why := self._lacks(action):
+                left_out[f"{action.__struct_config__.tag} at {action.at_ms} ms"] = why
+                self._summary.skip(action, why)
+            elif action.at_ms >= self._scenario.faults_s * 1_000:
+                self._summary.skip(action, TOO_LATE)
+            else:
+                self._agenda.enterabs(action.at_ms / 1_000, 1, self._perform, (action,))
+        self._cluster.leave_out(left_out)
+        self._agenda.enterabs(0, 0, self._watch)
+        self._agenda.enterabs(self._scenario.faults_s, 2, lambda: None)
+
+    def _later(self, seconds: float, step: Callable[..., None], *arguments: object) -> bool:
+        """Schedule a step, unless the faults end before it. Return True if it is scheduled."""
+        if in_time := self._now() + seconds < self._scenario.faults_s:
+            self._agenda.enter(seconds, 0, step, arguments)
+        return in_time
+
+    def _lacks(self, action: AnyAction) -> str:
+        """Return why this run cannot perform an action, or ""."""
+        if type(action) not in (*_FAULTS, *REQUESTS) or not {*hosts_of(action)} <= {*self._scenario.hosts, *ROLES}:
+            return "only a simulated run can do it"
+        if isinstance(action, Propose) and action.action in ("admit", "expel"):
+            return "the members of a live run stay the same"
+        return self._cluster.lacks(_conditions(action)) if isinstance(action, Link) else ""
+
+    def _load(self) -> None:
+        hosts = self._scenario.hosts
+        if self._scenario.writes_per_minute:
+            self._cluster.write(60 * len(hosts) / self._scenario.writes_per_minute)
+        if self._scenario.tasks_per_minute:
+            self._cluster.work(60 * len(hosts[::2]) / self._scenario.tasks_per_minute)
+
+    def _perform(self, action: AnyAction) -> None:
+        try:
+            aimed: Any = aim(action, self._scenario.hosts, self._holder)
+            if type(aimed) in REQUESTS:
+                self._users.begin(aimed)
+            else:
+                _FAULTS[type(aimed)](self, aimed)
+        except Vacant as vacant:
+            waits = self._now() * 1_000 < action.at_ms + PATIENCE_MS
+            if not (waits and self._later(POLL_S, self._perform, action)):
+                self._summary.skip(action, str(vacant))
+        except NoEffect as error:
+            self._summary.skip(action, str(error))
+
+    def _settle(self) -> None:
+        cluster = self._cluster
+        if self._bad_links:
+            cluster.heal()
+        for swarm in cluster.swarms:
+            if swarm.process is None:
+                cluster.start(swarm)
+            elif swarm.name in cluster.paused:
+                cluster.resume(swarm)
+        cluster.wait_for_writes(1)
+        cluster.wait_for_blame()
+        self._users.finish()
+        cluster.finish_working()
+        cluster.finish_writing()
+        cluster.agree()
+        self._leader()
+
+    # roles
+
+    def _watch(self) -> None:
+        self._leader()
+        self._later(LOOK_S, self._watch)
+
+    def _holder(self, role: str) -> str | None:
+        return self._leader() if role == LEADER else min(self._running(), default=(0, 0, None))[2]
+
+    def _leader(self) -> str | None:
+        """Look at all nodes, and return the leader that most of them name."""
+        named = (status["consensus"]["leader"] for status in self._cluster.look().values() if status.get("consensus"))
+        leader = agreed_leader(named, self._scenario.swarms)
+        self._summary.leads(round(self._now() * 1_000), leader)
+        return leader
+
+    def _running(self) -> Iterator[tuple[tuple[bool, bool], int, str]]:
+        """Yield the rank, age and lender of each running task. The scenario's own come first, then lent ones.
+
+        A borrower does not see at once that a lender has died, so the lender must confirm that its agent works.
+        """
+        awake = {swarm.name: swarm for swarm in self._cluster.awake}
+        agents = (row for swarm in awake.values() for row in swarm.ask("agents").get("agents", ()))
+        busy = {(row["swarm"], row["agent"]) for row in agents if row["state"] == "busy"}
+        for name, swarm in awake.items():
+            for row in swarm.ask("task/list", state="RUNNING", results=False).get("tasks", ()):
+                if (row["swarm"], row["agent"]) in busy:
+                    yield (row["type"] == worker.TYPE, row["swarm"] == name), row["submitted_ms"], row["swarm"]
+
+    # processes
+
+    def _up(self, host: str) -> Swarm:
+        swarm = self._cluster.swarm(host)
+        if swarm.process is None:
+            raise NoEffect(f"{host} is down")
+        return swarm
+
+    def _crash(self, action: Crash) -> None:
+        swarm = self._up(action.host)
+        self._cluster.end(swarm, signal.SIGKILL)
+        if action.for_ms is not UNSET:
+            self._later(action.for_ms / 1_000, self._restart, swarm)
+
+    def _restart(self, swarm: Swarm) -> None:
+        if swarm.process is None:
+            self._cluster.start(swarm)
+
+    def _stop(self, action: Stop) -> None:
+        self._cluster.end(self._up(action.host), signal.SIGTERM)
+
+    def _start(self, action: Start) -> None:
+        swarm = self._cluster.swarm(action.host)
+        if swarm.process is not None:
+            raise NoEffect(f"{action.host} is running")
+        self._cluster.start(swarm)
+
+    def _pause(self, action: Pause) -> None:
+        swarm = self._up(action.host)
+        if swarm.name in self._cluster.paused:
+            raise NoEffect(f"{action.host} is paused")
+        self._cluster.freeze(swarm)
+        self._later(action.for_ms / 1_000, self._resume, swarm, swarm.process)
+
+    def _resume(self, swarm: Swarm, process: object) -> None:
+        if swarm.process is process:
+            self._cluster.resume(swarm)
+
+    def _lie(self, action: Lie) -> None:
+        if action.host in self._cluster.evidence.hostile:
+            raise NoEffect(f"{action.host} lies already")
+        self._cluster.corrupt(self._scenario.hosts.index(action.host))
+
+    # links
+
+    def _cut(self, action: Cut | Clog) -> None:
+        both = isinstance(action, Cut) and action.both
+        self._spoil(action, both, f"cut: {sides(action)}", cut=(action.sources, action.targets))
+
+    def _silence(self, action: Silence) -> None:
+        self._cut(Clog(at_ms=action.at_ms, sources=(action.host,), targets=action.towards, for_ms=action.for_ms))
+
+    def _link(self, action: Link) -> None:
+        way = _conditions(action)
+        self._spoil(action, True, f"bad links: {sides(action)}, {way}", worse=action.sources, way=way)
+
+    def _spoil(self, action: Cut | Clog | Link, both: bool, text: str, **step: Any) -> None:
+        """Cut or degrade the links of an action for its duration. `step` has fields of `StoryStep`."""
+        pairs = [(source, target) for source in action.sources for target in action.targets if source != target]
+        if not pairs:
+            raise NoEffect(NO_LINK)
+        fault = pairs + [(target, source) for source, target in pairs if both], step.get("way", CUT)
+        self._cluster.say(text, **step)
+        self._bad_links.append(fault)
+        self._show_links()
+        self._later(action.for_ms / 1_000, self._repair, fault, f"repaired: {sides(action)}")
+
+    def _repair(self, fault: tuple[Pairs, LinkConditions], text: str) -> None:
+        self._bad_links.remove(fault)
+        self._cluster.say(text, healed=not self._bad_links)
+        self._show_links()
+
+    def _show_links(self) -> None:
+        """Apply all faults of links. A cut outweighs bad conditions, and later conditions replace earlier ones."""
+        in_order = sorted(self._bad_links, key=lambda fault: fault[1] == CUT)
+        self._cluster.set_links({pair: way for pairs, way in in_order for pair in pairs})
+
+
+def _conditions(action: Link) -> LinkConditions:
+    """Return the conditions of an action. Real links take a millisecond anyway, which is the default."""
+    delay_ms = action.delay_ms if action.delay_ms > 1 else 0
+    return LinkConditions(
+        delay_ms=delay_ms, jitter_ms=action.jitter_ms, bytes_per_s=action.bytes_per_s, loss=action.loss
+    )
+
+
+_FAULTS: Mapping[type[Action], Callable[[Player, Any], None]] = {
+    Crash: Player._crash,
+    Start: Player._start,
+    Stop: Player._stop,
+    Pause: Player._pause,
+    Lie: Player._lie,
+    Cut: Player._cut,
+    Clog: Player._cut,
+    Silence: Player._silence,
+    Link: Player._link,
+}

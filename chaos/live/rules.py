@@ -1,0 +1,57 @@
+"""Builds the nftables scripts for the faults of a LAN. All functions are pure and return text.
+
+A node is matched by its bridge port on a switch, and by its addresses on a router. A table is replaced as a whole, in
+one transaction. Traffic that matches no rule passes.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Callable, Iterable, Iterator, Sequence
+
+from chaos.live.conditions import LinkConditions, Links
+
+BURST = 1 << 14  # the burst of a limited link, in bytes; TCP adapts to it
+_MILLION = 1_000_000
+
+Match = Callable[[int, int], Iterable[str]]  # matches frames from one node to another, per address family
+
+
+def table(family: str, name: str, rules: Iterable[str]) -> str:
+    """Return the script that creates or replaces a table with these rules."""
+    chain = "\n".join(["type filter hook forward priority 0; policy accept;", *rules])
+    return f"{no_table(family, name)}table {family} {name} {{\nchain f {{\n{chain}\n}}\n}}\n"
+
+
+def no_table(family: str, name: str) -> str:
+    """Return the script that removes a table if it exists."""
+    return f"table {family} {name}\ndelete table {family} {name}\n"
+
+
+def ports(one: int, other: int) -> list[str]:
+    """Return the nftables match for frames from one port of a bridge to another."""
+    return [f'iifname "p{one}" oifname "p{other}"']
+
+
+def cut(groups: Sequence[Sequence[int]], match: Match) -> Iterator[str]:
+    """Yield the rules that drop all traffic between different groups."""
+    for ones, others in itertools.permutations(groups, 2):
+        for one, other in itertools.product(ones, others):
+            yield from (f"{frames} drop" for frames in match(one, other))
+
+
+def worse(pairs: Iterable[tuple[int, int]], way: LinkConditions, match: Match) -> Iterator[str]:
+    """Yield the rules that apply the conditions `way` between the pairs, in both directions."""
+    return links({ends: way for one, other in pairs for ends in ((one, other), (other, one))}, match)
+
+
+def links(conditions: Links, match: Match) -> Iterator[str]:
+    """Yield the rules that give each link its conditions."""
+    for ends, way in conditions.items():
+        for frames in match(*ends):
+            if not way.is_open:
+                yield f"{frames} drop"
+            if way.loss:
+                yield f"{frames} numgen random mod {_MILLION} <= {round(way.loss * _MILLION) - 1} drop"
+            if way.bytes_per_s:
+                yield f"{frames} limit rate over {way.bytes_per_s} bytes/second burst {BURST} bytes drop"

@@ -1,0 +1,97 @@
+"""Turns a scenario into the config.toml of each node, and refuses what real processes cannot do."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from random import Random
+from typing import Any
+
+from bootstrap.home.config import ASK, check_config
+from chaos.live import worker
+from chaos.scenarios.scenario import LIVE_ONLY, Policy, Scenario, given
+from wire.errors import ConfigError, UsageError
+
+MAX_SWARMS = 16
+SHARED = "CHAOS_DIR"  # the variable that names a directory which the scenario's agents and its check share
+
+_USED = (
+    *("seed", "swarms", "actions", "name", "profile", "faults_s", "settle_s", "policy"),
+    *("agents", "agents_each", "writes_per_minute", "tasks_per_minute", *LIVE_ONLY),
+)
+_IGNORED = ("core", "govern", "memo", "note", "digest")  # all hosts are healed, and the queens always govern
+_RESERVED = ("swarm", "listen", "announce", "mdns", "agents")  # fields of config.toml that the run sets
+_VOTES = {
+    Policy.APPROVE: ("approve",),
+    Policy.REJECT: ("reject",),
+    Policy.OPERATORS: (ASK,),
+    Policy.DRAWN: ("approve", "approve", "approve", "reject", ASK),
+}
+
+
+def settings_of(scenario: Scenario, folder: Path) -> dict[str, dict[str, Any]]:
+    """Return the fields of each host's config.toml. The scenario's programs are in `folder`. Raises UsageError."""
+    if scenario.swarms > MAX_SWARMS:
+        raise UsageError(f"swarms: a live run has at most {MAX_SWARMS}")
+    if simulated := [name for name in given(scenario) if name not in (*_USED, *_IGNORED)]:
+        raise UsageError(f"the field {simulated[0]} works only in simulated runs: use `zenmesh chaos replay`")
+    if reserved := [name for name in scenario.config or () if name in _RESERVED]:
+        raise UsageError(f"config: the run sets {reserved[0]} itself")
+    for pool in scenario.pools:
+        if not set(pool.get("hosts", scenario.hosts)) & set(scenario.hosts):
+            raise UsageError(f"pools: no host has the pool {pool.get('type')!r}: name some in its hosts")
+    if scenario.check and not _is_program(scenario.check[0], folder):
+        raise UsageError(f'check: {scenario.check[0]!r} is no program. Name a script so: ["python3", "check.py"]')
+    settings = {host: _fields(scenario, host, folder) for host in scenario.hosts}
+    for fields in settings.values():
+        try:
+            check_config({"swarm": "s1", "project": "chaos", **fields})
+        except ConfigError as error:
+            raise UsageError(f"the scenario's pools or config: {error}") from None
+    return settings
+
+
+def built_in_pool(count: int) -> dict[str, Any]:
+    """Return the `[[agents]]` table of the agents that do tasks without a type."""
+    command = [sys.executable, "-I", "-S", worker.__file__]
+    return {"type": worker.TYPE, "mode": "lines", "command": command, "count": count}
+
+
+def merged(fields: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the fields of a config.toml with these changes. A table keeps the fields that they do not name."""
+    tables = (name for name in changes if isinstance(fields.get(name), dict) and isinstance(changes[name], dict))
+    return {**fields, **changes, **{name: fields[name] | changes[name] for name in tables}}
+
+
+def _is_program(word: str, folder: Path) -> bool:
+    """Return True if a process in `folder` can run this word."""
+    return shutil.which(folder / word if "/" in word else word) is not None
+
+
+def _fields(scenario: Scenario, host: str, folder: Path) -> dict[str, Any]:
+    pools = [_own_pool(pool, folder) for pool in scenario.pools if host in pool.get("hosts", scenario.hosts)]
+    if host in scenario.agents:
+        pools.append(built_in_pool(scenario.agents_each))
+    vote = Random(f"{scenario.seed} {host}").choice(_VOTES[scenario.policy])
+    fields = {"profile": scenario.profile.value, "voting": {"default": vote}, "agents": pools}
+    return merged(fields, scenario.config or {})
+
+
+def _own_pool(pool: Mapping[str, Any], folder: Path) -> dict[str, Any]:
+    """Return the `[[agents]]` table of one of the scenario's pools. `check_config` reports a malformed field."""
+    table = {"environment": [], "readable": [], **pool}
+    table.pop("hosts", None)
+    if isinstance(table.get("command"), list):
+        table["command"] = [_located(word, folder) for word in table["command"]]
+    for name, more in (("environment", SHARED), ("readable", str(folder))):
+        if isinstance(table[name], list):
+            table[name] = [*table[name], more]
+    return table
+
+
+def _located(word: object, folder: Path) -> object:
+    """Return the whole path if a word of a command names a file in `folder`."""
+    return str(folder / word) if isinstance(word, str) and os.path.isfile(folder / word) else word

@@ -1,0 +1,101 @@
+"""The timeline page of a live run. It merges the story's steps and the nodes' traces by wall time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from chaos.checkers import Violation
+from chaos.live.conditions import CLEAR, LinkConditions
+from chaos.live.liar import RATE
+from chaos.scenarios.actions import Cut, Lie, Link
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.trace import Kind, Record, Trace
+from chaos.timeline import node_traces, page
+from chaos.timeline.node_traces import MILLISECOND, Line
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoryStep:
+    """One step that the story applied to the federation.
+
+    `cut` has the sides of a partition, and `worse` the swarms whose links `way` degrades. Both last until `healed`.
+    """
+
+    wall_ms: int
+    text: str
+    cut: tuple[tuple[str, ...], ...] = ()
+    worse: tuple[str, ...] = ()
+    way: LinkConditions = CLEAR
+    healed: bool = False
+    lies: str = ""  # the swarm that is Byzantine from now on
+    killed: tuple[str, ...] = ()
+    started: tuple[str, ...] = ()
+    paused: tuple[str, ...] = ()
+    resumed: tuple[str, ...] = ()
+
+
+def live_page(
+    name: str,
+    seed: int,
+    swarms: int,
+    *,
+    deeds: Sequence[StoryStep],
+    traced: Mapping[str, Sequence[Line]],
+    peers: Mapping[str, str],
+    violations: Sequence[tuple[str, str, str]],
+    command: str,
+    ground: str,
+    began_ms: int = 0,
+) -> str:
+    """Return the HTML page. `peers` maps peer ids to swarms. A violation is (check, swarm, message).
+
+    `began_ms` is the wall time of the scenario's time 0. The set-up before it has negative times.
+    """
+    begin = min([deed.wall_ms for deed in deeds] + [line["wall_ms"] for lines in traced.values() for line in lines])
+    trace = Trace(keep=True)
+    for record in sorted(
+        [*_deeds(deeds, begin), *node_traces.records(traced, begin, peers)], key=lambda record: record.at
+    ):
+        trace.note(record.at, record.host, record.kind, *record.values)
+    end = trace.records[-1].at if trace.records else 0
+    scenario = Scenario(name=name, seed=seed, swarms=swarms, actions=tuple(_faults(deeds, tuple(traced), begin, end)))
+    title = f"{name}, live: {violations[0][0] if violations else 'held'}"
+    broken = [Violation(check, end, swarm, what) for check, swarm, what in violations]
+    zero = max(0, began_ms - begin) * MILLISECOND
+    return page(trace, scenario, title=title, violations=broken, command=command, ground=ground, zero=zero)
+
+
+def _deeds(deeds: Sequence[StoryStep], begin: int) -> Iterator[Record]:
+    for deed in deeds:
+        at = (deed.wall_ms - begin) * MILLISECOND
+        if not deed.started:  # a start already shows as a mark on the swarm's lane
+            kind = "cut" if deed.cut else "link" if deed.worse else "lie" if deed.lies else "step"
+            yield Record(at, "", Kind.FAULT, (kind, deed.text.removeprefix(f"{kind}: ")))
+        yield from (Record(at, swarm, Kind.STATE, ("down", deed.text)) for swarm in deed.killed)
+        yield from (Record(at, swarm, Kind.STATE, ("started", None)) for swarm in deed.started)
+        yield from (Record(at, swarm, Kind.STATE, ("paused", deed.text)) for swarm in deed.paused)
+        yield from (Record(at, swarm, Kind.STATE, ("resumed", None)) for swarm in deed.resumed)
+
+
+def _faults(deeds: Sequence[StoryStep], swarms: tuple[str, ...], begin: int, end: int) -> Iterator[Cut | Link | Lie]:
+    """Yield a scenario action for each partition, degraded link and Byzantine swarm, so that the page draws it."""
+    for deed in deeds:
+        at = deed.wall_ms - begin
+        over = [other.wall_ms - begin for other in deeds if other.wall_ms >= deed.wall_ms and other.healed]
+        for_ms = max(0, min(over, default=end // MILLISECOND) - at)
+        if len(deed.cut) > 1:
+            yield Cut(at_ms=at, sources=deed.cut[0], targets=deed.cut[1], for_ms=for_ms)
+        elif deed.worse:
+            yield Link(
+                at_ms=at,
+                sources=deed.worse,
+                targets=tuple(swarm for swarm in swarms if swarm not in deed.worse),
+                for_ms=for_ms,
+                delay_ms=deed.way.delay_ms,
+                jitter_ms=deed.way.jitter_ms,
+                bytes_per_s=deed.way.bytes_per_s,
+                loss=deed.way.loss,
+            )
+        elif deed.lies:
+            yield Lie(at_ms=at, host=deed.lies, rate=RATE, for_ms=max(0, end // MILLISECOND - at))

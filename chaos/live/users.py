@@ -1,0 +1,217 @@
+"""Performs the users' actions of a scenario on real nodes, through their control sockets.
+
+Requests run in threads, so that a slow node delays no fault. The writes and tasks of one host keep their order.
+"""
+
+from __future__ import annotations
+
+import base64
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from itertools import count
+from random import Random
+from typing import Any
+
+from msgspec import UNSET
+
+from chaos.live import checks, worker
+from chaos.live.cluster import POLL_S, LiveCluster
+from chaos.live.submitters import NAP_S, WAIT_S
+from chaos.scenarios.actions import Action, Batch, Decide, Move, Propose, Remove, Task, Vote, Write
+from chaos.scenarios.roles import PATIENCE_MS
+from chaos.scenarios.scenario import Scenario
+from chaos.scenarios.summary import NO_AGENT, Summary
+from chaos.workloads.governance import proposal_of, routine_proposal
+from wire.errors import ZenmeshError
+from zenmesh.client.task import ENDED
+from zenmesh.errors import Busy, NotRunning
+
+START_S = 30.0  # how long a request waits for a node that starts or hangs
+WAITING = 32  # the most actions that wait for something at once
+
+Request = Write | Remove | Task | Move | Propose | Vote | Decide
+
+
+class NoEffect(ZenmeshError):
+    """An action cannot happen. The message says why."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Submitted:
+    action: Task
+    id: str
+    input: Any
+
+
+class Users:
+    """The users of all swarms."""
+
+    def __init__(self, cluster: LiveCluster, scenario: Scenario, summary: Summary) -> None:
+        self._cluster = cluster
+        self._scenario = scenario
+        self._summary = summary
+        self._in_order = {host: ThreadPoolExecutor(1) for host in scenario.hosts}
+        self._waiting = ThreadPoolExecutor(WAITING)
+        self._requests: list[Future[None]] = []
+        self._closed = threading.Event()
+        self._numbers = count(1)
+        self._written: dict[tuple[str, str], checks.Write] = {}  # the last acknowledged value, by host and key
+        self._submitted: list[_Submitted] = []
+
+    def begin(self, action: Request) -> None:
+        """Start to perform an action."""
+        threads = self._in_order[action.host] if isinstance(action, Write | Remove | Task) else self._waiting
+        self._requests.append(threads.submit(self._perform, action))
+
+    def finish(self) -> None:
+        """Wait for all requests, and up to `settle_s` for their tasks. Add the writes and tasks to the evidence."""
+        for request in self._requests:
+            request.result()
+        evidence, end = self._cluster.evidence, time.monotonic() + self._scenario.settle_s
+        rows = [(task, self._outcome(task, end)) for task in self._submitted]
+        evidence.written = list(self._written.values())
+        evidence.own_tasks = [_result(task, row) for task, row in rows if task.action.type]
+        evidence.tasks = [
+            checks.Task(swarm=task.action.host, number=task.input["number"], row=row)
+            for task, row in rows
+            if not task.action.type
+        ]
+
+    def close(self) -> None:
+        """Give up all requests."""
+        self._closed.set()
+        for threads in (*self._in_order.values(), self._waiting):
+            threads.shutdown(wait=False, cancel_futures=True)
+
+    def _perform(self, action: Request) -> None:
+        try:
+            REQUESTS[type(action)](self, action)
+        except ZenmeshError as error:
+            self._summary.skip(action, str(error))
+
+    def _call(self, host: str, operation: str, /, **fields: object) -> dict[str, Any]:
+        """Call an operation, and wait for a node that starts or hangs. Raises ZenmeshError."""
+        swarm = self._cluster.swarm(host)
+        for _ in self._polls(START_S):
+            if swarm.process is None:
+                raise NoEffect(f"{host} is down")
+            with suppress(NotRunning, Busy):
+                return swarm.call(operation, **fields)
+        raise NoEffect(f"{host} does not answer")
+
+    def _polls(self, seconds: float) -> Iterator[None]:
+        """Yield at once, and then regularly for `seconds`."""
+        end = time.monotonic() + seconds
+        yield
+        while time.monotonic() < end and not self._closed.wait(POLL_S):
+            yield
+
+    # memory
+
+    def _write(self, action: Write) -> None:
+        value = Random(f"{action.key} {action.at_ms}").randbytes(max(1, action.size // 2)).hex()
+        self._written.pop((action.host, action.key), None)  # without an answer, either value is correct
+        receipt = self._call(action.host, "memory/put", key=action.key, value=value)
+        write = checks.Write(swarm=action.host, key=action.key, value=value, seq=receipt["seq"])
+        self._written[action.host, action.key] = write
+
+    def _remove(self, action: Remove) -> None:
+        self._written.pop((action.host, action.key), None)
+        self._call(action.host, "memory/remove", key=action.key)
+
+    # tasks
+
+    def _task(self, action: Task) -> None:
+        if not action.type and not self._scenario.agents:
+            raise NoEffect(NO_AGENT)
+        numbers = [next(self._numbers) for _ in range(action.count if isinstance(action, Batch) else 1)]
+        inputs = [_input(action, number) for number in numbers]
+        items = [{"key": f"action-{n}", **_item(action, one)} for n, one in zip(numbers, inputs, strict=True)]
+        answer = self._call(
+            action.host,
+            "task/submit-many",
+            type=action.type or worker.TYPE,
+            items=items,
+            priority=action.priority,
+            swarms=action.targets,
+            budget=action.budget,
+            retries=action.retries or 0,
+        )
+        self._submitted += [
+            _Submitted(action, row["id"], one) for row, one in zip(answer["tasks"], inputs, strict=True)
+        ]
+
+    def _outcome(self, task: _Submitted, end: float) -> dict[str, Any]:
+        """Return the row of a task once it has ended, or as it is at the time `end`."""
+        swarm, row = self._cluster.swarm(task.action.host), {"id": task.id}
+        for _ in self._polls(end - time.monotonic()):
+            row = swarm.ask("task/wait", task=task.id, wait_s=WAIT_S if time.monotonic() < end else 0) or row
+            if row.get("state") in ENDED:
+                break
+        return row
+
+    def _move(self, action: Move) -> None:
+        for _ in self._polls(PATIENCE_MS / 1_000):
+            for row in self._call(action.host, "agents")["agents"]:
+                if row["state"] == "busy":
+                    self._call(action.host, "migrate", agent=row["agent"], swarm=action.other)
+                    return
+        raise NoEffect(f"no agent works at {action.host}")
+
+    # decisions
+
+    def _propose(self, action: Propose) -> str:
+        ids = {row["swarm"]: row["swarm_id"] for row in self._call(action.host, "members")["members"]}
+        return str(self._call(action.host, "propose", **asdict(proposal_of(action, ids.__getitem__)))["proposal"])
+
+    def _vote(self, action: Vote) -> None:
+        for row in self._call(action.host, "proposals")["proposals"]:
+            if action.host not in row["ballots"]:
+                self._call(action.host, "vote", proposal=row["proposal"], choice=action.choice)
+                return
+        raise NoEffect(f"no proposal waits for the vote of {action.host}")
+
+    def _decide(self, action: Decide) -> None:
+        proposal, why = None, "its proposal is still open"
+        for _ in self._polls(action.for_ms / 1_000):
+            try:
+                proposal = proposal or self._propose(routine_proposal(action))
+                if all(row["proposal"] != proposal for row in self._call(action.host, "proposals")["proposals"]):
+                    return
+            except ZenmeshError as error:
+                why = str(error)
+        raise NoEffect(why)
+
+
+def _input(action: Task, number: int) -> Any:
+    """Return the input of a task. The built-in agent needs seconds for a task, and no time for one of a batch."""
+    if not action.type:
+        return {"number": number, "nap_s": 0 if isinstance(action, Batch) else Random(number).uniform(*NAP_S)}
+    return next((given for given in (action.text, action.input) if given is not UNSET), None)
+
+
+def _item(action: Task, given: Any) -> dict[str, Any]:
+    return {"input": given} if action.text is UNSET else {"data": base64.b64encode(given.encode()).decode()}
+
+
+def _result(task: _Submitted, row: dict[str, Any]) -> dict[str, Any]:
+    """Return what the scenario's check and the run's result tell about one of the scenario's own tasks."""
+    asked = {"id": task.id, "host": task.action.host, "type": task.action.type, "input": task.input}
+    outcome = {name: row.get(name) for name in ("state", "result", "error", "reason")}
+    return {**asked, **outcome, "attempts": row.get("attempts", [])}
+
+
+REQUESTS: dict[type[Action], Callable[[Users, Any], object]] = {
+    Write: Users._write,
+    Remove: Users._remove,
+    Task: Users._task,
+    Batch: Users._task,
+    Move: Users._move,
+    Propose: Users._propose,
+    Vote: Users._vote,
+    Decide: Users._decide,
+}

@@ -1,0 +1,442 @@
+"""The actions of a scenario. Each is a small JSON object with `do` and `at_ms`.
+
+Times are virtual milliseconds from the start of the faults. Hosts are named by swarm (`s1`, `s2`, …); a twin of `s2`
+is `s2'`. A role (`chaos.scenarios.roles`) can stand for a host. An action that does not apply, such as a crash of a
+stopped host, does nothing, and the run reports that. So any subset of a scenario's actions is a valid scenario, which
+minimizing requires.
+
+A field that is `UNSET` is left out of the JSON, so files and digests that lack it stay the same.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Annotated, Any
+
+from msgspec import UNSET, Meta, Struct, UnsetType
+
+from consensus.governance.actions import Priority
+
+Count = Annotated[int, Meta(ge=0)]
+Millis = Annotated[int, Meta(ge=0)]
+Probability = Annotated[float, Meta(ge=0, le=1)]
+Name = Annotated[str, Meta(min_length=1, max_length=64)]
+Detail = str | int | bool | None | list[str]
+
+
+class Action(Struct, frozen=True, kw_only=True, tag_field="do", forbid_unknown_fields=True):
+    """An action at a virtual time."""
+
+    at_ms: Millis
+
+
+class Left(StrEnum):
+    """The state of unsynced writes after a crash (see `chaos.simulator.disk`)."""
+
+    KILL = "kill"
+    POWER_CUT = "power-cut"
+    TEAR = "tear"
+
+
+class Crash(Action, frozen=True, kw_only=True, tag="crash"):
+    """Crash a process after `steps` more disk calls or released effects (0: at once). With `for_ms`, it starts
+    again after that time.
+    """
+
+    host: str
+    leaves: Left = Left.KILL
+    steps: Count = 0
+    for_ms: Millis | UnsetType = UNSET
+
+
+class Start(Action, frozen=True, kw_only=True, tag="start"):
+    """Start a process that is down."""
+
+    host: str
+
+
+class Stop(Action, frozen=True, kw_only=True, tag="stop"):
+    """Stop a process cleanly."""
+
+    host: str
+
+
+class Pause(Action, frozen=True, kw_only=True, tag="pause"):
+    """Freeze a process, as SIGSTOP or a VM migration does. Incoming events are queued."""
+
+    host: str
+    for_ms: Millis
+
+
+class Lag(Action, frozen=True, kw_only=True, tag="lag"):
+    """Simulate a busy machine: the host handles every event `ms` later."""
+
+    host: str
+    ms: Millis
+    for_ms: Millis
+
+
+class Cut(Action, frozen=True, kw_only=True, tag="cut"):
+    """Block traffic from `sources` to `targets`, and in both directions if `both` is set."""
+
+    sources: tuple[str, ...]
+    targets: tuple[str, ...]
+    for_ms: Millis
+    both: bool = True
+
+
+class Clog(Action, frozen=True, kw_only=True, tag="clog"):
+    """Hold all traffic from `sources` to `targets`, then deliver it at once and in order."""
+
+    sources: tuple[str, ...]
+    targets: tuple[str, ...]
+    for_ms: Millis
+
+
+class Link(Action, frozen=True, kw_only=True, tag="link"):
+    """Degrade the links between `sources` and `targets`, in both directions. Probabilities are per message.
+
+    `corrupt` breaks the connection, as a failed integrity check does. `duplicate` and `reorder` apply only to gossip,
+    because streams are reliable and ordered.
+    """
+
+    sources: tuple[str, ...]
+    targets: tuple[str, ...]
+    for_ms: Millis
+    delay_ms: Millis = 1
+    jitter_ms: Millis = 0
+    bytes_per_s: Annotated[int, Meta(ge=1)] | None = None
+    loss: Probability = 0.0
+    corrupt: Probability = 0.0
+    duplicate: Probability = 0.0
+    reorder: Probability = 0.0
+
+
+class Hangup(Action, frozen=True, kw_only=True, tag="hangup"):
+    """Break the connection between two hosts. They can reconnect at once."""
+
+    host: str
+    other: str
+
+
+class Roam(Action, frozen=True, kw_only=True, tag="roam"):
+    """Change a host's address, as a new VPN or Wi-Fi does. Its connections die silently."""
+
+    host: str
+
+
+class DiskFault(StrEnum):
+    """The kinds of disk fault."""
+
+    FULL = "full"
+    FSYNC_ERROR = "fsync-error"
+    BIT_ROT = "bit-rot"
+    LOST = "lost"
+    ROLLBACK = "rollback"
+
+
+class Disk(Action, frozen=True, kw_only=True, tag="disk"):
+    """Inject a disk fault. `full` and `fsync-error` end after `for_ms`; the others are permanent. `rollback` restores
+    the disk as of the host's last start. `lost` and `rollback` apply only to a host that is down.
+    """
+
+    host: str
+    fault: DiskFault
+    for_ms: Millis = 5_000
+
+
+class Clock(Action, frozen=True, kw_only=True, tag="clock"):
+    """Make a clock wrong. The wall clock is `skew_ms` off and may be `frozen`; both clocks run `drift_ppm` too fast.
+
+    The clock is corrected after `for_ms`, or never if that is None.
+    """
+
+    host: str
+    skew_ms: int = 0
+    drift_ppm: Annotated[int, Meta(ge=-500_000, le=1_000_000)] = 0
+    frozen: bool = False
+    for_ms: Millis | None = None
+
+
+class Twin(Action, frozen=True, kw_only=True, tag="twin"):
+    """Start a second host with the keys and a copy of the disk of `host`, as if its home was copied."""
+
+    host: str
+
+
+class Silence(Action, frozen=True, kw_only=True, tag="silence"):
+    """A host deliberately sends nothing to `towards`."""
+
+    host: str
+    towards: tuple[str, ...]
+    for_ms: Millis
+
+
+class Lie(Action, frozen=True, kw_only=True, tag="lie"):
+    """A host corrupts, replays or inflates its outgoing messages, each with the probability `rate`."""
+
+    host: str
+    rate: Probability
+    for_ms: Millis
+
+
+class ByzantineFault(StrEnum):
+    """The kinds of Byzantine fault of a queen (see `chaos.faults.byzantine`)."""
+
+    TWO_BLOCKS = "two-blocks"
+    TWO_VOTES = "two-votes"
+    TWO_BALLOTS = "two-ballots"
+    HEAVY_BALLOTS = "heavy-ballots"
+    NO_CERTIFICATES = "no-certificates"
+    NO_BODIES = "no-bodies"
+    FALSE_LOCK = "false-lock"
+    DENIED_LOCK = "denied-lock"
+    FALSE_BASE = "false-base"
+    OLD_VIEW = "old-view"
+    UNBOUND_VIEW = "unbound-view"
+    ACCUSES = "accuses"
+    LONG_CHAIN = "long-chain"
+    LONG_LOG = "long-log"
+    LARGE_BLOCKS = "large-blocks"
+    JUST_IN_TIME = "just-in-time"
+    EMPTY_PROMISES = "empty-promises"
+    TWO_PROPOSALS = "two-proposals"
+
+
+class Deceive(Action, frozen=True, kw_only=True, tag="deceive"):
+    """A queen sends false but validly signed messages of one kind. `rate` applies to each recipient separately."""
+
+    host: str
+    lie: ByzantineFault
+    for_ms: Millis
+    rate: Probability = 1.0
+
+
+class Trick(StrEnum):
+    """The kinds of forged message about tasks (see `chaos.faults.forged_work`)."""
+
+    FALSE_RESULTS = "false-results"
+    STOLEN_EFFECTS = "stolen-effects"
+    FOREIGN_LEASES = "foreign-leases"
+    FALSE_MOVES = "false-moves"
+    PUSHED_AGENTS = "pushed-agents"
+    FALSE_CHECKPOINTS = "false-checkpoints"
+    FALSE_WORDS = "false-words"
+
+
+class Cheat(Action, frozen=True, kw_only=True, tag="cheat"):
+    """A member forges messages about the tasks of others."""
+
+    host: str
+    trick: Trick
+    for_ms: Millis
+
+
+class Write(Action, frozen=True, kw_only=True, tag="write"):
+    """A user writes a value of `size` bytes."""
+
+    host: str
+    key: str
+    size: Annotated[int, Meta(ge=0, le=1_048_576)] = 32
+
+
+class Remove(Action, frozen=True, kw_only=True, tag="remove"):
+    """A user removes a key."""
+
+    host: str
+    key: str
+
+
+class Task(Action, frozen=True, kw_only=True, tag="task"):
+    """A user submits a task. If they are set, `targets` limits its lenders and `budget` limits its cost.
+
+    `type` names one of the scenario's `pools`. Its agent gets `input` (JSON) or `text`.
+    """
+
+    host: str
+    priority: Priority = Priority.NORMAL
+    targets: tuple[str, ...] = ()
+    budget: Annotated[int, Meta(ge=0, le=1_000_000)] | None = None
+    type: Name | UnsetType = UNSET
+    input: Any = UNSET
+    text: str | UnsetType = UNSET
+    retries: Annotated[int, Meta(ge=0, le=100)] | UnsetType = UNSET
+
+    def __post_init__(self) -> None:
+        if self.type is UNSET and (self.input, self.text, self.retries) != (UNSET, UNSET, UNSET):
+            raise ValueError("input, text and retries need a type: that of one of the scenario's pools")
+        if self.input is not UNSET and self.text is not UNSET:
+            raise ValueError("a task has an input or a text, not both")
+
+
+class Batch(Task, frozen=True, kw_only=True, tag="batch"):
+    """A user submits `count` tasks in one call. Most take milliseconds, so they are queued at their lenders."""
+
+    count: Annotated[int, Meta(ge=1, le=1_000)] = 50
+
+
+class Turn(Task, frozen=True, kw_only=True, tag="turn"):
+    """A user sends the next turn of a conversation to a coding agent, as soon as the last one has ended."""
+
+    conversation: Name = "talk"
+    takes_ms: Millis = 2_000  # the duration of each attempt
+    asks: bool = False  # the user is attached, and the agent asks before it ends
+    max_tokens: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None  # each step of its agent spends 100
+    inherits: bool = False  # unless it is the first turn, the user does not repeat `targets` and `budget`
+    project: Name | UnsetType = UNSET  # its agent asks the project of this host a question
+
+
+class Say(Action, frozen=True, kw_only=True, tag="say"):
+    """A user answers the open question of a conversation. If there is none, the user steers its agent."""
+
+    host: str
+    conversation: Name = "talk"
+
+
+class Cancel(Action, frozen=True, kw_only=True, tag="cancel"):
+    """A user cancels the last turn of a conversation."""
+
+    host: str
+    conversation: Name = "talk"
+
+
+class MoveConversations(Action, frozen=True, kw_only=True, tag="hand-on"):
+    """An operator moves the conversations of the coding agents at `host`, during a turn or between two."""
+
+    host: str
+
+
+class Step(Action, frozen=True, kw_only=True, tag="step"):
+    """A user submits a task that waits for the steps in `after`. With `other`, it changes that host's project."""
+
+    host: str
+    name: Name = "step"
+    other: str | None = None
+    after: tuple[Name, ...] = ()
+
+
+class Amend(Action, frozen=True, kw_only=True, tag="amend"):
+    """A user sends a message to the agent of a step, possibly while the step's change already waits for review."""
+
+    host: str
+    name: Name = "step"
+
+
+class Verdict(StrEnum):
+    """An owner's decisions on a change."""
+
+    ACCEPT = "accept"
+    REJECT = "reject"
+    SEND_BACK = "send-back"
+
+
+class Judge(Action, frozen=True, kw_only=True, tag="judge"):
+    """An owner decides on her oldest waiting review. If there is none, she waits a few seconds for one."""
+
+    host: str
+    verdict: Verdict = Verdict.ACCEPT
+
+
+class Book(Action, frozen=True, kw_only=True, tag="book"):
+    """A user books agents for a window that starts in `in_ms`, or up to `within_s` later, at `other` if given."""
+
+    host: str
+    other: str | None = None
+    count: Annotated[int, Meta(ge=1, le=1_000)] = 1
+    in_ms: Millis = 0
+    within_s: Annotated[int, Meta(ge=0, le=86_400)] = 0
+    for_s: Annotated[int, Meta(ge=1, le=86_400)] = 10
+
+
+class Unbook(Action, frozen=True, kw_only=True, tag="unbook"):
+    """A user releases the booking that starts first."""
+
+    host: str
+
+
+class Move(Action, frozen=True, kw_only=True, tag="move"):
+    """An operator moves an agent from `host`, to `other` if given. The move waits until an agent is at work."""
+
+    host: str
+    other: str | None = None
+
+
+class Propose(Action, frozen=True, kw_only=True, tag="propose"):
+    """An operator proposes `action`, about the swarm `other` if it needs one. `details` has the other fields."""
+
+    host: str
+    action: str
+    other: str | None = None
+    details: dict[str, Detail] = {}
+    deadline_s: Annotated[int, Meta(ge=1, le=604_800)] = 20
+
+    def __hash__(self) -> int:
+        return hash((self.at_ms, self.host, self.action, self.other, self.deadline_s, repr(self.details)))
+
+
+class Ballot(StrEnum):
+    """How an operator may vote."""
+
+    APPROVE = "approve"
+    REJECT = "reject"
+    ABSTAIN = "abstain"
+
+
+class Vote(Action, frozen=True, kw_only=True, tag="vote"):
+    """An operator votes on the oldest open proposal on which its queen has not voted."""
+
+    host: str
+    choice: Ballot = Ballot.APPROVE
+
+
+class Leave(Action, frozen=True, kw_only=True, tag="leave"):
+    """An operator takes a swarm out of the federation."""
+
+    host: str
+
+
+class Decide(Action, frozen=True, kw_only=True, tag="decide"):
+    """An operator proposes until something is decided. That must take less than `for_ms`, if the hosts that run
+    all that time are a quorum. So use it only while links and disks are sound."""
+
+    host: str
+    for_ms: Millis = 30_000
+
+
+AnyAction = (
+    Crash
+    | Start
+    | Stop
+    | Pause
+    | Lag
+    | Cut
+    | Clog
+    | Link
+    | Hangup
+    | Roam
+    | Disk
+    | Clock
+    | Twin
+    | Silence
+    | Lie
+    | Deceive
+    | Cheat
+    | Write
+    | Remove
+    | Task
+    | Batch
+    | Turn
+    | Say
+    | Cancel
+    | MoveConversations
+    | Step
+    | Amend
+    | Judge
+    | Book
+    | Unbook
+    | Move
+    | Propose
+    | Vote
+    | Leave
+    | Decide
+)

@@ -1,0 +1,54 @@
+"""Roles let an action name a host by what it does at that moment. This module is pure.
+
+{"do": "cut", "at_ms": 5000, "sources": ["leader"], "targets": ["others"], "for_ms": 10000}
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+
+from msgspec.structs import asdict, replace
+
+from chaos.scenarios.actions import AnyAction
+
+LEADER = "leader"  # it proposes the next block
+LENDER = "lender"  # it runs a task
+OTHERS = "others"  # in a list: all hosts that the action does not name
+ROLES = (LEADER, LENDER, OTHERS)
+SINGLE, GROUPS = ("host", "other"), ("sources", "targets", "towards")  # the fields of actions that name hosts
+PATIENCE_MS = 10_000  # how long an action waits for a role to be filled
+
+_VACANT = {LEADER: "no majority names one leader", LENDER: "no task runs"}
+
+
+class Vacant(Exception):
+    """No host has the role now. The message says why."""
+
+
+def aim(action: AnyAction, hosts: Sequence[str], holder: Callable[[str], str | None]) -> AnyAction:
+    """Replace the roles of an action by hosts. `holder` returns the leader or the lender. Raises Vacant."""
+    fields = asdict(action)
+    singles = {name: fields[name] for name in SINGLE if fields.get(name) is not None}
+    groups = {name: fields[name] for name in GROUPS if name in fields}
+    found = {}
+    for word in (*singles.values(), *(word for group in groups.values() for word in group)):
+        if word != OTHERS and word not in found:
+            found[word] = holder(word) if word in ROLES else word
+            if found[word] is None:
+                raise Vacant(_VACANT[word])
+    others = [host for host in hosts if host not in found.values()]
+
+    def hosts_in(group: Iterable[str]) -> tuple[str | None, ...]:
+        return tuple(host for word in group for host in (others if word == OTHERS else [found[word]]))
+
+    return replace(
+        action,
+        **{name: found[word] for name, word in singles.items()},
+        **{name: hosts_in(group) for name, group in groups.items()},
+    )
+
+
+def agreed_leader(named: Iterable[str], swarms: int) -> str | None:
+    """Return the leader that more than half of all `swarms` name, if there is one."""
+    return next((leader for leader, count in Counter(named).items() if 2 * count > swarms), None)

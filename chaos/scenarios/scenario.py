@@ -1,0 +1,190 @@
+"""A scenario: a seed, a configuration and a list of actions. Users write, share and replay it as JSON.
+
+A run has two phases. The actions happen in the safety phase (`faults_s`). In the liveness phase a core of hosts is
+healed permanently and must converge within `settle_s`. The other hosts keep their faults.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import StrEnum
+from typing import Annotated, Any, Literal
+
+import msgspec
+from msgspec import Meta, Struct
+
+from chaos.scenarios.actions import AnyAction, Count, Propose, Start, Task
+from chaos.scenarios.roles import GROUPS, OTHERS, ROLES, SINGLE
+from consensus.governance.actions import from_full_name
+from mesh.protocol.config import ProfileName
+from wire.errors import UsageError
+
+MAX_SWARMS = 2_000
+COST = 50  # per hour, for a costly agent
+SPARES = "bc"  # the suffixes of backup hosts' names
+LIVE_ONLY = ("pools", "check", "config", "lans")  # the fields that need real processes
+# These are saved only if they are set: older versions refuse them.
+_NEWER = ("projects", "agents_each", "writes_per_minute", "tasks_per_minute", *LIVE_ONLY)
+
+
+class Policy(StrEnum):
+    """How queens vote automatically."""
+
+    APPROVE = "approve"
+    REJECT = "reject"
+    OPERATORS = "operators"  # only operators vote
+    DRAWN = "drawn"  # the seed draws a policy for each queen
+
+
+class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """All inputs of a run."""
+
+    seed: int
+    swarms: int
+    actions: tuple[AnyAction, ...] = ()
+    name: str = "scenario"
+    profile: ProfileName = ProfileName.LAN
+    faults_s: int = 60
+    settle_s: int = 60
+    core: tuple[str, ...] | None = None  # the hosts to heal; None: drawn by the seed
+    govern: bool = False  # the queens decide together; otherwise the creator decides alone
+    handover: bool = False  # with `govern`: the creator governs when the nodes start, and hands over to them
+    policy: Policy = Policy.APPROVE
+    votes_to_all: Annotated[int, Meta(ge=0)] = 6  # up to this many voters, votes go to all; above, to the leader
+    late: tuple[str, ...] = ()  # swarms that start only once the queens have admitted them
+    backups: tuple[str, ...] = ()  # with `govern`: queens with a backup (`spares_of`); listed twice: two backups
+    # hosts, and the seconds until their certificates expire
+    expire_s: tuple[tuple[str, Annotated[int, Meta(ge=0)]], ...] = ()
+    checkpoint_every: Annotated[int, Meta(ge=1)] = 100  # in blocks; a node 1.25 times as far behind uses state sync
+    agents: tuple[str, ...] = ()  # hosts that lend agents to all
+    costly: tuple[str, ...] = ()  # hosts whose agents cost COST; the others are free
+    coders: tuple[str, ...] = ()  # hosts that lend coding agents to all
+    private: tuple[str, ...] = ()  # hosts whose coding agents see a project, so borrowers get no histories
+    owners: tuple[str, ...] = ()  # hosts that lend agents on their own projects, and review the changes
+    closed: tuple[str, ...] = ()  # hosts that cannot be dialled; a third host relays between two of them
+    memo: bool = True  # verify each signature once per run; if False, every node verifies it
+    canary: str | None = None  # a planted fault that the world injects
+    note: str = ""  # why this scenario is kept
+    digest: str | None = None  # the trace digest of the run that wrote this file
+    format: Literal[1] = 1
+    relay: bool = False  # there is a relay, which s1 is configured with
+    expect: Annotated[int, Meta(ge=0, le=100)] = 0  # the hosts have only a secret, and so many are to vote
+    founders: Annotated[int, Meta(ge=0)] = 0  # with `expect`: so many of the first hosts have it in their lines
+    agents_each: Annotated[int, Meta(ge=1, le=1_000)] = 2  # at each host of `agents`
+    writes_per_minute: Count = 0  # a steady load of all hosts together, beside the actions
+    tasks_per_minute: Count = 0  # the same, from every second host
+    pools: tuple[dict[str, Any], ...] = ()  # `[[agents]]` tables of config.toml, each with its `hosts`
+    check: tuple[str, ...] = ()  # a command that judges the results
+    config: dict[str, Any] | None = None  # fields of every node's config.toml
+    lans: tuple[tuple[str, ...], ...] = ()  # the hosts of each LAN, if there are several
+    projects: tuple[str, ...] = ()  # hosts whose projects answer questions
+
+    def __post_init__(self) -> None:
+        if not 1 <= self.swarms <= MAX_SWARMS:
+            raise ValueError(f"swarms: {self.swarms} is not within 1 to {MAX_SWARMS}")
+        if self.faults_s < 0 or self.settle_s < 0:
+            raise ValueError("faults_s and settle_s must not be negative")
+        self._check_governance()
+        self._check_work()
+        self._check_roles()
+        known = {name for number in range(1, self.swarms + 1) for name in (f"s{number}", f"s{number}'")}
+        known |= {spare for spares in spares_of(self.backups).values() for spare in spares}
+        for host in (
+            *self.late,
+            *self.backups,
+            *self.agents,
+            *self.costly,
+            *self.coders,
+            *self.private,
+            *self.owners,
+            *self.projects,
+            *self.closed,
+            *(host for host, _ in self.expire_s),
+            *(host for action in self.actions for host in hosts_of(action) if host not in ROLES),
+            *(host for pool in self.pools for host in pool.get("hosts", ())),
+        ):
+            if host not in known:
+                raise ValueError(f"no host is called {host!r}: there are s1 to s{self.swarms}")
+        if self.lans and sorted(host for lan in self.lans for host in lan) != sorted(self.hosts):
+            raise ValueError("lans: each host must be on exactly one")
+
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        """The first host of each swarm."""
+        return tuple(f"s{number}" for number in range(1, self.swarms + 1))
+
+    def cost_of(self, host: str) -> int:
+        return COST if host in self.costly else 0
+
+    def _check_work(self) -> None:
+        if self.tasks_per_minute and not self.agents:
+            raise ValueError("tasks_per_minute: name the hosts that do these tasks in agents")
+        for pool in self.pools:
+            hosts = pool.get("hosts", [])
+            if not isinstance(hosts, list) or not all(isinstance(host, str) for host in hosts):
+                raise ValueError('pools: hosts is a list, such as ["s2", "s3"]')
+        types = [pool.get("type") for pool in self.pools]
+        for action in self.actions:
+            if isinstance(action, Task) and action.type and action.type not in types:
+                raise ValueError(f"none of the pools has the type {action.type!r}")
+
+    def _check_roles(self) -> None:
+        for action in self.actions:
+            if any(getattr(action, name, None) == OTHERS for name in SINGLE):
+                raise ValueError(f"{OTHERS!r} stands for several hosts, so it fits only into a list")
+            if isinstance(action, Start) and action.host in ROLES:
+                raise ValueError("a host that is down has no role: give its crash a for_ms")
+
+    def _check_governance(self) -> None:
+        if not self.govern and (self.handover or self.late or self.backups):
+            raise ValueError("handover, late and backups are for federations that govern themselves: govern is false")
+        if self.backups and self.handover:
+            raise ValueError("backups: they cannot be combined with handover")
+        if any(self.backups.count(host) > len(SPARES) for host in self.backups):
+            raise ValueError(f"backups: a queen has {len(SPARES)} at most")
+        if "s1" in self.late or (self.late and self.handover):
+            raise ValueError("late: s1 cannot be late, and with handover no swarm can")
+        for action in self.actions:
+            if isinstance(action, Propose):
+                try:
+                    from_full_name(action.action)
+                except UsageError as error:
+                    raise ValueError(error) from None
+
+
+def spares_of(backups: Sequence[str]) -> dict[str, tuple[str, ...]]:
+    """Return the names of each queen's backup hosts, by rank. For `s1` they are `s1b`, and `s1c` if it has two."""
+    return {host: tuple(f"{host}{letter}" for letter in SPARES[: backups.count(host)]) for host in backups}
+
+
+def hosts_of(action: AnyAction) -> tuple[str, ...]:
+    """Return every host and role that an action names."""
+    fields = msgspec.structs.asdict(action)
+    single = [fields[name] for name in SINGLE if fields.get(name) is not None]
+    groups = [fields[name] for name in GROUPS if name in fields]
+    return (*single, *(host for group in groups for host in group))
+
+
+def given(scenario: Scenario) -> list[str]:
+    """Return the names of the fields that differ from their defaults."""
+    fields = msgspec.structs.fields(scenario)
+    return [field.name for field in fields if getattr(scenario, field.name) != field.default]
+
+
+def dump(scenario: Scenario) -> bytes:
+    """Encode a scenario as indented JSON, for people to read and edit."""
+    unset = set(_NEWER).difference(given(scenario))
+    fields = {name: value for name, value in msgspec.structs.asdict(scenario).items() if name not in unset}
+    return msgspec.json.format(msgspec.json.encode(fields), indent=2) + b"\n"
+
+
+def load(text: bytes) -> Scenario:
+    """Decode a scenario from JSON.
+
+    Raises:
+        UsageError: the text is no valid scenario; the message names the field and the rule.
+    """
+    try:
+        return msgspec.json.decode(text, type=Scenario)
+    except (msgspec.DecodeError, ValueError) as error:
+        raise UsageError(f"not a scenario: {error}") from error

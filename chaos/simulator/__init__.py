@@ -1,0 +1,1 @@
+"""The deterministic simulator: virtual time, hosts, disks and links under the real node and the real store."""

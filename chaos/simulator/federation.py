@@ -1,0 +1,175 @@
+"""Builds the simulated federation: keys from the seed, a genesis, and the initial chain.
+
+A home holds what `zenmesh init`, `federation create` and `join` produce: keys, a genesis and a certificate. The
+initial chain already admits and promotes every swarm, so a scenario begins by starting the nodes. If the queens
+govern, the creator hands over in the first block. The others are then admitted one by one, and each block is
+certified by the voters at its height.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+
+from chaos.scenarios.scenario import spares_of
+from chaos.simulator.clocks import WALL_START_MS
+from consensus.blocks import GovernTx, block_hash, encode_tx, join_tx, promote_tx, sign_core
+from consensus.certificates import YEAR_MS, Backup, make_member_cert
+from consensus.chain import Chain
+from consensus.genesis import Params, make_genesis
+from mesh.protocol.config import ProfileName
+from mesh.protocol.core.context import Identity
+from mesh.protocol.effects import RecordKind
+from mesh.protocol.messages import BlockRecord
+from mesh.protocol.node.compaction import CHAIN_FILE
+from mesh.storage.journal import Record
+from mesh.storage.store import Recovered
+from wire import cbor
+from wire.ids import FederationId, PeerId, SwarmId, peer_id_of, swarm_id_of
+from wire.keys import SigningKey, Verify
+from wire.rng import Rng
+
+PROJECT = "chaos"
+TERM = 1
+_FOUNDED_MS = WALL_START_MS - 3_600_000
+
+
+@dataclass(frozen=True)
+class Home:
+    """One swarm: its keys and its certificate. Two hosts with one home are twins."""
+
+    name: str
+    root: SigningKey
+    node: SigningKey
+    queen: SigningKey
+    certificate: bytes
+    term: int = TERM  # 0 for a backup, which has no term yet
+    owner: str = ""  # for a backup: the name of its swarm
+
+    @cached_property
+    def swarm(self) -> SwarmId:
+        return swarm_id_of(self.root.public)
+
+    @cached_property
+    def peer(self) -> PeerId:
+        return peer_id_of(self.node.public)
+
+    def identity(self, boot_nonce: bytes) -> Identity:
+        return Identity(
+            swarm=self.swarm,
+            name=self.owner or self.name,
+            project=PROJECT,
+            peer=self.peer,
+            term=self.term,
+            queen_key=self.queen,
+            certificate=self.certificate,
+            boot_nonce=boot_nonce,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class SimulatedFederation:
+    """A founded federation: what every member holds on its disk when a scenario begins."""
+
+    genesis: bytes
+    federation: FederationId
+    homes: tuple[Home, ...]
+    chain: tuple[Record, ...]
+    verified: Chain  # the chain built from these records; each node extends its own copy
+
+    def chain_of(self, found: Recovered) -> Chain | None:
+        """Return the verified chain if the disk has exactly its blocks. Otherwise the node must verify its own."""
+        blocks = tuple(record for record in found.records if record.kind == RecordKind.BLOCK)
+        return self.verified if blocks == self.chain and CHAIN_FILE not in found.snapshots else None
+
+
+def found(
+    names: Sequence[str],
+    profile: ProfileName,
+    rng: Rng,
+    verify: Verify,
+    *,
+    by_queens: bool = False,
+    late: Sequence[str] = (),
+    backups: Sequence[str] = (),
+    expire_s: Sequence[tuple[str, int]] = (),
+) -> SimulatedFederation:
+    """Create all keys, a genesis signed by the first swarm, and blocks that admit every swarm that is not `late`.
+    A queen has one backup for each time that `backups` lists it. Certificates are valid for a year, or for `expire_s`
+    seconds from the start.
+    """
+    spares = spares_of(backups)
+    ends = {name: WALL_START_MS + seconds * 1_000 for name, seconds in expire_s}
+    creator = new_home(names[0], None, rng, spares.get(names[0], ()), ends.get(names[0]))
+    params = Params(admission="open", profile=profile.value)
+    genesis = make_genesis("chaos", params, creator.certificate, _FOUNDED_MS, creator.root)
+    chain = Chain.from_genesis(genesis, verify)
+    others = (new_home(name, chain.federation_id, rng, spares.get(name, ()), ends.get(name)) for name in names[1:])
+    homes = (creator, *others)
+    (_by_queens if by_queens else _by_creator)(chain, homes, [home for home in homes[1:] if home.name not in late])
+    records = [BlockRecord(block=block, certificate=certificate) for block, certificate in chain.all_blocks()]
+    on_disk = tuple(Record(RecordKind.BLOCK, cbor.encode_struct(record)) for record in records)
+    seconds = tuple(_spare(spare, home, rng) for home in homes for spare in spares.get(home.name, ()))
+    return SimulatedFederation(genesis, chain.federation_id, (*homes, *seconds), on_disk, chain)
+
+
+def _by_creator(chain: Chain, homes: Sequence[Home], others: Sequence[Home]) -> None:
+    """Append one block with all admissions and one with all promotions, signed by the creator."""
+    for make in (_admission, _promotion) if others else ():
+        txs = [make(chain, home) for home in others]
+        chain.append(*chain.propose(txs, _FOUNDED_MS + 1, homes[0].queen))
+
+
+def _by_queens(chain: Chain, homes: Sequence[Home], others: Sequence[Home]) -> None:
+    """Hand over to queen governance, then add a block for each admission and each promotion."""
+    chain.append(*chain.propose([encode_tx(GovernTx(()))], _FOUNDED_MS + 1, homes[0].queen))
+    queens = {home.swarm: home.queen for home in homes}
+    for home in others:
+        for make in (_admission, _promotion):
+            block = chain.draft([make(chain, home)], _FOUNDED_MS + 1).block
+            core, voters = chain.core(block_hash(block), 0), chain.validators()
+            signatures = {voter.swarm: sign_core(core, queens[voter.swarm]) for voter in voters.validators}
+            chain.append(block, voters.certify(core, signatures))
+
+
+def _admission(chain: Chain, home: Home) -> bytes:
+    return join_tx(None, home.certificate, None, approved=not chain.governed)
+
+
+def _promotion(chain: Chain, home: Home) -> bytes:
+    return promote_tx(chain.federation_id, home.swarm, chain.height, chain.head_hash, home.queen)
+
+
+def _spare_keys(name: str, rng: Rng) -> tuple[SigningKey, SigningKey]:
+    """Return the node key and the queen key of the named backup."""
+    node, key = (SigningKey(rng.split(f"{name}/{purpose}").bytes(32)) for purpose in ("node", "queen"))
+    return node, key
+
+
+def _spare(name: str, home: Home, rng: Rng) -> Home:
+    node, key = _spare_keys(name, rng)
+    return Home(name, home.root, node, key, b"", term=0, owner=home.name)
+
+
+def _backup(name: str, rank: int, rng: Rng) -> Backup:
+    node, key = _spare_keys(name, rng)
+    return Backup(key.public, peer_id_of(node.public), rank, WALL_START_MS + YEAR_MS)
+
+
+def new_home(
+    name: str, federation: FederationId | None, rng: Rng, spares: Sequence[str], ends_ms: int | None = None
+) -> Home:
+    keys = {purpose: SigningKey(rng.split(f"{name}/{purpose}").bytes(32)) for purpose in ("root", "node", "queen")}
+    certificate = make_member_cert(
+        federation=federation,
+        name=name,
+        project=PROJECT,
+        root=keys["root"],
+        term=TERM,
+        queen_key=keys["queen"].public,
+        peer=peer_id_of(keys["node"].public),
+        not_after_ms=WALL_START_MS + YEAR_MS if ends_ms is None else ends_ms,
+        backups=tuple(_backup(spare, rank, rng) for rank, spare in enumerate(spares)),
+    )
+    return Home(name, keys["root"], keys["node"], keys["queen"], certificate)

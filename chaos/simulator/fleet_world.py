@@ -1,0 +1,227 @@
+"""A world whose hosts have a secret in place of a federation. Each runs the real newcomer, and then the real node.
+
+The store also holds the files that a real home has beside it. A host whose disk is lost gets new keys, and keeps its
+name and its address. Every second, the hosts that can reach each other exchange their mDNS advertisements.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from typing import cast
+
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.disk import SimulatedDisk
+from chaos.simulator.federation import PROJECT, TERM, Home, new_home
+from chaos.simulator.host import Host, Running
+from chaos.simulator.process import STATE, Environment, Process
+from chaos.simulator.trace import Kind
+from chaos.simulator.world import SECOND, World
+from chaos.workloads.workers import Workers
+from consensus.certificates import YEAR_MS, make_member_cert, peek_cert
+from consensus.genesis import Params, make_genesis
+from consensus.governance.state import NON_VOTERS
+from consensus.secret import Secret
+from consensus.tickets import Anchor
+from crdt.owner_log import Limits
+from mesh.protocol.config import PROFILES, NodeConfig
+from mesh.protocol.core.context import WallReading
+from mesh.protocol.effects import Effect, Joined
+from mesh.protocol.events import AddressesChanged, InEvent, PeerFound, PeerUp
+from mesh.protocol.members.applicant import Applicant
+from mesh.protocol.members.fleet.election import last_choice
+from mesh.protocol.members.fleet.messages import ADVERTISED
+from mesh.protocol.members.fleet.newcomer import FleetNewcomer, Signer
+from mesh.protocol.node.assembly import assemble, recovered_of
+from mesh.protocol.node.node import Node
+from mesh.storage.store import Recovered, Store
+from wire import cbor
+from wire.ids import FederationId, sha256
+
+_GENESIS, _CERTIFICATE, _ANCHOR = "genesis", "certificate", "anchor"
+_REMIND_S = 30  # mDNS reports an unchanged advertisement again after this time
+
+
+class FleetProcess(Process):
+    """A process that may begin without a federation. Until it has one, its `node` is the `newcomer`."""
+
+    world: FleetWorld
+
+    def __init__(self, world: FleetWorld, host: Host, store: Store, found: Recovered) -> None:
+        self.world, self.host, self._found = world, host, found
+        self.found: dict[str, tuple[PeerFound, int]] = {}  # what mDNS has last told it of each host, and when
+        self.newcomer: FleetNewcomer | None = None
+        if _GENESIS in found.snapshots:
+            node = self._member(found.snapshots[_GENESIS], found.snapshots[_CERTIFICATE], found.snapshots[_ANCHOR])
+        else:
+            self.newcomer = self._newcomer()
+            node = cast(Node, self.newcomer)  # the loop drives both by the same methods
+        super().__init__(world, host, store, node)
+
+    @classmethod
+    def boot(cls, world: Environment, host: Host) -> Process:
+        assert isinstance(world, FleetWorld), "no other world starts such a process"
+        if host.robbed:
+            world.install(host)
+        host.boots += 1
+        process = host.process = cls(world, host, *Store.open(STATE, host.disk, expected=True))
+        process.carry_out(process.node.begin(process._now()))
+        process.feed(AddressesChanged(addresses=(host.address,)))
+        return process
+
+    def _make_workers(self) -> Workers:
+        return Workers(self._site(), (), self._behaviour())
+
+    def _release(self, effect: Effect) -> None:
+        if not isinstance(effect, Joined):
+            super()._release(effect)
+            return
+        host = self.host
+        certificate = effect.certificate or self._certificate(host.name, None)
+        anchor = cbor.encode_struct(effect.anchor) if effect.anchor else b""
+        for name, data in (_CERTIFICATE, certificate), (_ANCHOR, anchor), (_GENESIS, effect.genesis):
+            self.store.save_file(name, data)
+        self.world.trace.note(self.world.now, host.name, Kind.STATE, "joined" if anchor else "founded", None)
+        self.node, self.newcomer = self._member(effect.genesis, certificate, anchor), None
+        effects = self.node.begin(self._now())
+        links = [(peer, link.beyond[host.name].address) for peer, link in self.world.links.of(host).items()]
+        known: list[InEvent] = [PeerUp(peer=peer, address=address, inbound=False) for peer, address in links]
+        for event in (AddressesChanged(addresses=(host.address,)), *known):
+            effects += self.node.handle(event, self._now())
+        self.carry_out(effects + self.node.tick(self._now()))
+
+    def _newcomer(self) -> FleetNewcomer:
+        host = self.host
+        signer = Signer(named=self._applicant, found=self._genesis)
+        saved = last_choice(recovered_of(self._found).records)
+        wall = WallReading(host.clocks.wall_ms(self.world.now), self._now())
+        return FleetNewcomer(self._config(), self._applicant(host.name), signer, saved, wall, self._now())
+
+    def _member(self, genesis: bytes, certificate: bytes, anchor: bytes) -> Node:
+        world, host = self.world, self.host
+        rng = world.rng.split(f"{host.name}/boot/{host.boots}")
+        home = replace(host.home, name=peek_cert(certificate).name, certificate=certificate)
+        return assemble(
+            config=self._config(),
+            me=home.identity(rng.bytes(16)),
+            genesis=genesis,
+            recovered=recovered_of(self._found),
+            archive=host.archive,
+            limits=Limits(),
+            rng=rng,
+            wall_ms=host.clocks.wall_ms(world.now),
+            now=self._now(),
+            secrets=rng.split("secrets").bytes,
+            verify=world.verify,
+            anchor=cbor.decode_as(anchor, Anchor) if anchor else None,
+        )
+
+    def _applicant(self, name: str) -> Applicant:
+        home = self.host.home
+        return Applicant(
+            swarm=home.swarm,
+            name=name,
+            project=PROJECT,
+            peer=home.peer,
+            certify=lambda federation, known_ms, member: self._certificate(name, federation),
+        )
+
+    def _certificate(self, name: str, federation: FederationId | None) -> bytes:
+        home = self.host.home
+        return make_member_cert(
+            federation=federation,
+            name=name,
+            project=PROJECT,
+            root=home.root,
+            term=TERM,
+            queen_key=home.queen.public,
+            peer=home.peer,
+            not_after_ms=self.host.clocks.wall_ms(0) + YEAR_MS,
+        )
+
+    def _genesis(self) -> bytes:
+        host, params = self.host, Params(admission="ticket", profile=self.world.scenario.profile.value)
+        now_ms = host.clocks.wall_ms(self.world.now)
+        return make_genesis("chaos", params, self._certificate(host.name, None), now_ms, host.home.root, NON_VOTERS)
+
+    def _config(self) -> NodeConfig:
+        world = self.world
+        expect = world.scenario.expect if world.founds(self.host) else 0
+        return NodeConfig(profile=PROFILES[world.scenario.profile], secret=world.secret, expect=expect)
+
+    def _now(self) -> int:
+        return self.host.clocks.monotonic(self.world.now)
+
+
+class FleetWorld(World):
+    """The hosts of a scenario with `expect`. It has no ledger, because it has no federation at first."""
+
+    processes = FleetProcess
+
+    def _found(self, scenario: Scenario) -> None:
+        self.secret = Secret(self.rng.split("secret").bytes(32))
+        for number in range(1, scenario.swarms + 1):
+            name, address = f"s{number}", self._new_address()
+            disk = SimulatedDisk(rng=self.rng.split(f"{name}/disk"))
+            host = self.hosts[name] = self._addresses[address] = Host(name, self._keys(name, 0), address, disk)
+            self.install(host)
+        self.at(SECOND, partial(self._advertise, 1))
+
+    def install(self, host: Host) -> None:
+        """Give a host with an empty disk its keys and its store."""
+        host.home = self._keys(host.name, host.boots)
+        host.peer, host.robbed = host.home.peer, False
+        self._peers[host.peer] = host
+        Store.create(STATE, host.disk)
+
+    def founds(self, host: Host) -> bool:
+        """Return True if the host's line has `--expect`."""
+        return int(host.name[1:]) <= self.scenario.founders
+
+    def federation_of(self, host: Host) -> bytes | None:
+        """Return the id of the federation that a start would find on the host's disk."""
+        if (node := member_node(host)) is not None:
+            return node.context.federation
+        if host.process is not None or host.robbed:
+            return None
+        _, found = Store.open(STATE, SimulatedDisk.holding(host.disk.image(), self.rng.split("copy")))
+        return sha256(found.snapshots[_GENESIS]) if _GENESIS in found.snapshots else None
+
+    def admitted(self, host: Host) -> bool:
+        return True
+
+    def watch(self, process: Running, event: InEvent) -> None:
+        for observer in self.observers:
+            observer.stepped(self, process, event)
+
+    def _keys(self, name: str, boots: int) -> Home:
+        return new_home(name, None, self.rng.split(f"keys/{boots}"), ())
+
+    def _advertise(self, second: int) -> None:
+        self.later(SECOND, partial(self._advertise, second + 1))
+        for source in self.hosts.values():
+            if source.process is None:
+                continue
+            found = PeerFound(source="mdns", peer=source.peer, addresses=(source.address,), attributes=_said(source))
+            for host in self.hosts.values():
+                process = host.process
+                if host is source or not isinstance(process, FleetProcess):
+                    continue
+                told, at = process.found.get(source.name, (None, 0))
+                if self.links.conditions(source, host).open and (told != found or second >= at + _REMIND_S):
+                    process.found[source.name] = found, second
+                    process.feed(found)
+
+
+def member_node(host: Host) -> Node | None:
+    """Return the host's node, if it runs and has a federation."""
+    process = host.process
+    return process.node if isinstance(process, FleetProcess) and process.newcomer is None else None
+
+
+def _said(host: Host) -> dict[str, str]:
+    assert isinstance(host.process, FleetProcess), "only a host that runs advertises"
+    attributes = {ADVERTISED: "1"} if host.process.world.founds(host) else {}
+    if (node := member_node(host)) is not None:
+        attributes["zm.fed"] = node.context.federation.hex()
+    return attributes

@@ -1,0 +1,76 @@
+"""A simulated machine with an address, a disk and clocks. It runs at most one node process."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from chaos.scenarios.actions import Left
+from chaos.simulator.clocks import Clocks
+from chaos.simulator.disk import SimulatedDisk
+from chaos.simulator.federation import Home
+from chaos.workloads.coding import Workspaces
+from chaos.workloads.workers import Workers
+from mesh.protocol.commands import Outcome
+from mesh.protocol.events import InEvent
+from mesh.protocol.node.node import Node
+from mesh.storage.store import Store
+from mesh.storage.task_archive import MemoryArchive
+from wire.ids import PeerId
+
+
+class Running(Protocol):
+    """A process, as the network, faults and checkers see it. `chaos.simulator.process` implements it."""
+
+    host: Host
+    store: Store
+    node: Node
+    workers: Workers
+    inbox: deque[InEvent]
+    paused: bool
+    in_doubt: bool
+    fuse: int | None
+
+    @property
+    def alive(self) -> bool: ...
+    def feed(self, event: InEvent) -> None: ...
+    def resume(self) -> None: ...
+    def reschedule(self) -> None: ...
+    def stop(self) -> None: ...
+
+
+@dataclass(eq=False, slots=True)
+class Host:
+    """A simulated machine. `process` is None while it is down. `image` is its disk at the last start."""
+
+    name: str
+    home: Home
+    address: str
+    disk: SimulatedDisk
+    clocks: Clocks = field(default_factory=Clocks)
+    process: Running | None = None
+    boots: int = 0
+    height: int = 0  # the height of its chain after its last step
+    lag: int = 0  # microseconds by which every event is handled late
+    leaves: Left = Left.KILL  # what the next crash leaves of unsynced writes
+    robbed: bool = False  # its disk was lost or rolled back, so it may have forgotten what it signed
+    rotten: bool = False  # bits on its disk were flipped: the only copy of something may be lost
+    byzantine: bool = False  # it lies or has a twin, and is exempt from the invariants
+    image: dict[str, bytes] = field(default_factory=dict)
+    archive: MemoryArchive = field(default_factory=MemoryArchive)  # ended tasks; writes are atomic and durable
+    archive_image: MemoryArchive | None = None  # the archive at the last start
+    workspaces: Workspaces = field(default_factory=Workspaces)
+    asked: dict[int, str] = field(default_factory=dict)
+    replies: dict[int, Outcome] = field(default_factory=dict)
+    peer: PeerId = field(init=False)  # cached from the home, because every message needs it
+    first_address: str = field(init=False)  # the address that others are configured with, even after a change
+
+    def __post_init__(self) -> None:
+        self.peer = self.home.peer
+        self.first_address = self.address
+
+    @property
+    def honest(self) -> bool:
+        """True if the host cannot have equivocated: it is not Byzantine, and its disk was not lost or rolled back."""
+        return not self.byzantine and not self.robbed

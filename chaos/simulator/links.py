@@ -1,0 +1,433 @@
+"""Simulates the connections between hosts (TCP, Noise and Yamux) and their faults.
+
+A connection carries one ordered stream per channel and direction. A network fault shows as delay, a broken
+connection, or messages dropped from a full lane. It never reorders a stream. Each direction between two hosts has its
+own `Conditions`.
+On a cut direction, messages wait (TCP retransmits) until the cut heals or an end gives up. On a clogged direction,
+gossip waits too. With limited bandwidth, the priority lane overtakes all others.
+An end that does not learn of a close keeps a half-open link until it is notified, its probes time out, or the peer
+reconnects. After an address change, no notification can arrive.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+
+from chaos.simulator.host import Host
+from chaos.simulator.simulation import Simulation
+from chaos.simulator.trace import Kind
+from mesh.protocol.events import AddressesChanged, DialFailed, MessageReceived, PeerDown, PeerUp
+from mesh.protocol.peers.relaying import carrier_of
+from wire.frame import code_of, type_name
+from wire.ids import PeerId
+from wire.rng import Rng
+from wire.types import Channel, MessageType
+
+DIAL_TIMEOUT = 5_000_000
+ADDRESS_POLL = 1_000_000  # the time until a host notices its new address
+HEAD_START = 2_000_000  # direct addresses are tried this long before carriers
+SOON = 250_000  # a probe that is delayed longer may time out
+MAX_WAITING = 4_096  # messages in one direction of a cut link
+_LANES = {channel: channel.name for channel in Channel}
+_LOSSLESS = (Channel.SYNC, Channel.BULK, Channel.JOIN)  # these lanes drop nothing: an overflow breaks the link
+
+
+@dataclass(slots=True)
+class Conditions:
+    """The conditions of one direction between two hosts. Times are microseconds, probabilities are per message."""
+
+    delay: int = 300
+    jitter: int = 400
+    bytes_per_s: int | None = None
+    loss: float = 0.0
+    corrupt: float = 0.0
+    duplicate: float = 0.0
+    reorder: float = 0.0
+    cuts: int = 0  # the number of active cuts
+    clogs: int = 0  # the number of active clogs
+    behind: list[Callable[[], None]] = field(default_factory=list)  # gossip held by the clogs
+    healed: bool = False  # permanently: no further fault applies
+    busy_until: int = 0
+    urgent_until: int = 0  # as `busy_until`, for the priority lane
+
+    @property
+    def open(self) -> bool:
+        return not self.cuts and not self.clogs
+
+
+@dataclass(eq=False, slots=True)
+class Connection:
+    """A secured connection. `standing` names the ends that consider it open; `arrivals` keeps each stream in order.
+
+    `beyond` maps a host's name to the other end, and `ways` to the conditions in that direction. A relayed connection
+    depends on the carrier's links to both ends (`below`), and each of these lists it in `above`. A `dead` connection
+    loses everything, because an end has changed its address.
+    """
+
+    beyond: dict[str, Host]
+    ways: dict[str, Conditions]
+    standing: set[str]
+    below: tuple[Connection, ...] = ()
+    above: list[Connection] = field(default_factory=list)
+    dead: bool = False
+    disturbed: int | None = None  # until when probes may have been lost, late or unanswered
+    arrivals: dict[tuple[str, Channel], int] = field(default_factory=dict)
+    waiting: dict[str, list[tuple[Channel, bytes, int]]] = field(default_factory=dict)
+
+    @property
+    def whole(self) -> bool:
+        """True if the path between the ends exists, whether or not they consider the connection open."""
+        if self.below:
+            return not self.dead and all(link.whole and len(link.standing) == 2 for link in self.below)
+        return not self.dead
+
+    def other(self, host: Host) -> Host | None:
+        """Return the other end, or None if it has closed or the path is gone."""
+        other = self.beyond[host.name]
+        return other if other.name in self.standing and self.whole else None
+
+
+class Links:
+    """All connections of a world."""
+
+    def __init__(self, world: Simulation) -> None:
+        self._world = world
+        self._rng = world.rng.split("links")
+        self._conditions: dict[tuple[str, str], Conditions] = {}
+        self._links: defaultdict[str, dict[PeerId, Connection]] = defaultdict(dict)
+        self._trusted: defaultdict[str, dict[PeerId, None]] = defaultdict(dict)
+        self._to_relays: dict[tuple[str, PeerId], Connection] = {}
+
+    # reading
+
+    def conditions(self, source: Host, target: Host) -> Conditions:
+        """Return the conditions from `source` to `target`. Change them to inject a fault."""
+        pair = (source.name, target.name)
+        found = self._conditions.get(pair)
+        if found is None:
+            found = self._conditions[pair] = Conditions()
+        return found
+
+    def of(self, host: Host) -> dict[PeerId, Connection]:
+        """Return the connections that `host` considers open."""
+        return self._links[host.name]
+
+    def trusts(self, host: Host, other: Host) -> bool:
+        return other.peer in self._trusted[host.name]
+
+    def neighbours(self, host: Host) -> Iterator[Host]:
+        """Yield the hosts that `host` can gossip with: they are linked, and both ends trust each other."""
+        for connection in self.of(host).values():
+            other = connection.other(host)
+            if other is not None and self.trusts(host, other) and self.trusts(other, host):
+                yield other
+
+    def some_ends(self, host: Host, rng: Rng, count: int) -> list[Host]:
+        """Return up to `count` random hosts that are linked to `host`."""
+        ends = (connection.other(host) for connection in rng.sample(list(self.of(host).values()), count))
+        return [end for end in ends if end is not None]
+
+    def gossip_passes(self, host: Host, other: Host) -> bool:
+        """Return True if the hosts are linked and trust each other."""
+        return self.linked(host, other) and self.trusts(host, other) and self.trusts(other, host)
+
+    def linked(self, host: Host, other: Host) -> bool:
+        """Return True if both hosts consider their link open."""
+        connection = self._links[host.name].get(other.peer)
+        return connection is not None and connection.other(host) is other
+
+    def disturbed(self, host: Host, peer: PeerId) -> int | None:
+        """Return the last time at which a fault affected probes between `host` and `peer`, or None if none did."""
+        connection = self.of(host).get(peer)
+        return self._world.now if connection is None or not connection.whole else connection.disturbed
+
+    def resumed(self, host: Host) -> None:
+        """Mark the links of `host` as disturbed until now: it handled no events while it was paused."""
+        for connection in self.of(host).values():
+            connection.disturbed = self._world.now
+
+    def delay(self, way: Conditions, size: int, urgent: bool = False) -> int | None:
+        """Return the delay of `size` bytes in this direction, or None if they are lost."""
+        if not way.open or (way.loss and self._rng.random() < way.loss):
+            return None
+        delay = way.delay + (self._rng.randbelow(way.jitter) if way.jitter else 0)
+        if way.bytes_per_s is not None:
+            now, takes = self._world.now, size * 1_000_000 // way.bytes_per_s
+            way.busy_until = max(way.busy_until, now) + takes
+            if urgent:
+                way.urgent_until = max(way.urgent_until, now) + takes
+            overtakes = urgent and self._world.rules.overtaking
+            delay += (way.urgent_until if overtakes else way.busy_until) - now
+        return delay
+
+    # messages
+
+    def send(self, host: Host, peer: PeerId, channel: Channel, message: bytes) -> None:
+        """Send a message to `peer`. Do nothing if `host` has no link to it."""
+        world, name = self._world, host.name
+        connection = self._links[name].get(peer)
+        if connection is None:
+            return
+        number = world.number()
+        other = connection.beyond[name]
+        world.trace.note(
+            world.now, name, Kind.SENT, number, other.name, _LANES[channel], type_name(message), len(message)
+        )
+        world.trace.content(message)
+        nobody = other.process is None and other.name not in connection.standing  # its machine is off
+        lost, held = nobody or not connection.whole, not connection.ways[name].open
+        if lost or held:
+            connection.disturbed = world.now
+        if lost:
+            world.trace.note(world.now, name, Kind.LOST, number, "nobody is there any more")
+        elif held:
+            self._hold(host, connection, channel, message, number)
+        elif other.name not in connection.standing:
+            self._broken(host, connection, "the other side knows of no such connection")
+        else:
+            self._pass(host, other, connection, channel, message, number)
+
+    def _hold(self, host: Host, connection: Connection, channel: Channel, message: bytes, number: int) -> None:
+        waiting = connection.waiting.setdefault(host.name, [])
+        if len(waiting) < MAX_WAITING:
+            waiting.append((channel, message, number))
+        elif channel in _LOSSLESS:
+            self._broken(host, connection, f"it does not read what it asked for on {channel}")
+
+    def _pass(
+        self, host: Host, other: Host, connection: Connection, channel: Channel, message: bytes, number: int
+    ) -> None:
+        world, way = self._world, connection.ways[host.name]
+        if other.byzantine and code_of(message) == MessageType.HEARD:
+            return  # a Byzantine host ignores HEARD, which reports its own votes to it
+        for forged in world.rules.spoken(host, message, other.name):
+            message = forged
+            urgent = channel is Channel.PRIORITY
+            delay = self.delay(way, len(message), urgent)
+            waits = way.delay + max(0, way.urgent_until - world.now)
+            if urgent and (delay is None or waits > SOON):
+                connection.disturbed = max(connection.disturbed or 0, world.now + waits)
+            corrupted = bool(way.corrupt) and self._rng.random() < way.corrupt
+            if corrupted or (delay is None and channel in _LOSSLESS):
+                world.trace.note(world.now, host.name, Kind.LOST, number, "the connection broke")
+                self._broken(host, connection, "the connection broke")
+                return
+            if delay is None:
+                world.trace.note(world.now, host.name, Kind.LOST, number, "its lane was full")
+                continue
+            stream = (host.name, channel)
+            at = max(world.now + delay, connection.arrivals.get(stream, 0) + 1)
+            connection.arrivals[stream] = at
+            event = MessageReceived(peer=host.peer, channel=channel, message=message)
+            world.at(at, partial(self._arrive, other, connection, event, number, host.name))
+
+    def _arrive(self, host: Host, connection: Connection, event: MessageReceived, number: int, source: str) -> None:
+        gone = host.process is None or host.name not in connection.standing
+        if gone or host.lag or (host.process is not None and host.process.paused):
+            connection.disturbed = max(connection.disturbed or 0, self._world.now)
+        if host.process is None or gone:
+            return
+        self._world.trace.note(self._world.now, host.name, Kind.ARRIVED, number, source)
+        host.process.feed(event)
+
+    # connections
+
+    def dial(self, host: Host, peer: PeerId, addresses: tuple[str, ...]) -> None:
+        """Try the direct addresses in turn and, after a head start, the carriers too, as the runtime does.
+        Carriers are not used if every host can be dialled, because they would bypass most cuts.
+        """
+        direct = [address for address in addresses if carrier_of(address) is None]
+        relayed = [address for address in addresses if address not in direct] if self._world.scattered else []
+        if direct and self._lacks(host, peer, direct[0]):
+            self._try(host, peer, direct)
+        if relayed and self._lacks(host, peer, relayed[0]):
+            wait = HEAD_START if addresses[0] not in relayed else 0
+            self._world.later(wait, lambda: self._try(host, peer, relayed))
+
+    def _lacks(self, host: Host, peer: PeerId, address: str) -> bool:
+        """Return True if there is no link yet, or if `address` is direct and the current link is relayed."""
+        link = self.of(host).get(peer)
+        return link is None or (bool(link.below) and carrier_of(address) is None)
+
+    def _try(self, host: Host, peer: PeerId, addresses: list[str]) -> None:
+        world = self._world
+        address = addresses.pop(0)
+        carrier = carrier_of(address)
+        target = world.at_address(address) if carrier is None else world.host_of(peer)
+        reachable = target is not None and self._both_open(host, target) and self._leads(host, target, carrier)
+        delay = 2_000 + (self.conditions(host, target).delay * 4 if target is not None else 0)
+        if target is not None and reachable and target.process is not None and target.peer == peer:
+            world.later(delay, lambda: self._connect(host, target, address))
+            return
+        cause = "refused" if reachable else "timed out"
+        pause = delay if reachable else DIAL_TIMEOUT
+        world.later(pause, lambda: self._failed(host, peer, address, cause, addresses))
+
+    def _leads(self, host: Host, target: Host, carrier: PeerId | None) -> bool:
+        """Return True if `target` accepts direct connections, or if `carrier` has direct links to both hosts."""
+        if carrier is None:
+            return target.name not in self._world.scenario.closed
+        return bool(self._below(host, target, carrier))
+
+    def _below(self, host: Host, target: Host, carrier: PeerId | None) -> tuple[Connection, ...]:
+        """Return the carrier's direct links to both hosts, or () unless it has both."""
+        if carrier is None:
+            return ()
+        links = [self.of(end).get(carrier) or self._to_relays.get((end.name, carrier)) for end in (host, target)]
+        able = tuple(link for link in links if link and link.whole and not link.below and len(link.standing) == 2)
+        return able if len(able) == len(links) else ()
+
+    def _failed(self, host: Host, peer: PeerId, address: str, cause: str, rest: list[str]) -> None:
+        if host.process is None or not self._lacks(host, peer, address):
+            return
+        final = not rest and carrier_of(address) is None  # carriers are only extra attempts
+        host.process.feed(DialFailed(peer=peer, address=address, cause=cause, final=final))
+        if rest and host.process is not None and self._lacks(host, peer, rest[0]):
+            self._try(host, peer, rest)
+
+    def _connect(self, host: Host, target: Host, address: str) -> None:
+        if host.process is None or not self._lacks(host, target.peer, address):
+            return
+        carrier = carrier_of(address)
+        below = self._below(host, target, carrier)
+        if target.process is None or not self._both_open(host, target) or (carrier is not None and not below):
+            self._failed(host, target.peer, address, "reset", [])
+            return
+        stale = self.of(target).get(host.peer)
+        if stale is not None:
+            better = bool(stale.below) and carrier is None
+            if stale.other(target) is host and not better:
+                return  # both hosts dialled at once: the first connection stays
+            if stale.other(target) not in (host, None):
+                self._failed(host, target.peer, address, "reset", [])  # its twin is connected
+                return
+            if self._world.rules.replacing:
+                self._end(target, stale, "replaced by a new connection")
+        if (mine := self.of(host).get(target.peer)) is not None:
+            self._end(host, mine, "replaced by a direct connection")
+        connection = Connection(
+            beyond={host.name: target, target.name: host},
+            ways={host.name: self.conditions(host, target), target.name: self.conditions(target, host)},
+            standing={host.name, target.name},
+            below=below,
+        )
+        for link in below:
+            link.above = [*(carried for carried in link.above if carried.standing), connection]
+        self.of(host)[target.peer] = connection
+        # True if the target still holds a stale connection to this host
+        attached = self.of(target).setdefault(host.peer, connection) is not connection
+        if host.process is not None:
+            host.process.feed(PeerUp(peer=target.peer, address=address, inbound=False))
+        if target.process is not None and not attached:
+            theirs = host.address if carrier is None else address
+            target.process.feed(PeerUp(peer=host.peer, address=theirs, inbound=True))
+
+    def disconnect(self, host: Host, peer: PeerId, reason: str) -> None:
+        """Close the link to `peer`. It ends at once for `host`, and later for the peer."""
+        connection = self.of(host).get(peer)
+        if connection is not None:
+            self._broken(host, connection, reason)
+
+    def attach(self, host: Host, relay: PeerId) -> None:
+        """Let `relay` carry links of `host`. The connection to a relay is no link: it has no messages of its own."""
+        self._to_relays.setdefault((host.name, relay), Connection(beyond={}, ways={}, standing={host.name, relay}))
+
+    def detach(self, host: Host, relay: PeerId) -> None:
+        """End the connection between `host` and `relay`, and at both ends each link that it carries."""
+        if connection := self._to_relays.pop((host.name, relay), None):
+            connection.dead = True
+            for carried in connection.above:
+                for end in carried.beyond.values():
+                    self._world.later(0, partial(self._end, end, carried, "its relay is gone"))
+
+    def hang_up(self, host: Host, other: Host) -> None:
+        connection = self.of(host).get(other.peer)
+        if connection is not None:
+            self._broken(host, connection, "the connection broke")
+
+    def gone(self, host: Host, silently: bool) -> None:
+        """Drop the links of an ended process. With `silently` (a power cut), the other ends are not notified."""
+        for connection in list(self.of(host).values()):
+            connection.standing.discard(host.name)
+            other = connection.other(host)
+            if other is not None and not silently:
+                self._tell(host, other, connection, "the other side went away")
+        self._links[host.name] = {}
+        self._trusted[host.name] = {}
+
+    def roamed(self, host: Host) -> None:
+        """Kill the connections of a host that changed its address. Only that host notices, a moment later."""
+        lost = list(self.of(host).values())
+        for connection in lost:
+            connection.dead = True
+
+        def notice() -> None:
+            for connection in lost:
+                self._end(host, connection, "its address is gone")
+            if host.process is not None:
+                host.process.feed(AddressesChanged(addresses=(host.address,)))
+
+        self._world.later(ADDRESS_POLL, notice)
+
+    def healed(self, source: Host, target: Host) -> None:
+        """Handle a direction that is open again: deliver the waiting messages, and close half-open links."""
+        connection = self.of(source).get(target.peer)
+        if connection is not None and connection.other(source) is target:
+            for channel, message, number in connection.waiting.pop(source.name, ()):
+                self._pass(source, target, connection, channel, message, number)
+        half = self.of(target).get(source.peer)
+        if half is not None and half.other(target) is None:
+            self._tell(source, target, half, "the other side went away")
+        way = self.conditions(source, target)
+        behind, way.behind = way.behind, []
+        for pass_on in behind:
+            pass_on()
+
+    def trust(self, host: Host, peer: PeerId, trusted: bool) -> None:
+        """Set whether `host` accepts gossip from `peer`."""
+        book = self._trusted[host.name]
+        if trusted and peer in self.of(host):
+            book[peer] = None
+        elif not trusted:
+            book.pop(peer, None)
+
+    def _both_open(self, host: Host, target: Host) -> bool:
+        return self.conditions(host, target).open and self.conditions(target, host).open
+
+    def _broken(self, host: Host, connection: Connection, reason: str) -> None:
+        """Close a connection: at `host` at once, and at the other end when the notification arrives."""
+        other = connection.other(host)
+        self._world.later(0, lambda: self._end(host, connection, reason))
+        if other is not None:
+            self._world.later(0, lambda: self._tell(host, other, connection, "the other side closed"))
+
+    def _tell(self, source: Host, target: Host, connection: Connection, reason: str) -> None:
+        way = self.conditions(source, target)
+        if way.open and connection.whole:
+            self._world.later(way.delay, lambda: self._end(target, connection, reason))
+
+    def _close_relayed(self, carrier: Host, carried: Connection, end: Host) -> None:
+        """Close a relayed connection towards `end`, after `carrier` has lost the other end."""
+        way, link = self.conditions(carrier, end), self.of(carrier).get(end.peer)
+        if way.open and link in carried.below and link.other(carrier) is end:
+            self._world.later(way.delay, lambda: self._end(end, carried, "its carrier lost the other end"))
+
+    def _end(self, host: Host, connection: Connection, reason: str) -> None:
+        """Notify `host` that a connection has ended."""
+        if host.name not in connection.standing:
+            return
+        connection.standing.discard(host.name)
+        lost, links = connection.beyond[host.name], self.of(host)
+        for carried in connection.above:
+            if host.name in carried.beyond:
+                self._broken(host, carried, "its carrier is gone")
+            else:
+                self._close_relayed(host, carried, carried.beyond[lost.name])
+        for peer in [peer for peer, link in links.items() if link is connection]:
+            del links[peer]
+            self._trusted[host.name].pop(peer, None)
+            if host.process is not None:
+                host.process.feed(PeerDown(peer=peer, reason=reason))

@@ -1,0 +1,1 @@
+"""Simulated users and agents, which keep the nodes busy while faults are injected."""

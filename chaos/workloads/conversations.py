@@ -1,0 +1,104 @@
+"""Users who talk to coding agents: they send turns, steer and cancel them, answer, and move conversations."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from chaos.faults.network import MILLISECOND
+from chaos.scenarios.actions import Action, Cancel, MoveConversations, Say, Turn
+from chaos.simulator.host import Host
+from chaos.simulator.world import World
+from chaos.workloads.coding import CODER
+from mesh.protocol.archive_io import Search
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.commands import MoveAgent, TaskAnswer, TaskSay, TaskStop, TaskSubmit
+
+_LOOK_MS, _PATIENCE_MS = 200, 10_000  # the poll interval and timeout of waiting for the last turn to end
+_TURNS = 1_000  # the most turns searched on one host
+_NO_TURN = "the conversation has no turn"
+
+
+def _last_turn(host: Host, conversation: str) -> Task | None:
+    if host.process is None:
+        return None
+    turns = host.process.node.services.find(TaskStore).search(Search(type=CODER.type), _TURNS)
+    sent = next((turn for turn in turns if turn.key.rpartition("/")[0] == conversation), None)
+    return sent and next(
+        turn for turn in turns if turn is sent or turn.conversation == (sent.conversation or sent.id)
+    )
+
+
+def _turn(world: World, action: Turn) -> None:
+    host = world.hosts.get(action.host)
+    if host is None:
+        return
+    last = _last_turn(host, action.conversation)
+    if last is None or last.ended:
+        inherits = action.inherits and last is not None
+        submit = TaskSubmit(
+            type=CODER.type,
+            input=msgspec.json.encode(action),
+            key=f"{action.conversation}/{action.at_ms}",
+            continues=None if last is None else last.id,
+            want_files=True,
+            priority=action.priority,
+            swarms=() if inherits else action.targets,
+            budget=None if inherits else action.budget,
+            max_tokens=action.max_tokens,
+            attached=action.asks,
+            ask=(f"{action.project}/*",) if action.project else (),
+        )
+        world.ask_for(action, host, submit)
+        return
+    world.summary.skip(action, "the last turn did not end")
+    if world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
+        world.later(_LOOK_MS * MILLISECOND, partial(_turn, world, action))
+
+
+def sayings_in(text: str) -> list[str]:
+    """Return the texts of the `Say` actions in a prompt or a remark. Each action's text is unique."""
+    return re.findall(r"<said \S+>", text)
+
+
+def _say(world: World, action: Say) -> None:
+    host = world.hosts.get(action.host)
+    if host is None or host.process is None:
+        return
+    if (last := _last_turn(host, action.conversation)) is None:
+        world.summary.skip(action, _NO_TURN)
+        return
+    text = f"<said {action.host}/{action.conversation}/{action.at_ms}>"
+    if host.process.node.services.find(TaskStore).question(last) is None:
+        world.ask_for(action, host, TaskSay(task=last.id, text=text, key=text))
+    else:
+        world.ask_for(action, host, TaskAnswer(task=last.id, text=text))
+
+
+def _cancel(world: World, action: Cancel) -> None:
+    host = world.hosts.get(action.host)
+    if host is None or host.process is None:
+        return
+    if (last := _last_turn(host, action.conversation)) is None:
+        world.summary.skip(action, _NO_TURN)
+    else:
+        world.ask_for(action, host, TaskStop(task=last.id))
+
+
+def _move(world: World, action: MoveConversations) -> None:
+    if (host := world.hosts.get(action.host)) is not None:
+        for agent in CODER.agents():
+            world.ask_for(action, host, MoveAgent(agent=agent))
+
+
+CONVERSING: dict[type[Action], Callable[[World, Any], None]] = {
+    Turn: _turn,
+    Say: _say,
+    Cancel: _cancel,
+    MoveConversations: _move,
+}

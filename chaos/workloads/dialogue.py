@@ -1,0 +1,78 @@
+"""The dialogue of a simulated coding agent. Like the real adapter, it adds each remark to its history only once."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+import msgspec
+
+from chaos.workloads.coding import Lines, Work
+from mesh.protocol.agent_io import RunOutput, RunTask, TellRun, Words
+from mesh.protocol.task_events import Answered, Event, Field, Option, Plan, Question, Said, encode
+
+HEARD = "heard"  # the prefix of a remark's line in a history; the remark's id and text follow
+
+
+def heard_in(history: Lines) -> list[tuple[str, str]]:
+    """Return the id and the text of each remark, and of each plain-text prompt, in a history."""
+    parts = (line.split(" ", 2) for line in history if line.startswith(f"{HEARD} "))
+    return [(id_, text) for _, id_, text in parts]
+
+
+def question_of(run: str) -> str:
+    """Return the id of the question that a run may ask. It is predictable, so that a cheat can forge an answer."""
+    return "q" + run.partition("@")[0][-8:]
+
+
+@dataclass(slots=True)
+class Listener:
+    """The messages that one run has received, and its open question."""
+
+    order: RunTask
+    tell: Callable[[msgspec.Struct], None]
+    told: list[TellRun] = field(default_factory=list)
+    question: str = ""  # the id of the open question
+    _unheard: list[Words] = field(init=False)
+    _attended: bool = field(init=False)
+
+    def __post_init__(self) -> None:
+        prompt = [Words(self.order.task, self.order.input.decode(errors="replace"))] if self.order.raw else []
+        self._unheard, self._attended = [*prompt, *self.order.words], self.order.attended
+
+    def take(self, order: TellRun, work: Work | None) -> bool:
+        """Handle a `TellRun` order from the node. Return True if it closes the open question."""
+        self.told.append(order)
+        self._unheard += [order.words] if order.words else []
+        self._attended = self._attended if order.attended is None else order.attended
+        reply = order.reply if order.reply and order.reply.id == self.question else None
+        if work is None or not self.question or (self._attended and reply is None):
+            return False
+        self._show(Answered(id=self.question, approved=reply.approve if reply else None))
+        self.question = ""
+        if reply is not None:
+            self._hear(Words(reply.id, reply.text), work)
+        return True
+
+    def listen(self, work: Work) -> None:
+        """Add the messages received since the last call to the history."""
+        unheard, self._unheard = self._unheard, []
+        for words in unheard:
+            self._hear(words, work)
+
+    def ask(self) -> bool:
+        """Ask a question, or show a plan. Return False if nobody is there to answer."""
+        if self._attended:
+            id_ = self.question = question_of(self.order.run)
+            colour = Field(name="colour", text="Colour?", options=(Option(label="red"),))
+            self._show(Plan(id=id_, text="Paint") if self.order.plan else Question(id=id_, text="", fields=(colour,)))
+        return self._attended
+
+    def _hear(self, words: Words, work: Work) -> None:
+        if words.id not in dict(heard_in(work.history)):
+            work.add(f"{HEARD} {words.id} {' '.join(words.text.split())}")
+        if words.id != self.order.task:
+            self._show(Said(id=words.id, text=words.text))
+
+    def _show(self, event: Event) -> None:
+        self.tell(RunOutput(run=self.order.run, lines=(encode(event),)))

@@ -1,0 +1,97 @@
+"""Users who work across projects: they submit steps that need each other, and owners review the changes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from chaos.faults.network import MILLISECOND
+from chaos.scenarios.actions import Action, Amend, AnyAction, Judge, Step, Verdict
+from chaos.simulator.host import Host
+from chaos.simulator.world import World
+from chaos.workloads.coding import MAINTAINER
+from chaos.workloads.workers import POOL
+from mesh.protocol.work.borrower.store import TaskStore
+from mesh.protocol.work.borrower.task import Task
+from mesh.protocol.work.commands import TaskSay, TaskSubmit
+from mesh.protocol.work.lender.project.review import Review
+from mesh.protocol.work.lender.project.reviews import Reviews
+from mesh.protocol.work.messages import ReviewState
+from mesh.protocol.work.review_commands import AcceptReview, RejectReview, SendReviewBack
+from wire.rng import Rng
+
+MOST_STEPS = 6
+CHANGES = 0.6  # the share of steps that change an owner's project
+AMENDED = 0.2  # the share of those changing steps that the user amends
+BEFORE_FAULT_MS = 600  # the longest time by which a verdict precedes a fault; git needs 500 ms
+_LOOK_MS, _PATIENCE_MS = 200, 5_000  # the poll interval and timeout of an owner who waits for a change
+
+
+def steps(rng: Rng, hosts: Sequence[str], owners: Sequence[str], faults: Sequence[int], end: int) -> list[AnyAction]:
+    """Draw one user's steps, and the owners' verdicts. About half of the verdicts come just before a fault."""
+    host, at = rng.choice(hosts), rng.randbelow(end // 3 + 1)
+    actions: list[AnyAction] = []
+    names: list[str] = []
+    for number in range(2 + rng.randbelow(MOST_STEPS - 1)):
+        at, name = at + 1 + rng.randbelow(1_500), f"step{number}"
+        owner = rng.choice(owners) if not names or rng.random() < CHANGES else None
+        after = tuple(rng.sample(names, min(len(names), rng.randbelow(3))))
+        actions.append(Step(at_ms=at, host=host, name=name, other=owner, after=after))
+        names.append(name)
+        if owner is None:
+            continue
+        if rng.random() < AMENDED:
+            actions.append(Amend(at_ms=at + rng.randbelow(8_000), host=host, name=name))
+        for _ in range(3):
+            near = rng.choice(faults) - rng.randbelow(BEFORE_FAULT_MS) if faults and rng.random() < 0.5 else 0
+            verdict = rng.choice([*Verdict, Verdict.ACCEPT, Verdict.ACCEPT])
+            actions.append(Judge(at_ms=near if near > at else at + rng.randbelow(end), host=owner, verdict=verdict))
+    return [action for action in actions if action.at_ms < end]
+
+
+def reviews_of(host: Host) -> list[Review]:
+    """Return the reviews of a host's node, or [] if the node is down."""
+    return [] if host.process is None else list(host.process.node.services.find(Reviews)._reviews.values())
+
+
+def _task_of(host: Host, step: str) -> Task | None:
+    return None if host.process is None else host.process.node.services.find(TaskStore).with_key(f"step/{step}")
+
+
+def _step(world: World, action: Step) -> None:
+    if (host := world.hosts.get(action.host)) is not None:
+        submit = TaskSubmit(
+            type=POOL.type if action.other is None else MAINTAINER.type,
+            swarm=action.other,
+            data=action.name.encode(),
+            key=f"step/{action.name}",
+            after=tuple(task.id for name in action.after if (task := _task_of(host, name))),
+        )
+        world.ask_for(action, host, submit)
+
+
+def _amend(world: World, action: Amend) -> None:
+    if (host := world.hosts.get(action.host)) is None or host.process is None:
+        return
+    if (task := _task_of(host, action.name)) is None:
+        world.summary.skip(action, f"{host.name} has no step {action.name}")
+    else:
+        text = f"<said {action.host}/{action.name}/{action.at_ms}>"
+        world.ask_for(action, host, TaskSay(task=task.id, text=text, key=text))
+
+
+def _judge(world: World, action: Judge) -> None:
+    if (host := world.hosts.get(action.host)) is None:
+        return
+    id_ = next((review.id.hex() for review in reviews_of(host) if review.state is ReviewState.WAITING), None)
+    if id_ is not None:
+        ask = {Verdict.ACCEPT: AcceptReview, Verdict.REJECT: RejectReview, Verdict.SEND_BACK: SendReviewBack}
+        world.ask_for(action, host, ask[action.verdict](review=id_, comment=f"{action.verdict} at {action.at_ms}"))
+        return
+    world.summary.skip(action, f"no change waits at {host.name}")
+    if world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
+        world.later(_LOOK_MS * MILLISECOND, partial(_judge, world, action))
+
+
+REVIEWING: dict[type[Action], Callable[[World, Any], None]] = {Step: _step, Amend: _amend, Judge: _judge}
