@@ -1,15 +1,13 @@
-"""The limits on invitations. A ticket admits its holder at once as a learner with weight 0.
+"""Limits on invitations. A ticket immediately admits its holder as a learner with weight 0.
 
-    it gets a vote once its node has caught up     if the inviter has invited fewer than
-                                                   `max_unvouched_per_inviter` voters, and
-                                                   its group stays below a third of the weight
-    it gets a vote only by `set_weight`            otherwise
-    the members vote on whether it may join        once the inviter's group has `MAX_WITHOUT_VOTE`
-                                                   members without a vote
+The learner gets a vote once its node has caught up, provided that the inviter has invited fewer than
+`max_unvouched_per_inviter` voters and the inviter's group stays below a third of the weight. Otherwise it needs an
+approved `set_weight` proposal. Once the inviter's group has `MAX_WITHOUT_VOTE` non-voting members, the members must
+vote on each further join.
 
-A group is a member that the creator or a decision admitted, plus everyone that it invited, directly or indirectly,
-even through members that have left. So a chain of invitations gains nothing. The creator is in no group, because at
-first nobody else could decide about its guests. Only the limit on their number applies to them.
+A group is a member admitted by the creator or by a proposal, plus everyone it invited, directly or indirectly, even
+through members that have left. A chain of invitations therefore gains nothing. The creator is in no group, because at
+first nobody else could vote on its invitees. Only the limit on their number applies to them.
 """
 
 from __future__ import annotations

@@ -51,11 +51,11 @@ from wire.ids import PublicKey, SwarmId
 from wire.types import ContentType
 
 MAX_DEADLINE_MS = 7 * 24 * 3600 * 1000
-PROMOTE_HEIGHTS = 8  # a learner's proof of life must name one of this many latest blocks
+PROMOTE_HEIGHTS = 8  # a learner's liveness proof must reference one of this many most recent blocks
 
 
 class NeedsVote(ProtocolViolation):
-    """The transaction is not enough by itself, but the members can approve it by vote."""
+    """The transaction is not allowed on its own, but the members can approve it by vote."""
 
 
 def apply(view: View, tx: TxBody) -> tuple[Membership, GovernanceState]:
@@ -106,8 +106,8 @@ def new_queen_of(tx: TxBody, swarm: SwarmId, federation: bytes, verify: keys.Ver
 def _join(view: View, tx: JoinTx) -> Membership:
     cert = parse_member_cert(tx.certificate, view.federation, view.verify)
     if cert.body.not_after_ms <= view.time_ms:
-        raise Stale("the certificate has expired: make a new one with `zenmesh join`")
-    view.membership.check_returns(cert.swarm)  # before anybody is asked to vote on it
+        raise Stale("the certificate has expired: run `zenmesh join` to create a new one")
+    view.membership.check_returns(cert.swarm)  # check this before anyone is asked to vote on the join
     inviter, ticket_id = _voucher(view, tx)
     decided = tx.approved and not view.standing.governed
     weight = int(decided) if view.standing.bounds_invitations else None
@@ -116,7 +116,7 @@ def _join(view: View, tx: JoinTx) -> Membership:
 
 
 def withholds_vote(membership: Membership, grant: bytes | None) -> bool:
-    """Whether a ticket is for a member without a vote. Every ticket of such a member is. It verifies nothing."""
+    """Whether a ticket is non-voting, as are all tickets from a non-voting member. The grant is not verified."""
     if grant is None:
         return False
     claimed = tickets.peek_grant(grant)
@@ -125,28 +125,28 @@ def withholds_vote(membership: Membership, grant: bytes | None) -> bool:
 
 
 def _voucher(view: View, tx: JoinTx) -> tuple[SwarmId | None, bytes | None]:
-    """Return a join's (inviter, ticket id). Raises unless a ticket, the policy or the creator admits the swarm."""
+    """Return a join's (inviter, ticket ID). Raises unless a ticket, the policy or the creator admits the swarm."""
     if tx.grant is None or tx.join is None:
         approved = tx.approved and not view.standing.governed
         if not approved and view.standing.params.admission != "open":
             if view.standing.params.admission == "vote":
-                raise NeedsVote("this federation admits by vote of its members")
-            raise ProtocolViolation("this federation admits by ticket: ask a member for one (`zenmesh invite`)")
+                raise NeedsVote("joining this federation requires a vote of its members")
+            raise ProtocolViolation("joining this federation requires a ticket: ask a member to run `zenmesh invite`")
         return None, None
     claimed = tickets.peek_grant(tx.grant)
     inviter = view.membership.member(SwarmId(claimed.inviter))
     if inviter is None:
-        raise ProtocolViolation("the ticket's inviter is not a member (any more): ask a member for a new ticket")
+        raise ProtocolViolation("the ticket's inviter is not a current member: ask a member for a new ticket")
     if claimed.inviter_term != inviter.term:  # a stolen key of an ended term must not be able to invite
-        raise ProtocolViolation("the ticket was made in another term of its inviter: ask for a new one")
+        raise ProtocolViolation("the ticket was issued in a different term of its inviter: ask for a new one")
     grant = tickets.open_grant(tx.grant, inviter.queen_key, view.federation, view.verify)
     tickets.check_join(tx.join, grant, tx.certificate, view.verify)
     if not grant.weight:
-        check_version("a ticket without a vote", NON_VOTERS, view.standing.protocol_version)
+        check_version("a non-voting ticket", NON_VOTERS, view.standing.protocol_version)
     if grant.expires_ms <= view.time_ms:
         raise Stale("the ticket has expired: ask for a new one (`zenmesh invite`)")
     if grant.ticket_id in view.membership.consumed:
-        raise Stale("the ticket was used already: each admits one swarm; ask for a new one")
+        raise Stale("the ticket has already been used, and each ticket admits only one swarm: ask for a new one")
     _check_allowance(view, inviter, approved=tx.approved)
     return inviter.swarm, grant.ticket_id
 
@@ -159,49 +159,52 @@ def _check_allowance(view: View, inviter: Member, *, approved: bool) -> None:
     if view.standing.bounds_invitations:
         if invitations.without_vote(view.membership, inviter.swarm, creator) >= invitations.MAX_WITHOUT_VOTE:
             raise NeedsVote(
-                f"{inviter.name}, with all whom it brought in, has {invitations.MAX_WITHOUT_VOTE} members without a"
-                " vote, as many as one may: ask another member for a ticket"
+                f"{inviter.name} and the members it invited have reached the limit of {invitations.MAX_WITHOUT_VOTE}"
+                " non-voting members: ask another member for a ticket"
             )
         return
     allowed = view.standing.params.max_unvouched_per_inviter
     if view.membership.unvouched_of(inviter.swarm) >= allowed:
         raise NeedsVote(
-            f"{inviter.name} has brought in {allowed} members, as many as one may: ask another member for a ticket"
+            f"{inviter.name} has reached the limit of {allowed} invited members: ask another member for a ticket"
         )
 
 
 def _promote(view: View, tx: PromoteTx) -> Membership:
     member = view.membership.member(SwarmId(tx.swarm))
     if member is None:
-        raise Stale("a promotion of a swarm that is not a member: not any more, or not yet as far as we know")
+        raise Stale("cannot promote a swarm that is not currently a member")
     envelope = cose.open_as(
         tx.statement, ContentType.PROMOTE, view.federation, limit=MAX_STATEMENT, verify=view.verify
     )
     statement = cbor.decode_as(envelope.payload, PromoteStatement)
     about = (statement.federation, statement.swarm) == (view.federation, tx.swarm)
     if about and statement.height > view.height:  # a block that we lack may have changed its queen
-        raise Stale("a promotion that names a block which this chain does not have yet")
+        raise Stale("promotion references a block that this node does not have yet")
     if envelope.kid != member.queen_key or not about:
-        _check_fenced(member, envelope.kid, "a promotion")
-        raise BadSignature("a promotion that the learner's queen did not sign")
+        _check_fenced(member, envelope.kid, "the promotion")
+        raise BadSignature("promotion is not signed by the learner's queen")
     # `known` is None if the block is older than those held here; a quorum has then validated the promotion
     known = view.block_hash_at(statement.height)
     if known not in (None, statement.block_hash):
-        raise ProtocolViolation("a promotion that names no recent block of this chain")
+        raise ProtocolViolation("promotion references a block that is not on this chain")
     if statement.height < view.height - PROMOTE_HEIGHTS:
-        raise Stale("a promotion that names no recent block of this chain: it has grown since")
+        raise Stale("promotion references a block that is no longer recent")
     if member.not_after_ms <= view.time_ms:
-        raise Stale(f"the certificate of {member.name} has expired: a vote takes another one (`zenmesh renew`)")
+        raise Stale(
+            f"the certificate of {member.name} has expired: it must be renewed with `zenmesh renew` before it can"
+            " vote"
+        )
     if reason := against_vote(view.genesis, view.membership, view.standing, member):
-        raise Stale(f"{member.name} has no vote until the members give it one: {reason}")
+        raise Stale(f"{member.name} cannot vote until the members grant it a vote: {reason}")
     return view.membership.promote(SwarmId(tx.swarm))
 
 
 def against_vote(genesis: Genesis, membership: Membership, standing: GovernanceState, member: Member) -> str:
-    """Return the reason why a member needs `set_weight` to get a vote; empty if it does not."""
+    """Return why a member needs an approved `set_weight` proposal to get a vote, or "" if it does not."""
     creator = genesis.creator
     if member.no_vote:
-        return "it was invited without one, or a vote was removed"
+        return "it was invited as a non-voting member, or a vote was removed"
     if member.certified_weight or member.inviter is None:
         return ""
     if not standing.governed and member.inviter == creator:
@@ -213,7 +216,7 @@ def against_vote(genesis: Genesis, membership: Membership, standing: GovernanceS
 def _bump(view: View, tx: TermBumpTx) -> Membership:
     cert, statement = _open_bump(tx, view.federation, view.verify)
     if cert.body.not_after_ms <= view.time_ms:
-        raise Stale("the certificate of this new term has expired: make another one")
+        raise Stale("the certificate for the new term has expired: create a new one")
     return view.membership.bump(cert, (statement.close_seq, statement.close_hash))
 
 
@@ -228,7 +231,7 @@ def _restore(view: View, tx: RestoreTx) -> tuple[Membership, GovernanceState]:
 def restorer(voters: ValidatorSet, tx: RestoreTx, federation: bytes, verify: keys.Verify) -> Validator:
     """Return the single signer of a RESTORE.
 
-    With two voters, the other voter's queen signs, unless she is a quorum alone. With one voter, the member's own
+    With two voters, the other voter's queen signs, unless it is a quorum by itself. With one voter, the member's own
     root key signs. Raises RemoteError in all other cases.
     """
     cert, _ = _open_bump(TermBumpTx(tx.statement), federation, verify)
@@ -236,31 +239,31 @@ def restorer(voters: ValidatorSet, tx: RestoreTx, federation: bytes, verify: key
     if not others and voters.is_quorum([cert.swarm]):
         return Validator(swarm=cert.swarm, term=cert.term, key=PublicKey(cert.body.root_key), weight=1)
     if len(voters) != 2 or len(others) != 1 or voters.is_quorum([others[0].swarm]):
-        raise ProtocolViolation("a restore needs exactly two voters, one of which restores the other")
+        raise ProtocolViolation("a restore requires exactly two voters, one of which restores the other")
     return others[0]
 
 
 def _open_bump(tx: TermBumpTx, federation: bytes, verify: keys.Verify) -> tuple[MemberCert, TermBumpStatement]:
     envelope = cose.open_as(tx.statement, ContentType.TERM_BUMP, federation, limit=MAX_STATEMENT, verify=verify)
     statement = cbor.decode_as(envelope.payload, TermBumpStatement)
-    # A creator's certificate of term 1 stands in the genesis; every later one is made for the federation.
+    # The creator's term 1 certificate is part of the genesis. Every later one is signed for the federation.
     cert = parse_member_cert(statement.certificate, federation, verify)
     if envelope.kid != cert.queen_key or statement.federation != federation:
-        raise BadSignature("a new term that its queen did not sign for this federation")
+        raise BadSignature("the new term is not signed by its queen for this federation")
     return cert, statement
 
 
 def _check_fenced(member: Member | None, signer: bytes, what: str) -> None:
-    """Raises Stale if `signer` was the member's queen in an earlier term. It may not know that it was replaced."""
+    """Raise Stale if `signer` was the member's queen in an earlier term. It may be unaware of its replacement."""
     earlier = () if member is None else (known for term, known in member.terms.items() if term < member.term)
     if any(known.queen_key == signer for known in earlier):
-        raise Stale(f"{what} by a queen of the term before: another one speaks for the swarm since")
+        raise Stale(f"{what} is signed by the queen of an earlier term, which has since been replaced")
 
 
 def _check_known(member: Member | None, term: int, what: str) -> None:
-    """Raises Stale for a term that this chain has not reached. A node that is ahead may know its queen."""
+    """Raise Stale for a term that this chain has not reached yet. It may be valid on a node that is ahead."""
     if member is not None and term > member.term:
-        raise Stale(f"{what} in term {term} of {member.name}, of which this chain does not know yet")
+        raise Stale(f"{what} is from term {term} of {member.name}, which this node's chain has not reached yet")
 
 
 def _leave(view: View, tx: LeaveTx) -> Membership:
@@ -268,27 +271,27 @@ def _leave(view: View, tx: LeaveTx) -> Membership:
     statement = cbor.decode_as(envelope.payload, LeaveStatement)
     member = view.membership.everyone.get(SwarmId(statement.swarm))
     if member is None or (statement.term, envelope.kid) != (member.term, member.queen_key):
-        _check_fenced(member, envelope.kid, "a leave")
-        _check_known(member, statement.term, "a leave")
-        raise BadSignature("a leave that the member's queen did not sign")
+        _check_fenced(member, envelope.kid, "the leave request")
+        _check_known(member, statement.term, "the leave request")
+        raise BadSignature("leave request is not signed by the member's queen")
     if statement.federation != view.federation:
-        raise BadSignature("a leave of another federation")
+        raise BadSignature("leave request belongs to another federation")
     if member.state is MemberState.LEFT:
-        raise Stale(f"{member.name} has left already")
+        raise Stale(f"{member.name} has already left")
     if member.swarm == view.genesis.creator and not view.standing.governed:
-        raise ProtocolViolation("the creator governs this federation and cannot leave it")
+        raise ProtocolViolation("the creator cannot leave while it governs this federation")
     return view.membership.leave(member.swarm)
 
 
 def _resign(view: View, tx: ResignTx) -> Membership:
-    check_version("giving up a vote", NON_VOTERS, view.governed().protocol_version)
+    check_version("resigning a vote", NON_VOTERS, view.governed().protocol_version)
     statement, signer = open_statement(
         tx.statement, ContentType.RESIGN, ResignStatement, view.federation, MAX_STATEMENT, view.verify
     )
     swarm = SwarmId(statement.swarm)
-    _check_voter(view, swarm, statement.term, signer, "a resignation")
+    _check_voter(view, swarm, statement.term, signer, "the resignation")
     if statement.epoch != view.voters.epoch or view.membership.everyone[swarm].no_vote:
-        raise Stale("a resignation of another epoch, or one that has taken effect")
+        raise Stale("resignation is from another epoch or has already taken effect")
     return view.membership.reweigh(swarm, 0)
 
 
@@ -296,15 +299,15 @@ def _propose(view: View, tx: ProposalTx) -> GovernanceState:
     standing = view.governed()
     proposal, signer = open_proposal(tx.proposal, view.federation, view.verify)
     body = proposal.body
-    _check_voter(view, proposal.proposer, body.term, signer, "a proposal")
+    _check_voter(view, proposal.proposer, body.term, signer, "the proposal")
     if proposal.id in standing.open or proposal.id in standing.outcomes:
-        raise Stale("this proposal is on the chain already")
+        raise Stale("this proposal is already on the chain")
     if body.deadline_ms <= view.time_ms:
-        raise Stale("the deadline of this proposal has passed")
+        raise Stale("the proposal's deadline has passed")
     if body.deadline_ms > view.time_ms + MAX_DEADLINE_MS:
-        raise ProtocolViolation("the deadline of a proposal is at most 7 days away")
+        raise ProtocolViolation("a proposal's deadline must be at most 7 days away")
     if len(standing.open) >= MAX_OPEN or standing.open_of(proposal.proposer) >= MAX_OPEN_OF_ONE:
-        raise Stale("too many proposals are open: wait until some are decided")
+        raise Stale("too many proposals are open: wait until some have been decided")
     read_details(body.subject, body.action, body.details)
     check_rules(body, standing.protocol_version)
     return standing.proposed(OpenProposal(proposal=proposal, height=view.height + 1))
@@ -314,25 +317,25 @@ def _vote(view: View, tx: BallotTx) -> GovernanceState:
     standing = view.governed()
     ballot, signer = open_ballot(tx.ballot, view.federation, view.verify)
     swarm = SwarmId(ballot.voter)
-    _check_voter(view, swarm, ballot.term, signer, "a ballot")
+    _check_voter(view, swarm, ballot.term, signer, "the ballot")
     entry = standing.open.get(ballot.proposal)
     if entry is None or swarm in entry.ballots:
-        raise Stale("the proposal of this ballot is not open (any more), or its voter has voted")
+        raise Stale("the proposal is not open, or this member has already voted on it")
     if entry.proposal.hash != ballot.proposal_hash:
-        raise Stale("a ballot on another proposal under this id: its proposer has made two")
+        raise Stale("ballot is for a different proposal with the same ID: the proposer used the ID twice")
     return standing.voted(ballot.proposal, swarm, ballot.choice)
 
 
 def _check_voter(view: View, swarm: SwarmId, term: int, signer: bytes, what: str) -> None:
-    """Check that a voter of this epoch signed. A voter of another epoch raises Stale, which is no offence."""
+    """Check that a voter of this epoch signed. A voter of another epoch raises Stale, which is not penalized."""
     voter = view.voters.validator(swarm)
     if voter is not None and (term, signer) == (voter.term, voter.key):
         return
     member = view.membership.everyone.get(swarm)
     if member is not None and term in member.terms and member.terms[term].queen_key == signer:
-        raise Stale(f"{what} of {member.name}, which has no vote in this epoch")
+        raise Stale(f"{what} is from {member.name}, which is not a voter in this epoch")
     _check_known(member, term, what)
-    raise BadSignature(f"{what} that no queen of its swarm signed")
+    raise BadSignature(f"{what} is not signed by a queen of its swarm")
 
 
 def _quarantine(view: View, tx: QuarantineTx) -> Membership:
@@ -340,9 +343,9 @@ def _quarantine(view: View, tx: QuarantineTx) -> Membership:
     key = evidence.convicted(tx.first, tx.second, view.federation, view.verify)
     culprits = [member for member in view.membership.members() if member.queen_key == key]
     if not culprits:
-        raise Stale("evidence against a key that is not a current queen's")
+        raise Stale("evidence is against a key that does not belong to a current queen")
     if all(culprit.state is MemberState.QUARANTINED for culprit in culprits):
-        raise Stale(f"{culprits[0].name} is in quarantine already")
+        raise Stale(f"{culprits[0].name} is already quarantined")
     membership = view.membership
     for culprit in culprits:  # several only if another member's certificate names the same key
         membership = membership.put(culprit.swarm, MemberState.QUARANTINED)

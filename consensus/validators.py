@@ -27,7 +27,7 @@ ROTATION = 64  # the leader rotates after this many heights, even without a fail
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Validator:
-    """One queen that votes."""
+    """A voting member's queen in one epoch."""
 
     swarm: SwarmId
     term: int
@@ -128,7 +128,7 @@ class ValidatorSet:
             if validator.swarm in signatures and not self.rule.reached(weight, self.total):
                 chosen.append(position)
                 weight += validator.weight
-        assert self.rule.reached(weight, self.total), "a certificate is made of a quorum"
+        assert self.rule.reached(weight, self.total), "a certificate requires a quorum of signatures"
         signed = [signatures[self.validators[position].swarm] for position in chosen]
         return make_certificate(core, chosen, signed, len(self))
 
@@ -140,7 +140,7 @@ class ValidatorSet:
         """
         core, signers = open_certificate(raw, self._keys, federation, verify, content)
         if core.epoch != self.epoch:
-            raise ProtocolViolation(f"a certificate of epoch {core.epoch}, not {self.epoch}", Offence.CHAIN)
+            raise ProtocolViolation(f"certificate is from epoch {core.epoch}, expected {self.epoch}", Offence.CHAIN)
         if not self.rule.reached(sum(self.validators[position].weight for position in signers), self.total):
-            raise ProtocolViolation("a certificate of too little weight", Offence.CHAIN)
+            raise ProtocolViolation("certificate signers do not form a quorum", Offence.CHAIN)
         return core

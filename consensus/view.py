@@ -37,5 +37,5 @@ class View:
     def governed(self) -> GovernanceState:
         """Return the governance state. Raises ProtocolViolation while the creator governs alone."""
         if not self.standing.governed:
-            raise ProtocolViolation("the creator of this federation governs alone: there is nothing to vote on yet")
+            raise ProtocolViolation("voting is not available yet: the creator still governs this federation alone")
         return self.standing

@@ -94,9 +94,9 @@ def encode_ops(ops: Sequence[bytes]) -> bytes:
 
 
 def parse(raw: bytes) -> Batch:
-    """Parse a batch unverified. Raises DecodeError.
+    """Parse a batch without verifying it. Raises DecodeError.
 
-    Recent small batches are cached, since gossip parses each once to relay it and once to apply it.
+    Recent small batches are cached, since gossip parses each one twice: to relay it and to apply it.
     """
     return _parse_once(raw) if len(raw) <= _SMALL else _parse(raw)
 
@@ -106,13 +106,13 @@ def _parse(raw: bytes) -> Batch:
         case [bytes() as envelope, bytes() as ops]:
             pass
         case _:
-            raise DecodeError("not a batch [header, ops]")
+            raise DecodeError("invalid batch: expected [header, ops]")
     signed = parse_header(envelope)
     if sha256(ops) != signed.header.ops_hash:
-        raise BadSignature("the ops of a batch are not the ones that its header names")
+        raise BadSignature("batch operations do not match the hash in the header")
     items = cbor.decode(ops, MAX_OPS_BYTES)
     if not isinstance(items, list) or not 0 < len(items) <= MAX_OPS or not all(type(op) is bytes for op in items):
-        raise DecodeError(f"a batch holds 1 to {MAX_OPS} ops")
+        raise DecodeError(f"a batch must contain 1 to {MAX_OPS} operations")
     return Batch(signed, tuple(items), raw)
 
 
@@ -123,7 +123,7 @@ def parse_header(envelope: bytes) -> SignedHeader:
     """Parse a signed batch header without verifying it. Raises DecodeError."""
     parsed = cose.parse(envelope, MAX_HEADER)
     if parsed.content_type != ContentType.BATCH:
-        raise DecodeError(f"{parsed.content_type} where a batch header belongs", Offence.PROTOCOL)
+        raise DecodeError(f"expected a batch header, got {parsed.content_type}", Offence.PROTOCOL)
     header = cbor.decode_as(parsed.payload, Header)
     return SignedHeader(header, parsed, sha256(parsed.payload))
 
@@ -131,7 +131,7 @@ def parse_header(envelope: bytes) -> SignedHeader:
 def verify_header(signed: SignedHeader, federation: bytes, key: PublicKey, verify: keys.Verify) -> None:
     """Raises BadSignature unless the author's queen key signed the header for this federation."""
     if signed.header.federation != federation:
-        raise BadSignature("a batch of another federation", Offence.FEDERATION)
+        raise BadSignature("batch belongs to another federation", Offence.FEDERATION)
     if signed.envelope.kid != key:
-        raise BadSignature("a batch that is not signed by the queen key of its term")
+        raise BadSignature("batch is not signed by the queen key of its term")
     cose.check(signed.envelope, federation, verify)

@@ -60,7 +60,7 @@ def correction_op(mends: ClockCorrections, end: int, wall_ms: int) -> Op:
 
 
 def made_at(stamp: int, mends: ClockCorrections) -> int:
-    """Return `stamp` as a correct clock would have made it."""
+    """Return `stamp` adjusted by the log's clock corrections."""
     moment = stamp
     for end, showed_ms, wall_ms in mends:
         if stamp > end:

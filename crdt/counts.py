@@ -70,12 +70,12 @@ class Count:
         entry = cbor.decode_as(raw, _Entry)
         added = PNCounter.decode(entry.added)
         if not all(actor.startswith(_name(author)) for actor in _actors(added)):
-            raise DecodeError("a count with totals of another swarm")
+            raise DecodeError("counter entry contains another swarm's totals")
         return Count(added, PNCounter.decode(entry.taken), entry.removed, entry.ids)
 
 
 def id_of(name: str) -> bytes:
-    """Return the id that an entry stores for the name of an addition."""
+    """Return the hash prefix that is stored for an addition's idempotency key."""
     return sha256(name.encode())[:_ID]
 
 

@@ -32,7 +32,7 @@ class ForkProof:
 
     @property
     def seq(self) -> int:
-        """The sequence number that has two batches. The batches before it are common."""
+        """The sequence number with two conflicting batches. All earlier batches are common to both versions."""
         return self.first.header.seq
 
 
@@ -46,9 +46,9 @@ def parse(raw: bytes) -> ForkProof:
         case [bytes() as one, bytes() as other] if one < other:
             first, second = batch.parse_header(one), batch.parse_header(other)
         case _:
-            raise DecodeError("not a fork proof [header, header] in ascending order")
+            raise DecodeError("invalid fork proof: expected [header, header] in ascending order")
     if first.author != second.author or first.header.seq != second.header.seq:
-        raise ProtocolViolation("a fork proof about two different positions")
+        raise ProtocolViolation("invalid fork proof: the headers have different authors or sequence numbers")
     if first.hash == second.hash:
-        raise ProtocolViolation("a fork proof with two equal headers")
+        raise ProtocolViolation("invalid fork proof: the two headers are identical")
     return ForkProof(first, second, raw)

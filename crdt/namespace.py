@@ -105,5 +105,5 @@ def _covered(dot: Dot, observed: Iterable[tuple[int, int, int]]) -> bool:
 
 
 def _value(entry: Entry, log: OwnerLog) -> Value:
-    assert entry.op.value is not None, "only deletions carry no value"
+    assert entry.op.value is not None, "only deletions may omit the value"
     return Value(entry.op.value, entry.dot, entry.hlc, log.flag is Flag.FORKED)

@@ -50,7 +50,7 @@ class Author(NamedTuple):
 
 
 class Dot(NamedTuple):
-    """The id of one op of a swarm: (term, batch, index in the batch). It orders writes with equal stamps."""
+    """The ID of one op of a swarm: (term, batch, index in the batch). It orders writes with equal timestamps."""
 
     term: int
     seq: int
@@ -105,12 +105,14 @@ def encode_op(op: Op) -> bytes:
     size = len(op.key.encode())
     if not 0 < len(op.collection) <= MAX_COLLECTION:
         raise ProposalTooLarge(
-            f"a collection has 1 to {MAX_COLLECTION} characters, this one has {len(op.collection)}"
+            f"a collection name must be 1 to {MAX_COLLECTION} characters long, got {len(op.collection)}"
         )
     if not 0 < size <= MAX_KEY:
-        raise ProposalTooLarge(f"a key has 1 to {MAX_KEY} bytes, this one has {size}")
+        raise ProposalTooLarge(f"a key must be 1 to {MAX_KEY} bytes long, got {size}")
     if len(raw) > MAX_ENTRY:
-        raise ProposalTooLarge(f"an entry has at most {MAX_ENTRY} bytes, this one has {len(raw)}: split it up")
+        raise ProposalTooLarge(
+            f"the entry is {len(raw)} bytes, which exceeds the limit of {MAX_ENTRY}: split it into smaller entries"
+        )
     return raw
 
 
@@ -121,23 +123,23 @@ def decode_op(raw: bytes) -> Op:
     already bound the values.
     """
     if len(raw) > MAX_ENTRY:
-        raise DecodeError("op over its size limit", Offence.OVERSIZE)
+        raise DecodeError("operation exceeds the size limit", Offence.OVERSIZE)
     if len(raw) > _MOST_ITEMS:  # an item has at least one byte
         scan(raw, _MOST_ITEMS, _DEPTH)
     try:
         value = cbor2.loads(raw, max_depth=_DEPTH, allow_indefinite=False, semantic_decoders=cbor.REFUSED_TAGS)
         canonical = cbor2.dumps(value, canonical=True)
     except Exception as error:  # cbor2's own errors, including those that wrap a refused tag
-        raise DecodeError(f"op is not CBOR: {error}") from error
+        raise DecodeError(f"operation is not valid CBOR: {error}") from error
     if canonical != raw or not raw.startswith(_FIVE_FIELDS):
-        raise DecodeError("op not in deterministic form, of other than five fields, or with trailing bytes")
+        raise DecodeError("operation must be deterministic CBOR with exactly five fields and no trailing bytes")
     op = cbor.convert(value, Op)
     if len(op.key) * 4 > MAX_KEY and len(op.key.encode()) > MAX_KEY:
-        raise DecodeError("key over its size limit", Offence.OVERSIZE)
+        raise DecodeError("key exceeds the size limit", Offence.OVERSIZE)
     if (op.value is None) != (op.kind is OpKind.DEL):
-        raise DecodeError("exactly a deletion carries no value")
+        raise DecodeError("a deletion must not have a value, and every other operation must have one")
     if op.observed and op.kind not in REMOVALS:
-        raise DecodeError("only removals name observed dots")
+        raise DecodeError("only removals may list observed dots")
     return op
 
 
@@ -197,14 +199,14 @@ def stamp_of(entry: bytes) -> int:
 
 def _fields(raw: bytes) -> _Entry:
     if len(raw) > MAX_ENTRY + MAX_STAMP:
-        raise DecodeError("entry over its size limit", Offence.OVERSIZE)
+        raise DecodeError("entry exceeds the size limit", Offence.OVERSIZE)
     if not raw.startswith(_FOUR_FIELDS):
-        raise DecodeError("entry of other than four fields")
+        raise DecodeError("entry must have exactly four fields")
     try:
         value = cbor2.loads(raw, max_depth=2, allow_indefinite=False, semantic_decoders=cbor.REFUSED_TAGS)
     except Exception as error:
-        raise DecodeError(f"entry is not CBOR: {error}") from error
+        raise DecodeError(f"entry is not valid CBOR: {error}") from error
     entry = cbor.convert(value, _Entry)
     if encode_entry(entry.seq, entry.index, entry.hlc, entry.op) != raw:
-        raise DecodeError("entry not in deterministic form, or with trailing bytes")
+        raise DecodeError("entry must be deterministic CBOR with no trailing bytes")
     return entry

@@ -43,7 +43,7 @@ class Limits:
     retained_bytes: int = 2 * 1024 * 1024  # the memory for the recent batches of all logs together
     owners: int = 4096  # logs, of all swarms together
     terms: int = 64  # logs that each swarm may have even when `owners` is reached
-    future_ms: int = 5_000  # ignored; earlier releases had it
+    future_ms: int = 5_000  # ignored; accepted for backward compatibility
 
 
 Undo = Mapping[bytes, bytes | None]  # by path, the previous entry
@@ -148,13 +148,13 @@ class OwnerLog:
         """
         header = batch.signed.header
         if header.seq != self.seq + 1 or header.prev_hash != self.head_hash:
-            raise ProtocolViolation("a batch that does not follow the head of its log", Offence.CHAIN)
+            raise ProtocolViolation("batch does not extend the head of its log", Offence.CHAIN)
         if self.head is not None and header.hlc <= self.head.hlc:
-            raise ProtocolViolation("a batch whose clock does not advance", Offence.CHAIN)
+            raise ProtocolViolation("batch timestamp is not later than the previous batch's", Offence.CHAIN)
         undo = self._change(batch.ops, header.seq, header.hlc)
         if self.trie.root != header.state_root:
             self._put(undo)
-            raise BadSignature("a batch that signs another state root than its ops lead to", Offence.ROOT)
+            raise BadSignature("batch operations do not produce the signed state root", Offence.ROOT)
         self.head = batch.signed.head
         self._retained.append(Retained(batch.raw, undo, self.head))
         self.retained_bytes += self._retained[-1].size
@@ -187,7 +187,7 @@ class OwnerLog:
 
     def install(self, head: Head, entries: dict[bytes, bytes], trie: Trie) -> None:
         """Replace this log's head and entries by a verified snapshot."""
-        assert trie.root == head.root, "a snapshot is verified before it is installed"
+        assert trie.root == head.root, "a snapshot must be verified before it is installed"
         self.head, self._base = head, head
         self.entries, self.trie, self._keys = entries, trie, {}
         self.size = sum(map(len, entries.values()))
@@ -211,10 +211,11 @@ class OwnerLog:
         undo = self._put(changes)
         limits = self._limits
         if len(self.entries) > limits.entries_per_owner or self.size > limits.bytes_per_owner:
-            over = f"{len(self.entries)} entries, {self.size} bytes"
+            over = f"{len(self.entries)} entries and {self.size} bytes"
             self._put(undo)
             raise ProtocolViolation(
-                f"{over} where a swarm may keep {limits.entries_per_owner} entries, {limits.bytes_per_owner} bytes",
+                f"{over} would exceed the per-swarm limit of {limits.entries_per_owner} entries or"
+                f" {limits.bytes_per_owner} bytes",
                 Offence.QUOTA,
             )
         return undo

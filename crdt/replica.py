@@ -96,7 +96,7 @@ class Replica(Namespace):
         self.verify = verify
         self.shared = Shared()
         self.proofs: dict[Author, bytes] = {}
-        self._retained_at_most = 0  # bytes in all logs; a log may have forgotten some since
+        self._retained_at_most = 0  # upper bound on the retained bytes of all logs; some may have been dropped since
         self._root: Digest | None = None
         self._rows: dict[Author, tuple[Row, bytes]] = {}  # every row with its part of the root, ascending
         self._stale: dict[Author, None] = {}  # authors whose row must be rebuilt
@@ -112,10 +112,12 @@ class Replica(Namespace):
         raw_ops = [encode_op(op) for op in ops]
         encoded = batches.encode_ops(raw_ops)
         if len(ops) > batches.MAX_OPS or len(encoded) > batches.MAX_OPS_BYTES:
-            raise ProposalTooLarge(f"a batch holds at most {batches.MAX_OPS} ops and {batches.MAX_OPS_BYTES} bytes")
+            raise ProposalTooLarge(
+                f"the batch exceeds the limit of {batches.MAX_OPS} operations or {batches.MAX_OPS_BYTES} bytes"
+            )
         try:
             log = self.logs.get(author) or self.room_for(author)
-            assert log.flag is Flag.LIVE, "a forked or closed log takes no more writes"
+            assert log.flag is Flag.LIVE, "cannot write to a forked or closed log"
             root = log.preview(raw_ops, log.seq + 1, hlc)
         except ProtocolViolation as error:
             raise ProposalTooLarge(f"quota: {error.detail}") from error
@@ -155,10 +157,9 @@ class Replica(Namespace):
     # receiving
 
     def receive(self, raw: bytes, wall_ms: int = 0) -> Receipt:
-        """Verify a batch and apply it when it is the next of its log. `wall_ms` is ignored; earlier releases had it.
+        """Verify a batch and apply it if it is next in its log. `wall_ms` is ignored, for backward compatibility.
 
-        Raises:
-            RemoteError: forged, malformed, or breaking a rule of its author; nothing changed.
+        Raises RemoteError, without changing anything, if the batch is forged, malformed or invalid for its log.
         """
         batch = batches.parse(raw)
         signed = batch.signed
@@ -194,7 +195,7 @@ class Replica(Namespace):
 
     def _compare(self, log: OwnerLog | None, signed: batches.SignedHeader) -> Receipt:
         """Compare a verified header with ours at the same seq, and report a duplicate or a fork."""
-        assert log is not None, "a held sequence number means a log"
+        assert log is not None, "a stored sequence number implies a log"
         author, seq = signed.author, signed.header.seq
         mine = log.head_at(seq)
         if mine is None or mine.hash == signed.hash:
@@ -297,7 +298,9 @@ class Replica(Namespace):
         if author not in self.logs and len(self.logs) >= self.limits.owners:
             terms = sum(1 for known in self.logs if known.swarm == author.swarm)
             if terms >= self.limits.terms:
-                raise ProtocolViolation("more authors than this node keeps, and many of this swarm", Offence.QUOTA)
+                raise ProtocolViolation(
+                    "this node has reached its limit on logs, and this swarm has used up its share", Offence.QUOTA
+                )
         return OwnerLog(author, self.limits)
 
     def verify_fork(self, proof: fork.ForkProof) -> bool:

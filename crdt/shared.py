@@ -316,7 +316,7 @@ def _decode_value(op: Op, author: Author) -> Any:
     if place in ((SETS, OpKind.ADD), (VALUES, OpKind.PUT)):
         return op.value
     if op.kind is not OpKind.PUT or op.value is None:
-        raise DecodeError(f"an op of kind {op.kind} in {op.collection}")
+        raise DecodeError(f"operation kind {op.kind} is not valid in {op.collection}")
     if op.collection == COUNTS:
         return Count.decode(op.value, author)
     rows = shape(cbor.decode(op.value), list[tuple[bytes, Natural, Natural, Natural]])

@@ -65,7 +65,7 @@ def load_snapshot(replica: Replica, raw: bytes) -> Author:
     if blob.proof is not None:
         proof = fork.parse(blob.proof)
         if proof.author != author or not replica.verify_fork(proof):
-            raise BadSignature("a snapshot with a fork proof that is not about the author it names")
+            raise BadSignature("snapshot's fork proof does not match its author")
     state = None if blob.head is None else _verified(replica, author, blob.head, blob.entries)
     if blob.proof is not None:
         replica.receive_fork(blob.proof)
@@ -86,7 +86,7 @@ class _State:
 def _verified(replica: Replica, author: Author, envelope: bytes, entries: Iterable[bytes]) -> _State:
     signed = replica.verify_head(envelope)
     if signed is None or signed.author != author:
-        raise BadSignature("a snapshot whose head is not by the author it names")
+        raise BadSignature("snapshot's head is not signed by its author")
     by_path = {place_of(entry): entry for entry in entries}
     return _checked(replica, _State(signed, by_path, trie_of(by_path)))
 
@@ -108,9 +108,9 @@ def install_state(replica: Replica, signed: SignedHeader, entries: dict[bytes, b
 def _checked(replica: Replica, state: _State) -> _State:
     limits, entries = replica.limits, state.entries
     if len(entries) > limits.entries_per_owner or sum(map(len, entries.values())) > limits.bytes_per_owner:
-        raise BadSignature("a snapshot over its owner's quota", Offence.QUOTA)
+        raise BadSignature("snapshot exceeds its owner's quota", Offence.QUOTA)
     if state.trie.root != state.signed.header.state_root:
-        raise BadSignature("a snapshot whose entries do not lead to the root that its head signs", Offence.ROOT)
+        raise BadSignature("snapshot entries do not match the signed state root", Offence.ROOT)
     return state
 
 

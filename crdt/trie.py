@@ -23,7 +23,7 @@ from hashlib import sha256
 from wire.ids import Digest
 
 SPLIT = 16  # entries a bucket holds before it splits
-MAX_DEPTH = 8  # nibbles; a bucket this deep takes any number
+MAX_DEPTH = 8  # nibbles; a bucket at this depth never splits
 FANOUT = 16
 
 _LEAF = b"zenmesh/trie/leaf\0"

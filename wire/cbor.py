@@ -56,7 +56,9 @@ def encode(value: object) -> bytes:
     Raises:
         AssertionError: it holds a float or another type. That is a bug, since only our own values are encoded.
     """
-    assert _are_plain((value,)), "only ints of 64 bits, bytes, text, bool, None, lists and text-keyed dicts"
+    assert _are_plain((value,)), (
+        "only 64-bit ints, bytes, str, bool, None, lists and dicts with str keys can be encoded"
+    )
     return cbor2.dumps(value, canonical=True)
 
 

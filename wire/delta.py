@@ -22,7 +22,7 @@ Position = Annotated[int, Meta(ge=0, le=CHUNK)]
 
 
 class Slice(Struct, frozen=True, array_like=True):
-    """Some bytes of a chunk that both nodes have. It ends with the chunk at the latest."""
+    """A byte range of a chunk that both nodes have. The range is clipped to the end of the chunk."""
 
     name: Hash
     start: Position
@@ -30,14 +30,14 @@ class Slice(Struct, frozen=True, array_like=True):
 
 
 class DeltaPart(Struct, frozen=True, array_like=True):
-    """One chunk as a zstd frame. Its dictionary is the bytes of `slices`, one behind the other."""
+    """One chunk as a zstd frame, compressed with the concatenated `slices` as its dictionary."""
 
     slices: Annotated[tuple[Slice, ...], Meta(max_length=MAX_PART_SLICES)]
     data: Annotated[bytes, Meta(max_length=MAX_PACKED)]
 
 
 class Delta(Struct, frozen=True, array_like=True):
-    """Answers the request for a root. Each part is the root, or a chunk that an earlier part names."""
+    """The response to a request for a root. Each part is the root or a chunk referenced by an earlier part."""
 
     root: Hash
     bases: Annotated[tuple[Hash, ...], Meta(max_length=MAX_BASES)]  # the directories that the slices belong to
@@ -53,7 +53,7 @@ def packed(chunk: bytes, dictionary: bytes) -> bytes:
 
 
 def unpacked(data: bytes, dictionary: bytes) -> bytes:
-    """Return a chunk. Raises DecodeError, also for more bytes than a chunk may have."""
+    """Decompress a chunk. Raises DecodeError if the data is invalid or exceeds the chunk size."""
     return decompress(data, CHUNK, _raw(dictionary))
 
 

@@ -40,7 +40,7 @@ class FailureKind(IntEnum):
 
 
 class ConfigError(ZenmeshError):
-    """A setting or a file of the home is wrong; raised before anything starts."""
+    """A setting or a file in the home is invalid. Raised before the node starts."""
 
     _general_code = Code.BAD_SETTING
 
@@ -54,11 +54,11 @@ class ConfigError(ZenmeshError):
 
 
 class UnknownSwarm(UsageError):
-    """No member of the federation has this swarm name or id."""
+    """No federation member has this swarm name or ID."""
 
 
 class ProposalTooLarge(UsageError):
-    """A value or proposal is over its stated size limit."""
+    """A value or proposal exceeds its size limit."""
 
 
 class Offence(StrEnum):
@@ -80,7 +80,7 @@ class Offence(StrEnum):
 
 
 class RemoteError(ZenmeshError):
-    """A peer's input broke a rule. The state machine that received it is unchanged."""
+    """A peer's input violated the protocol. The state machine that received it is unchanged."""
 
     offence = Offence.PROTOCOL
 
@@ -127,7 +127,7 @@ class Equivocation(RemoteError):
 
 
 class NotLeader(Unavailable):
-    """Another node of this swarm is its queen; `hint` says which."""
+    """This node is not its swarm's queen. `hint` identifies the node that is."""
 
     _general_code = Code.NOT_QUEEN
 
@@ -145,7 +145,7 @@ class Overloaded(Unavailable):
 
 
 class StoreError(ZenmeshError):
-    """A disk operation failed or lost data. It is fatal for the node, and names the file."""
+    """A disk operation failed or lost data. This is fatal for the node. The message includes the file's path."""
 
     _general_code = Code.STORAGE
 
@@ -159,7 +159,7 @@ class StoreError(ZenmeshError):
 
 
 class CorruptLog(StoreError):
-    """Bytes on disk are not what was written there."""
+    """Data on disk is corrupt."""
 
 
 class DiskFull(StoreError):
@@ -171,6 +171,6 @@ def no_listening(field: str, address: str, error: OSError, advice: str) -> Zenme
 
     A network that is not up yet, or a port that is in use, yields `Busy`. Other causes yield `ConfigError`.
     """
-    rule = f"cannot listen there: {error.strerror or error}; {advice}"
+    rule = f"cannot listen on this address: {error.strerror or error}; {advice}"
     wrong = ConfigError(field, address, rule)
     return Busy(str(wrong), retry_after_s=5.0) if error.errno in _PASSING else wrong

@@ -50,15 +50,15 @@ def _prefix(code: int, size: int) -> bytes:
 def unpack_message(message: bytes, limit: int = MAX_BODY) -> tuple[int, bytes]:
     """Return the (type code, payload) of a message. Raises DecodeError."""
     if len(message) > limit:
-        raise DecodeError(f"{len(message)} bytes where {limit} are allowed", Offence.OVERSIZE)
+        raise DecodeError(f"message is {len(message)} bytes, which exceeds the limit of {limit}", Offence.OVERSIZE)
     try:
         code, at = _value(message, 1)
         size, at = _value(message, at)
     except IndexError as error:
-        raise DecodeError("not a [type code, payload] message") from error
+        raise DecodeError("invalid message: expected [type code, payload]") from error
     # The prefix must be the canonical encoding of this code and size.
     if code >= MAX_CODE or message[:at] != _prefix(code, size) or len(message) - at != size:
-        raise DecodeError("not a [type code, payload] message")
+        raise DecodeError("invalid message: expected [type code, payload]")
     return code, message[at:]
 
 
@@ -86,12 +86,12 @@ def _value(message: bytes | memoryview, at: int) -> tuple[int, int]:
 
 def encode_frame(messages: Sequence[bytes], *, compress: bool = True) -> bytes:
     """Encode `messages` as one frame, including its length prefix."""
-    assert 0 < len(messages) <= MAX_MESSAGES, "a frame holds 1 to 256 messages"
+    assert 0 < len(messages) <= MAX_MESSAGES, "a frame must contain 1 to 256 messages"
     parts = [cbor.head(4, len(messages))]
     for message in messages:
         parts += (cbor.head(2, len(message)), message)
     size = sum(map(len, parts))
-    assert size < MAX_BODY, "messages of a frame are over 4 MiB together"
+    assert size < MAX_BODY, "a frame's messages must not exceed 4 MiB in total"
     # This equals the output of `cbor.encode`, but copies a large message once instead of four times.
     plain = b"".join(((1 + size).to_bytes(LENGTH_SIZE, "big"), _PLAIN, *parts))
     packed = _compressed(memoryview(plain)[LENGTH_SIZE + 1 :]) if compress and size > COMPRESS_ABOVE else None
@@ -104,7 +104,7 @@ def body_size(prefix: bytes, limit: int = MAX_BODY) -> int:
     """Return the size in a frame's 4-byte prefix. A bad size raises DecodeError before anything is allocated."""
     size = int.from_bytes(prefix, "big")
     if not 1 < size <= limit:
-        raise DecodeError(f"frame of {size} bytes where 2 to {limit} are allowed", Offence.OVERSIZE)
+        raise DecodeError(f"invalid frame size: expected 2 to {limit} bytes, got {size}", Offence.OVERSIZE)
     return size
 
 
@@ -129,27 +129,29 @@ def decode_frame(body: bytes, limit: int = MAX_BODY) -> list[bytes]:
     elif flag != _PLAIN:
         raise DecodeError("unknown frame flag")
     if len(content) > limit:
-        raise DecodeError(f"{len(content)} bytes where {limit} are allowed", Offence.OVERSIZE)
+        raise DecodeError(
+            f"frame content is {len(content)} bytes, which exceeds the limit of {limit}", Offence.OVERSIZE
+        )
     try:
         return _messages(content)
     except IndexError as error:
-        raise DecodeError("a frame ends within a message") from error
+        raise DecodeError("frame is truncated in the middle of a message") from error
 
 
 def _messages(content: memoryview) -> list[bytes]:
     """Return the byte strings of a deterministic CBOR array. Raises DecodeError, or IndexError past the end."""
     count, at = _value(content, 0)
     if not 0 < count <= MAX_MESSAGES or content[:at] != cbor.head(4, count):
-        raise DecodeError("a frame holds an array of 1 to 256 messages")
+        raise DecodeError("a frame must contain an array of 1 to 256 messages")
     messages = []
     for _ in range(count):
         size, start = _value(content, at)
         if size > MAX_BODY or content[at:start] != cbor.head(2, size):
-            raise DecodeError("a message in a frame is not a byte string")
+            raise DecodeError("frame contains a message that is not a byte string")
         at = start + size
         messages.append(bytes(content[start:at]))
     if at != len(content):
-        raise DecodeError("a frame is shorter or longer than its messages")
+        raise DecodeError("frame length does not match its messages")
     return messages
 
 
@@ -173,9 +175,9 @@ def _declared(content: bytes, limit: int) -> int:
     try:
         declared: int = zstandard.frame_content_size(content)
     except zstandard.ZstdError as error:
-        raise DecodeError(f"not zstd: {error}") from error
+        raise DecodeError(f"invalid zstd data: {error}") from error
     if not 0 <= declared <= limit:
-        raise DecodeError(f"zstd frame declares {declared} bytes where {limit} are allowed", Offence.OVERSIZE)
+        raise DecodeError(f"zstd frame declares a size of {declared} bytes, expected 0 to {limit}", Offence.OVERSIZE)
     return declared
 
 
@@ -186,4 +188,4 @@ def decompress(content: bytes, limit: int, dictionary: zstandard.ZstdCompression
         # Without a size in the header the library would need max_output_size; with one, it allocates exactly that.
         return zstandard.ZstdDecompressor(dictionary).decompress(content, allow_extra_data=False)
     except zstandard.ZstdError as error:
-        raise DecodeError(f"not zstd: {error}") from error
+        raise DecodeError(f"invalid zstd data: {error}") from error

@@ -36,7 +36,7 @@ class Rng:
 
     def randbelow(self, bound: int) -> int:
         """Return a uniform random integer in [0, bound)."""
-        assert bound > 0, "nothing is below zero"
+        assert bound > 0, "the bound must be positive"
         bits = bound.bit_length()
         while (drawn := self._random.getrandbits(bits)) >= bound:
             pass

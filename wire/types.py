@@ -159,7 +159,7 @@ class Spec:
     channels: tuple[Channel, ...]
     limit: int
     signer: str
-    stranger: bool = False  # accepted from a peer that is no member (yet)
+    stranger: bool = False  # also accepted from non-members
 
 
 _LINK = "nobody: the authenticated link"

@@ -4,7 +4,7 @@
 |---|---|
 | PRE_PREPARE, PREPARE | its view was not left, its height is undecided, and no other block was signed in its slot |
 | COMMIT | the same holds, and a quorum prepared the block there; that certificate is kept as the lock |
-| VIEW_CHANGE | its view is higher than any before; all lower views are left for good |
+| VIEW_CHANGE | its view is higher than any before; all lower views are left permanently |
 | NEW_VIEW | no other NEW_VIEW was signed for that view |
 
 A slot is (phase, view, height) within an epoch. Each message comes with its journal record (`Signed`), which must be

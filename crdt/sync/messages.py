@@ -137,7 +137,7 @@ class TreeNode(Struct, frozen=True, array_like=True):
 
 
 class Tree(Struct, frozen=True, array_like=True):
-    """SYNC_TREE: the nodes that a request named."""
+    """SYNC_TREE: the requested trie nodes."""
 
     swarm: Bytes16
     term: Natural
@@ -156,7 +156,7 @@ class Credit(Struct, frozen=True, array_like=True):
 
 
 class Bye(Struct, frozen=True, array_like=True):
-    """SYNC_BYE: the sender has all that it wanted. `nonce` is that of its HELLO."""
+    """SYNC_BYE: the sender has received everything it requested. `nonce` matches its HELLO."""
 
     nonce: Natural
 

@@ -96,13 +96,13 @@ class _Stream:
         for entry in entries:
             path = place_of(entry)
             if path <= self.last_path:
-                raise ProtocolViolation("streamed entries that do not ascend")
+                raise ProtocolViolation("streamed entries are not in ascending order")
             taken[path] = entry
             self.last_path = path
             self.size += len(entry)
         self.count += len(taken)
         if self.count > limits.entries_per_owner or self.size > limits.bytes_per_owner:
-            raise ProtocolViolation("a streamed state over its owner's quota", Offence.QUOTA)
+            raise ProtocolViolation("streamed state exceeds its owner's quota", Offence.QUOTA)
         return taken
 
 
@@ -240,7 +240,7 @@ class Puller:
         """Handle a signed head, sent instead of batches or because the log grew during a repair."""
         signed = self._replica.verify_head(message.head)
         if signed is None or signed.author not in self._wanted:
-            raise ProtocolViolation("the head of a log that was not asked for")
+            raise ProtocolViolation("received the head of a log that was not requested")
         author = signed.author
         repair = self._repairs.get(author)
         if author in self._settled and not message.streamed:
@@ -275,7 +275,7 @@ class Puller:
             return self._advance(message.author)
         stream = self._stream
         if stream is None or stream.target.author != message.author or stream.target.header.seq != message.seq:
-            raise ProtocolViolation("entries that were not asked for")
+            raise ProtocolViolation("received entries that were not requested")
         taken = stream.take(message.entries, self._replica.limits)
         self._staging.add(message.author, taken, self._replica.limits, stream)
         self._shares.staged(message.author, len(self._staging.entries(message.author)), stream.expected)
@@ -289,7 +289,7 @@ class Puller:
         """Handle the trie nodes that a repair requested."""
         repair = self._repairs.get(message.author)
         if repair is None:
-            raise ProtocolViolation("trie nodes that were not asked for")
+            raise ProtocolViolation("received trie nodes that were not requested")
         repair.on_tree(message)
         return self._advance(message.author)
 
@@ -297,12 +297,12 @@ class Puller:
         """Handle a header: a conflicting one sent instead of batches, or a step of the fork search."""
         signed = None if message.head is None else self._replica.verify_head(message.head)
         if signed is not None and (signed.author != message.author or signed.header.seq != message.seq):
-            raise ProtocolViolation("the header of another batch")
+            raise ProtocolViolation("received the header of a different batch than the one specified")
         if message.answered:
             self._answered(message.answered)
             if signed is not None:
                 if signed.author not in self._replica.logs:
-                    raise ProtocolViolation("a header of a log that this node does not hold")
+                    raise ProtocolViolation("received a header for a log that this node does not have")
                 if signed.author in self._wanted and signed.author not in self._shown:
                     self._shown[signed.author] = None
                     self._conflicts.append(signed)
@@ -310,13 +310,13 @@ class Puller:
             self._search.on_header(message.seq, signed)
             self._searched = None
         else:
-            raise ProtocolViolation("a header that was not asked for")
+            raise ProtocolViolation("received a header that was not requested")
         return self._continue_search()
 
     # finishing
 
     def _answered(self, wants: int) -> None:
-        """Count answered wants. Late answers to an earlier session are no offence."""
+        """Count answered wants. Late answers to an earlier session are not penalized."""
         self._unanswered -= min(wants, self._unanswered)
 
     def _finish_stream(self, stream: _Stream) -> list[SyncEvent]:
@@ -327,7 +327,7 @@ class Puller:
             return self._install(stream.target, entries, trie)
         if self._staging.whole(author, stream):
             self._staging.drop(author)
-            raise BadSignature("streamed entries that do not lead to the root their head signs", Offence.ROOT)
+            raise BadSignature("streamed entries do not match the signed state root", Offence.ROOT)
         return self._repair(stream.target, entries, trie)  # the staged entries mix versions of the log
 
     def _repair(self, target: SignedHeader, base: dict[bytes, bytes], trie: Trie) -> list[SyncEvent]:
@@ -352,7 +352,7 @@ class Puller:
         if not self._advances(target):
             return []  # the log arrived by another route meanwhile, or was cut
         if any(stamp_of(entry) > target.header.hlc for entry in entries.values()):
-            raise ProtocolViolation("an entry that is newer than the head of its log")
+            raise ProtocolViolation("entry is newer than the head of its log")
         install_state(self._replica, target, entries, trie)
         blob = encode_snapshot(self._replica, author)
         return [SnapshotInstalled(author=author, seq=self._log(author).seq, blob=blob)]

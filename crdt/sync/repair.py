@@ -51,8 +51,8 @@ class Repair:
 
     def next_request(self) -> TreeRequest:
         """Return the next request. The repair must be neither waiting nor complete."""
-        assert not self.waiting, "one request at a time"
-        assert not self.complete, "something is left to fetch"
+        assert not self.waiting, "only one request may be in flight"
+        assert not self.complete, "the repair is already complete"
         prefixes = list(islice(self._unseen, MAX_PREFIXES))
         paths = list(islice(self._missing, MAX_PATHS))
         self._asked = (prefixes, paths)
@@ -88,39 +88,39 @@ class Repair:
         """Handle received trie nodes. Raises ProtocolViolation if they were not requested, or have wrong hashes."""
         prefixes, paths = self._asked
         if [node.prefix for node in tree.nodes] != [bytes(prefix) for prefix in prefixes]:
-            raise ProtocolViolation("a tree answer that does not match the request")
+            raise ProtocolViolation("tree response does not match the request")
         self._asked = ([], paths)
         for prefix, node in zip(prefixes, tree.nodes, strict=True):
             self._on_node(prefix, node)
         if len(self._unseen) + len(self._missing) > 2 * self._limits.entries_per_owner:
-            raise ProtocolViolation("a tree with more entries than its owner may keep", Offence.QUOTA)
+            raise ProtocolViolation("tree has more entries than its owner's quota allows", Offence.QUOTA)
 
     def on_entries(self, message: Entries) -> dict[bytes, bytes]:
-        """Return the received entries by path. Raises ProtocolViolation unless the tree named them."""
+        """Return the received entries by path. Raises ProtocolViolation unless they match the tree."""
         prefixes, paths = self._asked
         taken: dict[bytes, bytes] = {}
         for entry in message.entries:
             path = place_of(entry)
             if self._missing.pop(path, None) != entry_digest(entry):
-                raise ProtocolViolation("an entry that the tree does not name", Offence.ROOT)
+                raise ProtocolViolation("received an entry that is not in the tree", Offence.ROOT)
             taken[path] = entry
         self._fetched |= taken
         if message.last:
             self._asked = (prefixes, [])
             if any(path in self._missing for path in paths):
-                raise ProtocolViolation("entries that the tree names are withheld")
+                raise ProtocolViolation("the peer omitted requested entries that are in the tree")
         return taken
 
     def _on_node(self, prefix: Prefix, node: TreeNode) -> None:
         promised = self._unseen.pop(prefix)
         if node.children:
             if len(node.children) != FANOUT or len(prefix) == MAX_DEPTH:
-                raise ProtocolViolation("an impossible trie node")
+                raise ProtocolViolation("malformed trie node")
             seen: Bucket | Inner = Inner(node.children)
         else:
             seen = Bucket(node.entries)
         if hash_of(seen) != promised:
-            raise ProtocolViolation("a trie node that is not the one its parent names", Offence.ROOT)
+            raise ProtocolViolation("trie node does not match the hash in its parent", Offence.ROOT)
         if isinstance(seen, Inner):
             self._descend(prefix, seen)
         else:

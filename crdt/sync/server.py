@@ -67,7 +67,7 @@ class _State:
 
 
 class Server:
-    """Answers the wants and requests of one peer."""
+    """Serves one peer's sync requests."""
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
@@ -85,7 +85,9 @@ class Server:
         """Queue wants. A repeated want gets an empty answer. Raises ProtocolViolation if there are too many."""
         self._heard += len(wants)
         if self._heard > MAX_WANTS:
-            raise ProtocolViolation(f"more than {MAX_WANTS} wants in a session", Offence.FLOOD)
+            raise ProtocolViolation(
+                f"the peer exceeded the limit of {MAX_WANTS} log requests per sync session", Offence.FLOOD
+            )
         for want in wants:
             if want.author in self._asked:
                 self._again += 1
@@ -96,7 +98,9 @@ class Server:
     def request(self, request: TreeRequest | HeaderRequest) -> None:
         """Queue a request; raises ProtocolViolation when there are too many."""
         if len(self._requests) >= MAX_REQUESTS:
-            raise ProtocolViolation(f"more than {MAX_REQUESTS} requests at once", Offence.FLOOD)
+            raise ProtocolViolation(
+                f"the peer exceeded the limit of {MAX_REQUESTS} concurrent sync requests", Offence.FLOOD
+            )
         self._requests.append(request)
 
     def credit(self, credit: Credit) -> None:
@@ -203,7 +207,7 @@ class Server:
     def _answer_tree(self, request: TreeRequest) -> None:
         log = self._whole_log(request.author)
         if log is None:
-            raise ProtocolViolation("a tree request about a log that is not held here")
+            raise ProtocolViolation("received a tree request for a log that this node does not have")
         entries, trie = log.entries, log.trie
         if log.seq != request.seq:
             state = self._pinned.get(request.author)
@@ -220,7 +224,7 @@ class Server:
 
     def _tell_head(self, log: OwnerLog, streamed: bool) -> None:
         """Send a log's signed head and pin its state. The entries follow as a stream or by tree requests."""
-        assert log.head is not None, "a whole log has a head"
+        assert log.head is not None, "a servable log must have a head"
         self._data(Snapshot(head=log.head.envelope, entries=len(log.entries), streamed=streamed))
         before = self._pinned.pop(log.author, None)
         self._pinned[log.author] = _State(log.seq, dict(log.entries), 1 if before is None else before.heads + 1)
@@ -251,7 +255,7 @@ def _take(log: OwnerLog, first: int, room: int) -> tuple[list[bytes], bool]:
 def _from(want: Want, seq: int, log: OwnerLog | None) -> Want:
     """Return the rest of `want` after the batches up to `seq`."""
     held = log.head_at(seq) if log is not None else None
-    assert held is not None, "the batch was just sent"
+    assert held is not None, "the batch that was just sent must still be retained"
     return Want(
         swarm=want.swarm, term=want.term, seq=seq, hash=held.hash, anew=False, stream=want.stream, after=want.after
     )
@@ -259,7 +263,7 @@ def _from(want: Want, seq: int, log: OwnerLog | None) -> Want:
 
 def _node(trie: Trie, prefix: bytes) -> TreeNode:
     if any(step > 15 for step in prefix):
-        raise ProtocolViolation("a trie prefix has nibbles from 0 to 15")
+        raise ProtocolViolation("trie prefix contains a nibble outside the range 0 to 15")
     below = trie.below(tuple(prefix))
     if isinstance(below, Bucket):
         return TreeNode(prefix=prefix, children=(), entries=below.entries)

@@ -166,7 +166,7 @@ class SyncSession:
         if self._peer_nonce:
             self._restarts += 1
             if self._restarts > MAX_RESTARTS:
-                raise ProtocolViolation("a session that restarts too often", Offence.FLOOD)
+                raise ProtocolViolation("sync session was restarted too many times", Offence.FLOOD)
             self.end()
             self._reset()
         self._peer_nonce = hello.nonce
@@ -194,7 +194,7 @@ class SyncSession:
     def _on_data(self, message: Data) -> list[SyncEvent]:
         self._granted -= 1
         if self._granted < 0:
-            raise ProtocolViolation("more data than credit was given for", Offence.FLOOD)
+            raise ProtocolViolation("the peer sent more data than its flow-control credit allows", Offence.FLOOD)
         self._processed += 1
         match message:
             case Batches():

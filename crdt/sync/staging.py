@@ -21,7 +21,7 @@ MAX_STAGED = 16  # logs
 class _Staged:
     stream: object = None  # the stream that supplied all entries; None if there were several sources
     entries: dict[bytes, bytes] = field(default_factory=dict)
-    last_path: bytes = b""  # all entries up to here have come
+    last_path: bytes = b""  # all entries up to this path have arrived
     size: int = 0  # bytes
 
     def put(self, entries: Mapping[bytes, bytes]) -> None:

@@ -62,7 +62,7 @@ class CausalContext:
         check_ascending(dots)
         context = CausalContext(VersionVector.parse(vector), frozenset(dots))
         if _compact(context.vector, dots) != context:
-            raise DecodeError("a causal context that is not compact")
+            raise DecodeError("causal context is not in compact form")
         return context
 
     def encode(self) -> bytes:

@@ -47,10 +47,10 @@ class Kind(IntEnum):
 def seal(kind: Kind, *parts: object) -> bytes:
     """Encode a value of `kind`. Raises ProposalTooLarge if it is too large or too deep for peers to accept."""
     if _depth(parts) > cbor.MAX_DEPTH:
-        raise ProposalTooLarge("maps within maps are nested too deep to be sent")
+        raise ProposalTooLarge("maps are nested too deeply to be replicated")
     raw = cbor.encode([int(kind), *parts])
     if len(raw) > MAX_STATE:
-        raise ProposalTooLarge(f"a replicated value has at most {MAX_STATE} bytes, this one has {len(raw)}")
+        raise ProposalTooLarge(f"the replicated value is {len(raw)} bytes, which exceeds the limit of {MAX_STATE}")
     return raw
 
 
@@ -58,7 +58,7 @@ def unseal(kind: Kind, raw: bytes, parts: int) -> list[Any]:
     """Decode a value of `kind`, and return its parts, whose number must be `parts`. Raises DecodeError."""
     value = cbor.decode(raw, MAX_STATE, MAX_STATE)
     if not isinstance(value, list) or len(value) != 1 + parts or shape(value[0], int) != kind:
-        raise DecodeError(f"not a {kind.name} of {parts} parts")
+        raise DecodeError(f"expected a {kind.name} with {parts} parts")
     return value[1:]
 
 
@@ -67,7 +67,7 @@ def shape(value: object, form: type[T]) -> T:
     try:
         return msgspec.convert(value, form, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
-        raise DecodeError(f"a replicated value of the wrong shape: {error}") from error
+        raise DecodeError(f"malformed replicated value: {error}") from error
 
 
 def fit(value: object, form: Any) -> None:
@@ -82,7 +82,7 @@ def fit(value: object, form: Any) -> None:
 def check_ascending(keys: Sequence[Any]) -> None:
     """Raises DecodeError unless `keys` are strictly ascending: sorted, none twice."""
     if any(one >= other for one, other in pairwise(keys)):
-        raise DecodeError("rows of a replicated value out of order or twice")
+        raise DecodeError("replicated value has unsorted or duplicate rows")
 
 
 def _depth(value: object) -> int:

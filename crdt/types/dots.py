@@ -23,7 +23,7 @@ Counter = Annotated[int, Meta(ge=1, le=MAX_COUNTER)]
 
 
 class ActorDot(NamedTuple):
-    """The id of `actor`'s change number `counter`. Dots sort by actor, then counter."""
+    """The ID of `actor`'s change number `counter`. Dots sort by actor, then counter."""
 
     actor: ActorId
     counter: Counter

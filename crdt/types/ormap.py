@@ -71,7 +71,7 @@ class ORMap(Causal[DotMap[Field, DotStore]]):
         delta = change(view)
         # A nested state's full context would mark every dot in this map as seen, and so remove its other fields.
         own = sum(dot in delta.context for dot in view.store.dots())
-        assert delta.context.overlap(self.context) == own, "a change returns a delta, not the changed state"
+        assert delta.context.overlap(self.context) == own, "`change` must return a delta, not the full state"
         inner = {Field(key, type_.KIND): delta.store} if delta.store else {}
         return ORMap(DotMap(inner), delta.context)
 
@@ -93,7 +93,7 @@ class ORMap(Causal[DotMap[Field, DotStore]]):
         entries: dict[Field, DotStore] = {}
         for key, kind, inner in rows:
             if kind not in NESTABLE or not inner:
-                raise DecodeError("a field of a map that is empty, or of a type that maps do not hold")
+                raise DecodeError("map field is empty or has a type that cannot be nested")
             entries[Field(key, kind)] = NESTABLE[kind].parse_store(inner)
         return DotMap(entries)
 

@@ -56,5 +56,5 @@ class ORSet(Causal[DotMap[bytes, DotSet]]):
         check_ascending([element for element, _ in rows])
         entries = {element: DotSet.parse(dots) for element, dots in rows}
         if not all(entries.values()):
-            raise DecodeError("an element without a dot")
+            raise DecodeError("set element has no dots")
         return DotMap(entries)

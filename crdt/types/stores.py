@@ -143,7 +143,7 @@ class DotMap(DotStore, Generic[K, S]):
         for key in {**self.entries, **other.entries}:
             mine, theirs = self.entries.get(key), other.entries.get(key)
             if mine is None:
-                assert theirs is not None, "the key is from one of the two"
+                assert theirs is not None, "the key must be in at least one of the two maps"
                 mine = type(theirs)()
             store = mine.join(seen, theirs if theirs is not None else type(mine)(), other_seen)
             if store:
@@ -183,7 +183,7 @@ class Causal(ABC, Generic[StoreT]):
         context, store = CausalContext.parse(vector, cloud), cls.parse_store(plain)
         places = Counter(store.dots())
         if any(count > 1 or dot not in context for dot, count in places.items()):
-            raise DecodeError("a dot that its context does not know, or that appears twice")
+            raise DecodeError("dot is duplicated or missing from its causal context")
         return cls(store, context)
 
     @abstractmethod
