@@ -3,8 +3,8 @@
     [fed, swarm, name, project, root_pk, term, queen_pk, queen_peer_id, addresses,
      [[backup_pk, peer_id, rank, not_after]…], weight, not_after]            signed by the root key
 
-`swarm` is derived from the root key, so nobody can claim another's id. In the genesis itself `fed` is 32 zero bytes,
-and the signature is made for the genesis. The link proves the peer id; the certificate maps it to (swarm, term).
+`swarm` is derived from the root key, so nobody can claim another's ID. In the genesis itself `fed` is 32 zero bytes,
+and the signature is made for the genesis. The link proves the peer ID; the certificate maps it to (swarm, term).
 """
 
 from __future__ import annotations
@@ -125,7 +125,7 @@ def parse_member_cert(raw: bytes, federation: bytes | None, verify: keys.Verify 
     """Decode a member certificate, and verify it for `federation`. Pass None for a certificate inside a genesis.
 
     Raises:
-        RemoteError: malformed, forged, of another federation, or with an id that is not its root key's.
+        RemoteError: malformed, forged, of another federation, or with a swarm ID that does not match its root key.
     """
     envelope = cose.open_as(raw, ContentType.MEMBER_CERT, federation or cose.GENESIS, limit=MAX_CERT, verify=verify)
     body = cbor.decode_as(envelope.payload, CertBody)

@@ -8,7 +8,7 @@
 | two BATCH headers | same (swarm, term, seq), other bytes |
 
 Repeating a statement is no offence, and neither are statements that only look odd. In particular, a queen may vote on
-two proposals with the same id, of which at most one can be on the chain. Only their proposer is at fault.
+two proposals with the same ID, of which at most one can be on the chain. Only their proposer is at fault.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 `Membership` is immutable. Each change returns the next value or raises the reason why it is invalid. A change in the
 block at height h takes effect at h+1, which starts a new epoch. Names are unique among current members. Queen keys of
-past terms are kept for ever, since the batches that they signed must stay verifiable.
+past terms are kept forever, since the batches that they signed must stay verifiable.
 
 Frequent lookups (members, by name, by peer) are computed once per value and cached. A block can make many changes but
 needs the weights once. So changes leave the weights alone, and `weighed` updates them.

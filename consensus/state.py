@@ -5,7 +5,7 @@
 
 A block is applied in three steps. First, proposals past their deadline expire. Then its transactions apply. Last, the
 voters of the block's epoch tally every open proposal, and approved ones take effect. A block that changes the
-membership or hands over to the queens starts an epoch.
+membership or transfers governance to the queens starts an epoch.
 
 While the queens govern, a block may change only one voter or a sixth of the weight, so that two consecutive epochs
 share a quorum. An approved action that would change more waits for the next block.

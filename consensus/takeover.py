@@ -1,13 +1,13 @@
 """The signers that certify a block, including recovery from the loss of a queen that is needed to decide.
 
-Recovery covers three losses: the creator before the handover, one of two voters, and the only voter.
+Recovery covers three losses: the creator before the governance transfer, one of two voters, and the only voter.
 
 | the block | is certified by |
 |---|---|
-| after the handover | a quorum of the queens |
+| after the governance transfer | a quorum of the queens |
 | after it, with RESTORE of one of two voters | the other voter, since a quorum would need the lost queen |
 | after it, with RESTORE of the only voter | that member's root key |
-| before the handover | the creator's current queen |
+| before the governance transfer | the creator's current queen |
 | before it, with the creator's TERM_BUMP | the new term's queen, so that a lost queen key can be replaced |
 | before it, with TAKEOVER | the root keys of more than two thirds of the members, counting the creator |
 

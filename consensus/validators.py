@@ -1,10 +1,10 @@
 """The validator set of an epoch: its voters, their weights and their quorum certificates.
 
-    validators = ValidatorSet(epoch, members, rule)            ascending by swarm id
+    validators = ValidatorSet(epoch, members, rule)            ascending by swarm ID
     certificate = validators.certify(core, {swarm: signature})
     core = validators.open(certificate, COMMIT, federation, verify)      # raises unless a quorum of this set signed
 
-Weight comes from this set alone, never from a message. A certificate holds no more signatures than a quorum takes.
+Weight comes from this set alone, never from a message. A certificate holds no more signatures than a quorum requires.
 """
 
 from __future__ import annotations

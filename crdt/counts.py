@@ -8,8 +8,8 @@ have removed more than an actor ever added, the swarm starts a new actor, so tha
 
     entry = CBOR [PNCounter added, PNCounter taken, removed, ids]
 
-`ids` makes additions idempotent. Each id is a hash prefix of the name that a user gave an addition. The entry keeps
-the latest ids, concatenated, and an addition with one of them is not applied again.
+`ids` makes additions idempotent. Each ID is a hash prefix of the name that a user gave an addition. The entry keeps
+the latest IDs, concatenated, and an addition with one of them is not applied again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The encodings, keys and ids that all other layers use. The package uses no clock, socket, disk or entropy.
+"""The encodings, keys and IDs that all other layers use. The package uses no clock, socket, disk or entropy.
 
 This package is internal. docs/reference/stability.md says which names keep working.
 """

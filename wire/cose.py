@@ -1,4 +1,4 @@
-"""COSE_Sign1 envelopes (RFC 9052 §4.2) with EdDSA: how every signed statement travels and is kept.
+"""COSE_Sign1 envelopes (RFC 9052 §4.2) with EdDSA: the wire and storage format of signed statements.
 
 An envelope is `18([protected, {}, payload, signature])` with protected header {1 (alg): -8 (EdDSA), 3 (content type),
 4 (kid): the signer's 32-byte Ed25519 public key}. The signature covers the Sig_structure
@@ -23,7 +23,7 @@ from wire.errors import BadSignature, DecodeError, Offence
 from wire.ids import KEY_SIZE, SIGNATURE_SIZE, PublicKey
 from wire.memo import read_once
 
-GENESIS = b""  # replaces the federation id in the genesis and its certificates, where none exists yet
+GENESIS = b""  # replaces the federation ID in the genesis and its certificates, where none exists yet
 
 _AAD = b"zenmesh/1\0"
 _GENESIS_AAD = _AAD + b"genesis"

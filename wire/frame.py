@@ -1,4 +1,4 @@
-"""Frames: how messages travel on a stream.
+"""The frame format for messages on a stream.
 
     frame   = u32 big-endian length ‖ body           body ≤ 4 MiB
     body    = flag (0 plain, 1 zstd) ‖ content       content ≤ 4 MiB after decompression

@@ -1,8 +1,8 @@
 """Identifiers: fixed-size byte strings in signed data, and text for libp2p and for people.
 
-A swarm's id is derived from its root key, so nobody can claim another's; a peer id is libp2p's own derivation from
+A swarm's ID is derived from its root key, so nobody can claim another's; a peer ID is libp2p's own derivation from
 the node key (peer-ids spec: base58btc of the identity multihash of the protobuf-encoded Ed25519 key), computed here
-so that reading an id needs no libp2p.
+so that parsing an ID does not require libp2p.
 """
 
 from __future__ import annotations
@@ -52,17 +52,17 @@ def tagged_hash(tag: str, *parts: bytes) -> Digest:
 
 
 def swarm_id_of(root_key: PublicKey) -> SwarmId:
-    """Return the 16-byte id of the swarm whose root public key is `root_key`."""
+    """Return the 16-byte ID of the swarm whose root public key is `root_key`."""
     return SwarmId(tagged_hash("zenmesh/swarm", root_key)[:SWARM_ID_SIZE])
 
 
 def peer_id_of(node_key: PublicKey) -> PeerId:
-    """Return the libp2p peer id of an Ed25519 node key."""
+    """Return the libp2p peer ID of an Ed25519 node key."""
     return PeerId(base58.b58encode(_ED25519_PEER_ID_PREFIX + node_key).decode())
 
 
 def read_peer_id(text: str) -> PeerId:
-    """Convert a peer id in libp2p's CIDv1 form (`bafz…`) to base58. Other text is returned unchanged."""
+    """Convert a peer ID in libp2p's CIDv1 form (`bafz…`) to base58. Other text is returned unchanged."""
     decode = _MULTIBASES.get(text[:1])
     if decode is None or len(text) > MAX_CID:
         return PeerId(text)
@@ -74,7 +74,7 @@ def read_peer_id(text: str) -> PeerId:
 
 
 def node_key_of(peer: PeerId) -> PublicKey | None:
-    """Return the Ed25519 node key that a peer id contains; None if `peer` is not such an id."""
+    """Return the Ed25519 node key that a peer ID contains; None if `peer` is not such an ID."""
     try:
         raw = base58.b58decode(peer)
     except ValueError:

@@ -1,6 +1,6 @@
 """Makes untrusted text safe for a terminal or log, and decodes text files that users saved.
 
-Names, reasons and values come from other swarms, strangers and files. Control characters in them could forge lines
+Names, reasons and values come from other swarms, non-members and files. Control characters in them could forge lines
 and move the cursor. Direction marks could reverse a sentence. A lone surrogate (`"\\ud800"` in JSON, left when a
 program cuts a text) cannot be written at all. Printable characters stay, and the rest is visibly replaced.
 """

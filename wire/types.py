@@ -18,7 +18,7 @@ BATCH_LIMIT = 300 * KIB
 
 
 class Channel(StrEnum):
-    """A channel between two nodes. The value is the libp2p protocol id, which includes the version."""
+    """A channel between two nodes. The value is the libp2p protocol ID, which includes the version."""
 
     MESH = "/zenmesh/mesh/1"
     PRIORITY = "/zenmesh/priority/1"

@@ -3,7 +3,7 @@
     ACTIONS[name] = Action(subject, layout, effect)
 
 Details are maps with text keys: JSON for people, and deterministic CBOR in a signed proposal. They name swarms by
-their id in hex. They are validated twice: against the layout when the proposal is made and admitted, and against the
+their ID in hex. They are validated twice: against the layout when the proposal is made and admitted, and against the
 state when it is approved. An action that has become impossible (say, its member was expelled) leaves the state
 unchanged, and the outcome says why.
 

@@ -6,7 +6,7 @@ log has one writer and needs no such type. The others stay for programs that imp
 Each type is an immutable value in a join semilattice: `join` is commutative, associative and idempotent. So copies
 that saw the same changes are equal, in whatever order and however often those arrived.
 
-    dots            the id of a change: (actor, counter)
+    dots            the ID of a change: (actor, counter)
     version_vector  the changes seen, without gaps
     causal          the changes seen, with gaps
     stores          the containers of live dots, and their common merge rule

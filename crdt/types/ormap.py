@@ -1,14 +1,14 @@
 """Observed-remove map: its values are counters, registers, sets or other maps.
 
 A map is a store of stores under one causal context (Almeida et al. 2018, the OR-map). A change of a nested value is a
-delta of that value, wrapped under its key; to remove a key is to reset the value that stands there:
+delta of that value, wrapped under its key; to remove a key is to reset its value:
 
     tags = board.at(b"tags", ORSet)                                        # a view: reads, and makes deltas
     board = board.join(board.update(b"tags", ORSet, lambda tags: tags.add(me, b"urgent")))
     board = board.join(board.remove(b"tags", ORSet))
 
   remove ∥ update      the update wins, and only the update: what the remover had observed is gone, what was written
-                       concurrently stands, in an otherwise fresh value
+                       concurrently remains, in an otherwise fresh value
   remove, then update  the value starts from nothing: no earlier content comes back
   update ∥ update      the nested values merge by their own rules
 

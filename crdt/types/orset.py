@@ -2,7 +2,7 @@
 
 Each addition replaces its element's dots by a new one. A removal deletes the dots that it observes. It does not
 affect an addition that it did not observe, so a concurrent add wins. The observed-remove set of Shapiro et al. 2011
-(§3.3.5, specification 15) kept every removed tag for ever. Here the causal context records the dots seen, and a seen
+(§3.3.5, specification 15) kept every removed tag forever. Here the causal context records the dots seen, and a seen
 dot that is not in the store is removed (Bieniusa et al., "An optimized conflict-free replicated set", INRIA RR-8083,
 2012). So the state is only as large as the set.
 
