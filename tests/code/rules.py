@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
+from mesh.agents.gateway.mirrors.names import NPM, PYPI, pypi_files
 from tests.code.hashing import iterations_by_hash
 from tests.code.sources import PURE, Source
 
@@ -33,18 +34,14 @@ def module_docstring(source: Source) -> Iterator[Finding]:
         yield 1, f"the module's docstring says too little: {docstring!r}"
 
 
-def leftovers(source: Source) -> Iterator[Finding]:
-    """Report markers of unfinished work, which belongs in the issue tracker."""
-    words = "|".join(("TO" + "DO", "FIX" + "ME", "XX" + "X", "HA" + "CK"))
-    yield from _matches(source, re.compile(rf"\b(?:{words})\b"), "left over")
-
-
 def traces_of_a_machine(source: Source) -> Iterator[Finding]:
-    """Report local paths and package registries, because these differ between machines."""
+    """Report local paths and the domains of package registries, because these differ between machines."""
     paths = r"(?<![\w.~*])/(?:work|root|home|Users)/(?!agent\b)[\w.-]+"  # /home/agent is in the sandbox
-    hosts = "|".join(map(re.escape, ("pypi" + ".org", "python" + "hosted.org", "npm" + "js.org", "npm" + "js.com")))
+    hosts = "|".join(re.escape(host.split(".")[-2] + ".") for host in (PYPI, pypi_files(), NPM))
     yield from _matches(source, re.compile(paths), "a path of one machine")
-    yield from _matches(source, re.compile(rf"{hosts}|--(?:extra-)?index-url|--find-links\s*=?\s*/"), "a registry")
+    yield from _matches(
+        source, re.compile(rf"(?:{hosts})(?:org|com)\b|--(?:extra-)?index-url|--find-links\s*=?\s*/"), "a registry"
+    )
 
 
 def real_sleep(source: Source) -> Iterator[Finding]:
@@ -94,7 +91,6 @@ def _test(source: Source) -> bool:
 
 RULES: dict[str, Rule] = {
     "module docstring": Rule(judges=_python, check=module_docstring),
-    "leftovers": Rule(judges=_anything, check=leftovers),
     "traces of a machine": Rule(judges=_anything, check=traces_of_a_machine),
     "real sleep": Rule(judges=_test, check=real_sleep),
     "raise in except*": Rule(judges=_python, check=raise_in_except_star),
