@@ -1,1 +1,1 @@
-"""The node as a state machine: it takes events and returns effects, and uses neither sockets nor clocks."""
+"""The node as a pure state machine: it receives events and returns effects, without using sockets or clocks."""

@@ -1,10 +1,11 @@
-"""The orders and reports between a node and the agents on its machine.
+"""Messages between a node and the agent runtime on its machine.
 
-The node's services assign the work; the runtime (`mesh.agents`) starts processes and talks with them. They share only
-these values: orders leave as `Instruct` effects, and reports come back as `Notice` events.
+The node's services assign work, and the runtime (`mesh.agents`) starts and communicates with the processes. They
+share only these values: orders are sent as `Instruct` effects, and reports are returned as `Notice` events.
 
-An agent is one slot of a pool: `indexer-1` is the first of the pool `indexer`. It does one run at a time. A run is
-one attempt at a task, and the lender names it. Every report repeats that name, so a late one can be recognised.
+An agent is one slot in a pool: `indexer-1` is the first slot of the pool `indexer`. It executes one run at a time. A
+run is one attempt at a task, and the lender assigns its ID. Every report includes that ID, so late reports can be
+detected.
 """
 
 from __future__ import annotations
@@ -28,21 +29,21 @@ from zenmesh.project.shell import hiding_filter
 if TYPE_CHECKING:  # agents and commands import this module, and must start fast
     from zenmesh import results
 
-TOKENS_PER_DAY = 2_000_000  # for each borrower of a pool, unless the lender names another number
-USD_PER_DAY = 10  # for each borrower of a pool that `lend` makes
+TOKENS_PER_DAY = 2_000_000  # default daily token quota for each borrower of a pool
+USD_PER_DAY = 10  # default daily quota for each borrower of a pool created by `lend`
 KEEP_MIB = 20 * 1024  # disk space that each borrower may use in a pool between its tasks
-IMAGES_MIB = 20 * 1024  # disk space for the images of projects
+IMAGES_MIB = 20 * 1024  # disk space for project images
 WARM_S = 300  # how long a coding agent waits for the next turn
 REVIEW_DAYS = 7
 HISTORY_SHARE = 4  # histories, changes, results and sent files get 1/4 of `keep_mib`, and workspaces the rest
 _SHELLS = ("sh", "bash", "dash", "zsh")
-MAX_CHECK_OUTPUT = 8000  # characters: the end of what a check has printed
+MAX_CHECK_OUTPUT = 8000  # characters kept from the end of a check's output
 MAX_CHECK_ROUNDS = 20
-MAX_RECORDED = 500  # commands, and changed files, that the lender's record names for one run
+MAX_RECORDED = 500  # maximum number of commands, and of changed files, that the lender records per run
 
 Command = Annotated[str, Meta(max_length=4096, pattern=r"^[^\x00]*\Z")]
 Patterns = Annotated[tuple[Annotated[str, Meta(min_length=1, max_length=256)], ...], Meta(max_length=64)]
-# The name of a container image, with its digest. Empty: the lender's system.
+# A container image reference with its digest. Empty means the lender's own system.
 Image = Annotated[str, Meta(max_length=512, pattern=r"^(?:[a-z0-9][A-Za-z0-9_.:/-]*@sha256:[0-9a-f]{64})?\Z")]
 Hosts = Annotated[tuple[Annotated[str, Meta(max_length=MAX_NAME, pattern=HOST)], ...], Meta(max_length=MAX_NEEDS)]
 Tools = Annotated[tuple[Annotated[str, Meta(max_length=MAX_NAME, pattern=TOOL)], ...], Meta(max_length=MAX_NEEDS)]
@@ -52,15 +53,15 @@ Rounds = Annotated[int, Meta(ge=0, le=MAX_CHECK_ROUNDS)]
 
 
 class Mode(StrEnum):
-    """The way in which an agent takes its tasks."""
+    """How an agent's process receives its tasks."""
 
     ONCE = "once"  # a plain program, started for each task
-    LINES = "lines"  # a process that stays, and speaks JSON lines
-    ACP = "acp"  # a coding agent behind the adapter, which speaks JSON lines for it
+    LINES = "lines"  # a long-running process that exchanges JSON lines
+    ACP = "acp"  # a coding agent behind the adapter, which translates between ACP and JSON lines
 
 
 class Engine(StrEnum):
-    """The place where the agents of a pool run."""
+    """Where a pool's agents run."""
 
     LOCAL = "local"  # on the node's machine
     RAY = "ray"  # on the workers of a Ray cluster
@@ -68,63 +69,64 @@ class Engine(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pool:
-    """Agents of one type that this swarm has, as `[[agents]]` in `config.toml` describes them."""
+    """A group of agents of one type, as configured by an `[[agents]]` table in `config.toml`."""
 
     type: str
     command: tuple[str, ...]
     count: int = 1
     mode: Mode = Mode.ONCE
-    cost_milli: int = 0  # thousandths of a resource unit for an hour
+    cost_milli: int = 0  # thousandths of a resource unit per hour
     tags: tuple[str, ...] = ()
-    max_duration_s: int = 2 * 3600  # of one task
-    memory_mib: int = 0  # for each agent with all that it starts; 0: no limit
-    standby: int = 0  # processes beyond `count` that wait loaded (mode `lines`)
-    lend_to: tuple[str, ...] = ("*",)  # names of swarms; "*" is every member, () is no other swarm
-    runs_code: bool = False  # it executes what the borrower sends
-    environment: tuple[str, ...] = ()  # names of variables of the node's environment that it gets
-    readable: tuple[str, ...] = ()  # paths that its sandbox shows
+    max_duration_s: int = 2 * 3600  # per task
+    memory_mib: int = 0  # per agent, including child processes; 0 means no limit
+    standby: int = 0  # pre-started processes in addition to `count` (mode `lines`)
+    lend_to: tuple[str, ...] = ("*",)  # swarm names; "*" means every member, () means no other swarm
+    runs_code: bool = False  # the agent executes code sent by the borrower
+    environment: tuple[str, ...] = ()  # names of the node's environment variables to pass to the agent
+    readable: tuple[str, ...] = ()  # paths that are readable in the sandbox
     preset: str = ""  # the name of a known coding agent; runs and conversations move to the same preset only
-    closed: bool = False  # its sandbox shows nothing of the lender's, and has no network
+    closed: bool = False  # the sandbox exposes none of the lender's files and has no network
     knows: str = ""  # a project of the lender; the agent gets a read-only copy
-    move_to: tuple[str, ...] | None = None  # swarms that its work may move to; None: any, but none with `knows`
+    # Swarms that work may migrate to; None means any, or none if `knows` is set.
+    move_to: tuple[str, ...] | None = None
     key_file: str = ""  # the file with the API key that the gateway adds
     key_env: str = ""  # the node's environment variable with that key, instead of a file
     model_url: str = ""
     model_api: str = ""
-    models: tuple[str, ...] = ()  # that the gateway allows
+    models: tuple[str, ...] = ()  # models that the gateway allows
     vendor_tools: bool = False  # the gateway allows tools that run at the vendor, such as web search
-    allow_hosts: tuple[str, ...] = ()  # that the gateway connects to
-    tokens_per_day: int = TOKENS_PER_DAY  # for each other swarm; 0: no limit
+    allow_hosts: tuple[str, ...] = ()  # hosts that the gateway allows connections to
+    tokens_per_day: int = TOKENS_PER_DAY  # per borrowing swarm; 0 means no limit
     available: str = ""  # when others may borrow it (`mesh.protocol.schedule`); empty: always
-    max_processes: int = 0  # for each agent; 0: no limit
-    disk_mib: int = 0  # for each agent; 0: no limit
+    max_processes: int = 0  # per agent; 0 means no limit
+    disk_mib: int = 0  # per agent; 0 means no limit
     engine: Engine = Engine.LOCAL
-    address: str = ""  # of the Ray cluster
-    cpus: float = 1  # that Ray reserves for each agent
+    address: str = ""  # address of the Ray cluster
+    cpus: float = 1  # CPUs that Ray reserves per agent
     gpus: float = 0
     model_headers: tuple[str, ...] = ()  # "name: value"; the gateway adds them to each request
-    context_window: int = 0  # of its models, in tokens; 0: the agent knows it
-    tools: tuple[str, ...] = ()  # paths of programs that its sandbox shows, with what they need
-    indexes: tuple[str, ...] = ()  # "KIND=URL": where its package managers look; `allow_hosts` has their hosts
-    usd_per_day: float = 0  # for each other swarm; 0: no limit
-    unpriced_quota: int = 0  # beside `usd_per_day`, for models without a price; 0: these are refused
-    prices: tuple[str, ...] = ()  # "MODEL=INPUT,OUTPUT", in dollars for a million tokens
+    context_window: int = 0  # the models' context window in tokens; 0 uses the agent's default
+    tools: tuple[str, ...] = ()  # paths of programs to expose in the sandbox, with their dependencies
+    indexes: tuple[str, ...] = ()  # package indexes as "KIND=URL"; their hosts are in `allow_hosts`
+    usd_per_day: float = 0  # per borrowing swarm; 0 means no limit
+    unpriced_quota: int = 0  # with `usd_per_day`, the quota for models without a price; 0 rejects them
+    prices: tuple[str, ...] = ()  # "MODEL=INPUT,OUTPUT", in dollars per million tokens
     premium_tiers: bool = False  # a request may choose a faster and more expensive tier
-    keep_mib: int = KEEP_MIB  # for all that each borrower leaves between tasks
-    warm_s: int = WARM_S  # how long a coding agent's process waits, paused, for the next turn; 0: no waiting
-    efforts: tuple[str, ...] = ()  # that a task may choose, the default first. Empty: all of its preset
-    about: str = ""  # what its agents are for; borrowers read it
+    keep_mib: int = KEEP_MIB  # disk space per borrower for data kept between tasks
+    warm_s: int = WARM_S  # how long a paused coding agent is kept for the next turn; 0 disables this
+    efforts: tuple[str, ...] = ()  # effort levels a task may choose, default first; empty allows all of the preset's
+    about: str = ""  # a description of the agents, shown to borrowers
     works_on: str = ""  # a repository of the lender. Its agents change a copy, and each change waits for a review
-    base: str = ""  # the branch that they start from
+    base: str = ""  # the branch that agents start from
     review_days: int = REVIEW_DAYS  # how long a change waits for its review
-    notify: tuple[str, ...] = ()  # a program that gets each new review on its input
+    notify: tuple[str, ...] = ()  # a command that receives each new review on stdin
     index_tokens: tuple[str, ...] = ()  # "KIND=URL,FILE": the gateway adds the file's token when that index is read
-    images: tuple[str, ...] = ()  # the registries, repositories and digests that a project may take its image from
-    images_mib: int = IMAGES_MIB  # for all images of the node, while this pool pulls one
-    blocked: tuple[str, ...] = ()  # swarms that get no agent of this node, whatever `lend_to` says
-    price_table: str = ""  # the directory of a fetched `genai-prices`; empty: the one that zenmesh came with
+    images: tuple[str, ...] = ()  # allowed registries, repositories and digests for a project's image
+    images_mib: int = IMAGES_MIB  # disk limit for all of the node's images, applied when this pool pulls one
+    blocked: tuple[str, ...] = ()  # swarms that may not borrow from this node, regardless of `lend_to`
+    price_table: str = ""  # directory of a downloaded `genai-prices` table; empty uses the bundled one
     project: str = ""  # the name under which borrowers find the repository of `works_on` or `knows`
-    follow: bool = False  # `base` is fetched from its remote, and the agents start from that
+    follow: bool = False  # fetch `base` from its remote, and start agents from the fetched commit
 
     @property
     def confined(self) -> bool:
@@ -133,17 +135,17 @@ class Pool:
 
     @property
     def coding_agent(self) -> str:
-        """Names the program that can read the histories of this pool. Empty if it has no coding agent."""
+        """The name of the program that can read this pool's histories, or "" if it is not a coding agent."""
         return (self.preset or "acp") if self.mode is Mode.ACP else ""
 
     @property
     def runs_commands(self) -> bool:
-        """Return True if borrowers can already run any command here, so set-up and check commands add no risk."""
+        """Return True if borrowers can already run any command here, so setup and check commands add no risk."""
         shell = self.mode is Mode.ONCE and len(self.command) == 1 and self.command[0].rpartition("/")[2] in _SHELLS
         return self.mode is Mode.ACP or self.runs_code or (self.closed and shell)
 
     def start_ref(self, branch: str) -> str:
-        """Return where git has the base `branch` for this pool. A followed one has a ref that is no branch."""
+        """Return the git ref of the base `branch`. With `follow`, this is a private ref instead of the branch."""
         return f"refs/zenmesh/follow/{branch}" if self.follow and branch else branch
 
     def agents(self) -> tuple[str, ...]:
@@ -156,49 +158,49 @@ def abilities_of(pool: Pool) -> tuple[Ability, ...]:
 
 
 def models_of(pool: Pool) -> tuple[str, ...]:
-    """The models that a borrower may choose, the default first. Empty: any that the agent knows."""
+    """Return the models that a borrower may choose, default first. Empty means any that the agent supports."""
     return pool.models if pool.coding_agent else ()
 
 
 def efforts_of(pool: Pool) -> tuple[str, ...]:
-    """The efforts that a borrower may choose. Empty, with `Ability.EFFORT`: any that the agent knows."""
+    """Return the effort levels that a borrower may choose. Empty with `Ability.EFFORT` means any supported one."""
     if not pool.coding_agent:
         return ()
     return pool.efforts or (PRESETS[pool.preset].efforts if pool.preset in PRESETS else ())
 
 
 class Service(msgspec.Struct, frozen=True, array_like=True):
-    """A command that runs beside a project's set-up, its agent and its check, such as a database."""
+    """A background process, such as a database, that runs alongside a project's setup, agent and check."""
 
     name: Annotated[str, Meta(min_length=1, max_length=32, pattern=SERVICE_NAME)]
-    command: Command  # it stays in the foreground
-    ready: Command  # it is repeated until it succeeds
-    timeout_s: Annotated[int, Meta(ge=1, le=MAX_READY_S)] = 60  # for `ready` to succeed
-    after_setup: bool = False  # it needs the set-up's result, so it does not run during the set-up
+    command: Command  # must stay in the foreground
+    ready: Command  # readiness probe, repeated until it succeeds
+    timeout_s: Annotated[int, Meta(ge=1, le=MAX_READY_S)] = 60  # how long to wait for `ready` to succeed
+    after_setup: bool = False  # depends on the setup's result, so it does not run during setup
 
 
 class Project(msgspec.Struct, frozen=True, array_like=True):
-    """Commands for the shell in the lender's sandbox. An empty one does not run."""
+    """A project's shell commands and requirements for the lender's sandbox. Empty commands are skipped."""
 
-    setup: Command = ""  # before the agent
-    setup_files: Patterns = ()  # its result is reused while these files stay the same. Empty: the usual lock files
-    check: Command = ""  # after the agent's answer
-    check_rounds: Rounds = 2  # how often a failed check goes back to a coding agent
-    services: Annotated[tuple[Service, ...], Meta(max_length=MAX_SERVICES)] = ()  # they start in this order
-    image: Image = ""  # the root of the sandbox
-    hosts: Hosts = ()  # a pool that lacks one of these does not begin
-    tools: Tools = ()  # likewise
+    setup: Command = ""  # runs before the agent
+    setup_files: Patterns = ()  # the setup result is cached until these files change; defaults to common lock files
+    check: Command = ""  # runs after the agent has answered
+    check_rounds: Rounds = 2  # how many times a failed check is sent back to a coding agent
+    services: Annotated[tuple[Service, ...], Meta(max_length=MAX_SERVICES)] = ()  # started in this order
+    image: Image = ""  # the sandbox's root file system
+    hosts: Hosts = ()  # required hosts: a pool that does not allow them all will not start the task
+    tools: Tools = ()  # required tools, enforced like `hosts`
     env: Variables = ()  # NAME=VALUE, for the commands and the agent
-    trial: bool = False  # only the commands run, and no agent
+    trial: bool = False  # run only the commands, without the agent
 
     @property
     def has_commands(self) -> bool:
-        """False if it only names needs. A pool that runs no commands takes such a task, and ignores them."""
+        """False if the project only lists requirements. A pool that runs no commands ignores those."""
         return bool(self.setup or self.check or self.services or self.image or self.trial)
 
 
 class Lack(msgspec.Struct, frozen=True):
-    """The needs of a project that a pool does not meet."""
+    """The hosts and tools that a project requires and a pool does not provide."""
 
     hosts: Hosts = ()
     tools: Tools = ()
@@ -207,9 +209,9 @@ class Lack(msgspec.Struct, frozen=True):
         return ", ".join((*self.hosts, *self.tools))
 
 
-MAX_AFTER = 1000  # earlier tasks of one task
+MAX_AFTER = 1000  # maximum number of dependencies per task
 MAX_CONFLICTS = 100  # the most conflicts that `After` lists
-MAX_TEXTS = 256 * 1024  # bytes of all their answers and diffs
+MAX_TEXTS = 256 * 1024  # total bytes of the dependencies' answers and diffs
 
 _Name = Annotated[str, msgspec.Meta(max_length=128)]
 _Text = Annotated[str, msgspec.Meta(max_length=MAX_TEXTS)]
@@ -224,11 +226,11 @@ class Earlier(msgspec.Struct, frozen=True, array_like=True):
     swarm: _Name = ""
     answer: _Text = ""
     diff: _Text = ""
-    cut: bool = False  # only the beginning of a text is here
+    cut: bool = False  # the answer or diff was truncated
 
 
 class After(msgspec.Struct, frozen=True, array_like=True):
-    """The input that a task gets from its earlier tasks."""
+    """The input that a task receives from the tasks it depends on."""
 
     earlier: Annotated[tuple[Earlier, ...], msgspec.Meta(max_length=MAX_AFTER)] = ()
     changes: _Root | None = None  # their merged results, as changes of the task's own files
@@ -245,16 +247,17 @@ def changes_of(after: After | None) -> bytes | None:
     return None if after is None else after.changes
 
 
-MAX_NAMED = 20  # the most paths that a list of `CheckedTree` has
+MAX_NAMED = 20  # maximum number of paths in each list of `CheckedTree`
 
 
 class CheckedTree(msgspec.Struct, frozen=True, array_like=True):
-    """The files on which a check ran."""
+    """Identifies the files that a check ran on."""
 
-    id: _Name  # `tree_id` of the task's files, with the changes that they had when the check began
-    setup: _Name = ""  # the key of the set-up's result that it had
-    beside: Annotated[tuple[_Name, ...], Meta(max_length=MAX_NAMED)] = ()  # the agent's files that do not come back
-    edited: Annotated[tuple[_Name, ...], Meta(max_length=MAX_NAMED)] = ()  # the files that the check has changed
+    id: _Name  # `tree_id` of the task's files, including their changes when the check started
+    setup: _Name = ""  # cache key of the setup result that was used
+    # Files from the agent that are not returned.
+    beside: Annotated[tuple[_Name, ...], Meta(max_length=MAX_NAMED)] = ()
+    edited: Annotated[tuple[_Name, ...], Meta(max_length=MAX_NAMED)] = ()  # files that the check modified
 
 
 class Check(msgspec.Struct, frozen=True, array_like=True):
@@ -262,12 +265,12 @@ class Check(msgspec.Struct, frozen=True, array_like=True):
 
     exit_status: Annotated[int, Meta(ge=-255, le=255)]
     output: Annotated[str, Meta(max_length=MAX_CHECK_OUTPUT)]
-    rounds: Rounds = 0  # how often it failed before, and went back to the agent
-    tree: CheckedTree | None = None  # older nodes do not say
+    rounds: Rounds = 0  # how many times it failed earlier and was sent back to the agent
+    tree: CheckedTree | None = None  # not reported by older nodes
 
     @property
     def passed_on(self) -> str:
-        """The id of the tree on which it has passed. Empty if it failed, or if its lender does not say."""
+        """The ID of the tree that the check passed on. Empty if it failed or the lender did not report one."""
         return "" if self.exit_status or self.tree is None else self.tree.id
 
 
@@ -285,28 +288,28 @@ def check_shown(command: str, check: Check | None) -> results.ProjectCheck:
 
 
 def check_warnings(command: str, check: Check | None) -> list[str]:
-    """Return the reasons why a check that has passed may fail on a fresh checkout of the result."""
+    """Return warnings about why a passing check may fail on a fresh checkout of the result."""
     if check is None or check.exit_status:
         return []
     tree, warnings = check.tree or CheckedTree(""), []
     if tree.beside:
         warnings.append(
-            f"the check passed with files that the agent made or changed, and that do not come back: "
-            f"{_listed(tree.beside)}. It may fail without them, unless a set-up makes them"
+            "the check passed using files that the agent created or changed but that are not included in the"
+            f" result: {_listed(tree.beside)}. It may fail without them, unless a setup command creates them"
         )
     if tree.edited:
-        warnings.append(f"the check passed, and then left {_listed(tree.edited)} changed: that was not checked")
+        warnings.append(f"the check passed but modified {_listed(tree.edited)}: those modifications were not checked")
     if name := hiding_filter(command):
-        warnings.append(f"the check passes even if the command before `| {name}` fails: remove that part")
+        warnings.append(f"the check passes even if the command before `| {name}` fails: remove the pipe")
     return warnings
 
 
 def _listed(names: tuple[str, ...]) -> str:
-    """Join names that a lender chose into one line of printable text."""
+    """Join names supplied by a lender into one line, escaping unprintable characters."""
     return ", ".join(name if name.isprintable() else name.encode("unicode_escape").decode() for name in names)
 
 
-MAX_DIFF = 128 * 1024  # bytes of a change's diff that its borrower gets
+MAX_DIFF = 128 * 1024  # maximum bytes of a change's diff that are sent to the borrower
 MAX_TESTS = 20  # the most test files that a `Change` lists
 
 
@@ -320,47 +323,47 @@ class Accepted(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Start(msgspec.Struct, frozen=True, array_like=True):
-    """The files that a conversation on the lender's project begins with: her base, and accepted changes."""
+    """The starting point of a conversation on the lender's project: the base branch plus accepted changes."""
 
     branch: str = ""  # the base
     tip: str = ""  # its commit at that time
-    builds_on: tuple[Accepted, ...] = ()  # the accepted changes that the base lacks, the oldest first
-    withheld: str = ""  # names the committed paths that agents do not get. Only the owner may read it
-    image: str = ""  # of the project, with the digest that it had then
+    builds_on: tuple[Accepted, ...] = ()  # accepted changes that are not in the base yet, oldest first
+    withheld: str = ""  # lists the committed paths that are hidden from agents; visible only to the owner
+    image: str = ""  # the project's image, pinned to its digest at that time
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):
     """An agent's changes to the lender's project since its conversation began."""
 
-    files: int  # how many differ from the base
+    files: int  # number of files that differ from the base
     diff: str = ""  # the beginning of the diff
     cut: bool = False
     added: int = 0  # lines
     removed: int = 0
-    tests: tuple[str, ...] = ()  # the first paths of tests among the files
-    project_file: bool = False  # `.zenmesh.toml` is among them
-    check: str = ""  # the lender's command
-    commits: int = 0  # how many of the agent's commits its branch keeps
-    notes: tuple[str, ...] = ()  # sentences on what it leaves out, and what only commits have
-    missing: str = ""  # a sentence that names the files that a cut `diff` lacks
-    added_tests: tuple[str, ...] = ()  # those of `tests` that only gain new tests
+    tests: tuple[str, ...] = ()  # the first few test files among the changed files
+    project_file: bool = False  # `.zenmesh.toml` was changed
+    check: str = ""  # the lender's check command
+    commits: int = 0  # number of the agent's commits kept on the branch
+    notes: tuple[str, ...] = ()  # notes on what the change omits, and on what exists only in commits
+    missing: str = ""  # a note listing the files that a truncated `diff` omits
+    added_tests: tuple[str, ...] = ()  # the files in `tests` that only add new tests
     unchecked: str = ""  # how it differs from the checked files; earlier versions had this in `notes`
 
 
 class Words(msgspec.Struct, frozen=True, array_like=True):
-    """A message from the borrower to a running coding agent. The agent takes each `id` once, over all attempts."""
+    """A message from the borrower to a running coding agent. Each `id` is delivered once across all attempts."""
 
     id: Name
     text: str
     attachments: tuple[_Root, ...] = ()  # roots of directories, each with an image or a document
-    approves: bool | None = None  # of a reply: whether it approves a plan
+    approves: bool | None = None  # for a reply: whether it approves a plan
 
 
 class Reply(msgspec.Struct, frozen=True, array_like=True):
     """The borrower's reply to the question or plan `id`. A reply to one that is not open is ignored."""
 
     id: Name
-    answers: tuple[tuple[str, tuple[str, ...]], ...] = ()  # by the name of a field: labels, or any text
+    answers: tuple[tuple[str, tuple[str, ...]], ...] = ()  # by field name: option labels or free text
     text: str = ""  # answers the fields that `answers` leaves out; for a plan, a comment
     approve: bool | None = None  # only True approves a plan
 
@@ -369,12 +372,12 @@ MAX_UNHEARD = 4
 
 
 class Chat(msgspec.Struct, frozen=True, array_like=True):
-    """What a turn of a chat or an editor has beyond other tasks."""
+    """Extra settings for a task that is a turn in a chat or an editor session."""
 
-    checks: Literal["always", "changes", "only"] = "always"  # only: the check runs, and the agent gets no prompt
-    start_in: Subdirectory = ""  # where the user began, below the top of the files
+    checks: Literal["always", "changes", "only"] = "always"  # "only" runs the check without prompting the agent
+    start_in: Subdirectory = ""  # the user's working directory, relative to the root of the files
     unheard: Annotated[tuple[Words, ...], Meta(max_length=MAX_UNHEARD)] = ()  # prompts of turns that ended early
-    passed: Check | None = None  # of an earlier turn. It stands if this turn leaves the tree that it names
+    passed: Check | None = None  # an earlier turn's check, still valid if this turn leaves its tree unchanged
 
     @property
     def attachments(self) -> list[bytes]:
@@ -385,80 +388,80 @@ class Chat(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReportAgents(msgspec.Struct, frozen=True, kw_only=True):
-    """Repeat `AgentReady` for each free agent, and `AgentGone` for each broken one. Sent when the node starts."""
+    """Request `AgentReady` for each idle agent and `AgentGone` for each failed one. Sent when the node starts."""
 
 
 class ExpectRun(msgspec.Struct, frozen=True, kw_only=True):
-    """The files of a run for a coding agent are on their way, so its processes can start. This has no answer.
+    """Pre-start a coding agent's processes while the run's files are being transferred. There is no response.
 
-    `RunTask` follows, or else this order with `comes` unset.
+    This is followed by `RunTask`, or by another `ExpectRun` with `comes` set to False.
     """
 
     agent: str
     run: str
     on_image: bool = False
     comes: bool = True
-    repository: bytes | None = None  # `RunTask.files`, if they are one
+    repository: bytes | None = None  # `RunTask.files`, if they are a repository
     borrower: str = ""  # as in `RunTask`
-    owner: str = ""  # likewise
+    owner: str = ""  # as in `RunTask`
 
 
 class StartStandby(msgspec.Struct, frozen=True, kw_only=True):
-    """A task for this pool may come soon: keep one process ready for `warm_s`. This has no answer."""
+    """Keep one of a pool's processes ready for `warm_s`, because a task is expected. There is no response."""
 
     type: str
 
 
 class RunTask(msgspec.Struct, frozen=True, kw_only=True):
-    """Have the free agent `agent` work on a task. Ends with `RunEnded`, whatever happens."""
+    """Start a task on the idle agent `agent`. The runtime always responds with `RunEnded`."""
 
     agent: str
     run: str
     task: str
     key: str  # the same for all attempts at the task
     input: bytes  # JSON text, unless `raw`
-    files: bytes | None = None  # root of a directory in the chunk store that the agent gets
-    want_files: bool = False  # the borrower wants the files back that the agent made
-    epoch: int = 1  # of the agent's ownership
-    duration_s: int = 2 * 3600  # after this it is ended
+    files: bytes | None = None  # chunk store root of the agent's input directory
+    want_files: bool = False  # return the files that the agent creates to the borrower
+    epoch: int = 1  # the agent's ownership epoch
+    duration_s: int = 2 * 3600  # the run is stopped after this time
     checkpoint: bytes | None = None  # the root of a move's copy, not the saved work of `TaskOrder.checkpoint`
-    borrower: str = ""  # the id of the borrower's swarm, in hex
+    borrower: str = ""  # the borrower's swarm ID, in hex
     raw: bool = False  # the input is exact bytes
     input_files: bytes | None = None  # root of a directory whose file `input` replaces `input`; also after a move
     repo: bool = False  # `files` is a repository
-    conversation: str = ""  # if set, `RunEnded.state` is wanted
+    conversation: str = ""  # if set, the runtime must report `RunEnded.state`
     state: bytes | None = None  # root of the state directory that the last turn left
     max_tokens: int | None = None  # the most tokens that the run may spend here; `LimitRun` changes it
     exact_output: bool = False  # the borrower reads `output` and `output_files`
-    calls: bool = False  # it gets a task socket
-    max_micro_usd: int | None = None  # the most that the run may spend here
-    quota: Quota | None = None  # of its borrower, if its pool has a model
-    saves: bool = False  # `RunEnded` carries its changes and state, however it ends, even by a restart
-    saves_meanwhile: bool = False  # it reports `RunSaved` now and then
+    calls: bool = False  # give the agent a task socket
+    max_micro_usd: int | None = None  # spending limit for the run on this node
+    quota: Quota | None = None  # the borrower's quota, if the pool has a model
+    saves: bool = False  # `RunEnded` includes the changes and state however the run ends, even after a restart
+    saves_meanwhile: bool = False  # report `RunSaved` periodically
     changes: bytes | None = None  # root of what an earlier attempt changed in `files`
     project: Project | None = None
-    model: str = ""  # the rest is for coding agents: see `Ability`. Empty: as in the last turn
-    effort: str = ""  # empty: as in the last turn
+    model: str = ""  # this and later fields are for coding agents (see `Ability`); empty keeps the last turn's
+    effort: str = ""  # empty keeps the last turn's effort
     plan: bool = False  # the agent changes nothing until its plan is approved
     attachments: tuple[bytes, ...] = ()  # roots of directories, each with an image or a document
-    attended: bool = False  # somebody can answer a question, or judge a plan
-    words: tuple[Words, ...] = ()  # all that was said to this task so far, also in earlier attempts
+    attended: bool = False  # a user is available to answer questions and approve plans
+    words: tuple[Words, ...] = ()  # all messages sent to this task so far, including in earlier attempts
     after: After | None = None  # the outcomes of earlier tasks. Its changes are in `changes`
     works_on: bool = False  # the agent changes its pool's repository. `files` is the conversation's base, if any
     builds_on: tuple[Accepted, ...] = ()  # a new base includes these changes
-    allowed: Limits = NO_LIMITS  # beyond this it waits until `LimitRun` allows more
+    allowed: Limits = NO_LIMITS  # at these limits the run pauses until `LimitRun` raises them
     personal: bytes | None = None  # root of the borrower's personal files, for a coding agent
     options: AgentOptions = NO_OPTIONS
     chat: Chat = Chat()
-    read_only: bool = False  # a question: no command of the project runs, and no change is reported
+    read_only: bool = False  # for a question: no project commands run and no changes are reported
     progress: bytes | None = (
         None  # root of what a `lines` agent saved in an earlier attempt; with `repo`, its `state`
     )
-    was_here: bool = False  # the last attempt ran on this node, so what it left here is newer than `progress`
+    was_here: bool = False  # the last attempt ran on this node, so its local state is newer than `progress`
 
     @property
     def owner(self) -> str:
-        """Names whose work this is, on all that the runtime keeps of it. `DeleteKept` goes by that name."""
+        """The owner label on all data that the runtime keeps for this run. `DeleteKept` matches on it."""
         return owner_of(self.borrower, self.conversation, self.task)
 
 
@@ -468,37 +471,41 @@ def owner_of(borrower: str, conversation: str | None, task: str) -> str:
 
 
 class DeleteKept(msgspec.Struct, frozen=True, kw_only=True):
-    """Delete the processes, workspaces, set-ups and logs of ended work. Ends with `KeptDeleted`."""
+    """Delete the processes, workspaces, setups and logs of finished work. The response is `KeptDeleted`."""
 
     borrower: str  # as in `RunTask`
-    conversations: frozenset[str] | None = None  # and tasks outside of conversations. None: all of this borrower
+    # Conversation IDs, or IDs of standalone tasks; None means all of this borrower's.
+    conversations: frozenset[str] | None = None
     runs: tuple[str, ...] = ()  # all runs whose end the node has not stored yet
 
     def covers(self, owner: str) -> bool:
-        """Return True if the work of this `RunTask.owner` must go. An owner without a conversation is any of them."""
+        """Return True if this `RunTask.owner`'s data must be deleted. An owner with no conversation matches any."""
         borrower, _, conversation = owner.partition("/")
         named = self.conversations is None or not conversation or conversation in self.conversations
         return borrower == self.borrower and named
 
 
 class TellRun(msgspec.Struct, frozen=True, kw_only=True):
-    """Send a remark, a reply or new settings to a running coding agent. `RunEnded.heard` omits late remarks."""
+    """Send a steering message, reply or new settings to a running coding agent.
+
+    Messages that arrive too late are omitted from `RunEnded.heard`.
+    """
 
     run: str
     words: Words | None = None
     reply: Reply | None = None
-    attended: bool | None = None  # None: as before
-    duration_s: int | None = None  # the time that the run has left from now on
+    attended: bool | None = None  # None leaves it unchanged
+    duration_s: int | None = None  # the run's remaining time, counted from now
 
 
 class AllowWarm(msgspec.Struct, frozen=True, kw_only=True):
-    """Allow coding agents to stay warm between turns (the default), or forbid it and end the warm processes."""
+    """Enable (the default) or disable keeping coding agents warm between turns. Disabling stops warm processes."""
 
     allowed: bool
 
 
 class LimitRun(msgspec.Struct, frozen=True, kw_only=True):
-    """Replace the run's `max_tokens`, which includes what it has spent, and the quota that it shares with others."""
+    """Update a run's shared quota and its `max_tokens`, which includes the tokens already spent."""
 
     run: str
     max_tokens: int | None
@@ -507,19 +514,19 @@ class LimitRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StopRun(msgspec.Struct, frozen=True, kw_only=True):
-    """End a run that is no longer needed, gracefully at first."""
+    """Stop a run that is no longer needed, trying a graceful stop first."""
 
     run: str
 
 
 class CopyRun(msgspec.Struct, frozen=True, kw_only=True):
-    """Copy the agent's directories into the chunk store while it works. Ends with `RunCopied`."""
+    """Copy a running agent's directories into the chunk store. The response is `RunCopied`."""
 
     run: str
 
 
 class FreezeRun(msgspec.Struct, frozen=True, kw_only=True):
-    """Have the agent finish its step and end; then copy its directories. Ends with `RunCopied`, which is final."""
+    """Stop the agent after its current step and copy its directories. The response is a final `RunCopied`."""
 
     run: str
 
@@ -546,7 +553,7 @@ class AnswerEffect(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AnswerCall(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to `RunCall`: a result (JSON text), or the name of a `FailureKind` and a sentence."""
+    """The response to `RunCall`: a JSON result, or a `FailureKind` name and an error message."""
 
     run: str
     call: int
@@ -557,7 +564,7 @@ class AnswerCall(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CheckDependencies(msgspec.Struct, frozen=True, kw_only=True):
-    """Find out which `dependencies` the agents of a type lack here. Ends with `DependenciesChecked`."""
+    """Check which `dependencies` are missing locally for an agent type. The response is `DependenciesChecked`."""
 
     check: bytes
     type: str
@@ -575,14 +582,14 @@ class PoolsChanged(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ProjectSeen(msgspec.Struct, frozen=True, kw_only=True):
-    """The commit of a pool's project has changed. It ends in "-dirty" if the agents also read uncommitted changes."""
+    """Reports a new commit in a pool's project. It ends in "-dirty" if agents also see uncommitted changes."""
 
     type: str
     commit: str
 
 
 class KeptDeleted(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to `DeleteKept`. Unless it is `done`, something is left: repeat the order."""
+    """The response to `DeleteKept`. If `done` is False, some data remains and the order must be repeated."""
 
     done: bool = True
 
@@ -591,31 +598,31 @@ class LocalTime(msgspec.Struct, frozen=True, kw_only=True):
     """The machine's time zone. Sent first after `ReportAgents`, before new pools, and when its offset changes."""
 
     utc_offset_s: int
-    shifts: tuple[tuple[int, int], ...] = ()  # of the coming year, as in `mesh.protocol.schedule.Zone`
+    shifts: tuple[tuple[int, int], ...] = ()  # offset changes in the coming year, as in `mesh.protocol.schedule.Zone`
 
 
 class DependenciesChecked(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to `CheckDependencies`."""
+    """The response to `CheckDependencies`."""
 
     check: bytes
     missing: tuple[str, ...] = ()
 
 
 class AgentReady(msgspec.Struct, frozen=True, kw_only=True):
-    """The agent is free, and can start a run at once."""
+    """Reports that an agent is idle and can start a run immediately."""
 
     agent: str
     type: str
     version: str = ""
-    dependencies: tuple[str, ...] = ()  # of its checkpoints: "program:git", "variable:TOKEN"
+    dependencies: tuple[str, ...] = ()  # required by its checkpoints, for example "program:git" or "variable:TOKEN"
 
 
 class AgentGone(msgspec.Struct, frozen=True, kw_only=True):
-    """The agent cannot work for now; `AgentReady` follows when it can. A run that it had has ended already."""
+    """Reports that an agent is unavailable until the next `AgentReady`. Its run, if any, has already ended."""
 
     agent: str
     reason: str
-    code: str = ""  # AGENT_STARTING or AGENT_RESTARTING, if it is no failure
+    code: str = ""  # AGENT_STARTING or AGENT_RESTARTING if this is not a failure
 
 
 class RunProgress(msgspec.Struct, frozen=True, kw_only=True):
@@ -627,7 +634,7 @@ class RunProgress(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunOutput(msgspec.Struct, frozen=True, kw_only=True):
-    """Events as pairs of kind and text: see `mesh.protocol.task_events`."""
+    """A run's output events as (kind, text) pairs. See `mesh.protocol.task_events`."""
 
     run: str
     lines: tuple[tuple[str, str], ...]
@@ -660,9 +667,9 @@ class RunUsage(msgspec.Struct, frozen=True, kw_only=True):
     priced_tokens: int = 0
     micro_usd: int = 0
     models: tuple[str, ...] = ()
-    hosts: tuple[str, ...] = ()  # that it has reached, as HOST:PORT
+    hosts: tuple[str, ...] = ()  # hosts that the run connected to, as HOST:PORT
     refused_hosts: tuple[str, ...] = ()
-    by_model: tuple[tuple[str, Usage], ...] = ()  # what this report adds to the one before
+    by_model: tuple[tuple[str, Usage], ...] = ()  # usage since the previous report
 
     @property
     def usage(self) -> Usage:
@@ -679,7 +686,7 @@ class RunCall(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunCopied(msgspec.Struct, frozen=True, kw_only=True):
-    """The copy of a run: its root and size. `final`: no process of the agent is left. `error`: the copy failed."""
+    """Reports the root and size of a run's copy, or an `error`. `final` means that the agent has stopped."""
 
     run: str
     root: bytes = b""
@@ -689,7 +696,7 @@ class RunCopied(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EffectAsked(msgspec.Struct, frozen=True, kw_only=True):
-    """The agent asks whether it may do something that must happen once; it waits for `AnswerEffect`."""
+    """The agent requests permission for a once-only side effect, and waits for `AnswerEffect`."""
 
     run: str
     key: str
@@ -703,30 +710,31 @@ class EffectDone(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
-    """A run is over, with a value (JSON text) or an error. The agent is free again once `AgentReady` says so."""
+    """Reports that a run ended, with a JSON value or an error. `AgentReady` follows once the agent is idle."""
 
     run: str
     value: bytes | None = None
     error: str = ""
     lost: bool = False  # the agent died, or its machine stopped it: another attempt may succeed
-    files: bytes | None = None  # root of what it made, in the chunk store
+    files: bytes | None = None  # chunk store root of the files that the agent produced
     log: str = ""  # the end of its output, without protocol messages
     exit_status: int | None = None  # of a plain program; negative: the signal that ended it
-    output: bytes | None = None  # exact bytes where `value` does not give them; both together take at most 1 MiB
+    # Exact output bytes, if `value` cannot represent them; at most 1 MiB together with it.
+    output: bytes | None = None
     output_files: bytes | None = None  # root of a directory with the single file `output`, for larger output
-    retry_after_s: float = 0  # the next attempt should wait so long
+    retry_after_s: float = 0  # how long to wait before the next attempt
     trouble: bool = False  # an upstream error at the lender: a 429, a bad key, a model server that is down
-    out_of_tokens: bool = False  # a spending limit ended the run; the node knows whose limit that was
+    out_of_tokens: bool = False  # a spending limit ended the run; the node determines whose limit it was
     state: bytes | None = None  # root of its state directory, if it has a conversation and left anything there
     warning: str = ""  # for the borrower
     state_size: int = 0  # bytes
     check: Check | None = None
-    heard: tuple[str, ...] = ()  # the ids of the `Words` and `Reply` that the agent got in this task, in any attempt
+    heard: tuple[str, ...] = ()  # IDs of the `Words` and `Reply` delivered to the agent in any attempt at this task
     change: Change | None = None  # with `works_on` and an answer, if `files` changes anything
     files_size: int = 0  # bytes of `files` and `output_files`
-    packed: tuple[bytes, ...] = ()  # the roots of all changes and histories that the run has stored on its way
+    packed: tuple[bytes, ...] = ()  # roots of all changes and histories stored during the run
     changed: tuple[str, ...] = ()  # with a gateway: the first `MAX_RECORDED` paths that this run has changed
     changed_count: int = 0
-    lack: Lack | None = None  # why it has not begun
-    never_passes: bool = False  # the `trouble` lasts until the lender mends it
-    commit: str = ""  # of the copy of `knows`, when the run began
+    lack: Lack | None = None  # missing requirements that prevented the run from starting
+    never_passes: bool = False  # the lender-side error will persist until the lender fixes it
+    commit: str = ""  # commit of the `knows` project when the run started

@@ -19,11 +19,15 @@ Subdirectory = Annotated[str, Meta(max_length=256, pattern=r"^[^\x00-\x1f]*\Z")]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentOptions:
-    """Each field is also a field of `task/submit`. Its type has bounds, and no float. Its default means "not set"."""
+    """Options for a coding agent, each of which is also a field of `task/submit`.
 
-    memory_prefix: MemoryPrefix | None = None  # the task may use the shared keys that begin with it
-    start_in: Subdirectory | None = None  # in a chat: where the agent begins, below the top of `files`
-    project_tools: bool = False  # it gets the tools for other projects. That grants nothing: `ask` does, or her yes
+    Field types must be bounded and must not contain floats. A field's default means "not set".
+    """
+
+    memory_prefix: MemoryPrefix | None = None  # the task may access shared keys with this prefix
+    start_in: Subdirectory | None = None  # in a chat: the agent's working directory, relative to the root of `files`
+    # Offer the tools for other projects; using them still requires `ask` or the user's approval.
+    project_tools: bool = False
 
 
 NO_OPTIONS = AgentOptions()

@@ -1,7 +1,7 @@
-"""The interface between a node and its archive of ended tasks.
+"""The interface between a node and its archive of finished tasks.
 
-The node reads the archive directly, by index. It writes through an `Instruct` effect, so it never waits for a sync:
-each `WriteArchive` is answered by one `ArchiveWritten`. A write is atomic, and repeating it does no harm.
+The node reads the archive directly, by index. It writes through an `Instruct` effect, so it never waits for an fsync:
+each `WriteArchive` is answered by one `ArchiveWritten`. Writes are atomic and idempotent.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from msgspec import Struct, field
 
 
 class Retention(IntEnum):
-    """The order in which tasks leave a full archive. The numbers are on disk."""
+    """The order in which tasks are evicted from a full archive. The numbers are stored on disk."""
 
     FETCHED = 0
     UNFETCHED = 1
-    BATCH = 2  # not fetched, and only its age removes it
+    BATCH = 2  # not fetched, and removed only when it expires
 
 
 class ArchivedTask(NamedTuple):
-    """One task: the columns that are searched, a small `head` for lists, and a `body` with what the agent wrote."""
+    """An archived task: its searchable columns, a small `head` for listings, and a `body` with the agent's output."""
 
     id: str
     number: int
@@ -34,14 +34,14 @@ class ArchivedTask(NamedTuple):
     conversation: str | None
     ended_ms: int
     retention: Retention
-    roots: bytes | None  # of its directories, 32 bytes each
+    roots: bytes | None  # concatenated roots of its directories, 32 bytes each
     head: bytes
     body: bytes
-    origin: str = ""  # of a turn
+    origin: str = ""  # set for conversation turns
 
 
 class ArchivedEffect(NamedTuple):
-    """One once-only effect. A full archive keeps it: only its age or `task rm` removes it."""
+    """An archived once-only effect. It is never evicted for space, only by age or by `task rm`."""
 
     task_key: str
     key: str
@@ -50,9 +50,9 @@ class ArchivedEffect(NamedTuple):
 
 
 class Search(Struct, frozen=True, kw_only=True):
-    """Tasks that match every field that is not None."""
+    """An archive query. A task matches if it matches every field that is not None."""
 
-    prefix: str | None = None  # of the id
+    prefix: str | None = None  # task ID prefix
     key: str | None = None
     type: str | None = None
     state: str | None = None
@@ -63,7 +63,7 @@ class Search(Struct, frozen=True, kw_only=True):
     ended_by_ms: int | None = None
     retention: Retention | None = None
     origin: str | None = None  # only for reads
-    last_turn: Literal[True] | None = None  # of a conversation, among the archived tasks
+    last_turn: Literal[True] | None = None  # only each conversation's last archived turn
 
 
 class Totals(Struct, frozen=True, kw_only=True):
@@ -75,37 +75,37 @@ class Totals(Struct, frozen=True, kw_only=True):
 
 
 class WriteArchive(Struct, frozen=True, kw_only=True):
-    """Add, mark and remove, in this order. Then enforce the limits."""
+    """Add, mark and remove archived tasks, in that order, then enforce the archive's limits."""
 
     tasks: tuple[ArchivedTask, ...] = ()
     effects: tuple[ArchivedEffect, ...] = ()
     fetched: tuple[str, ...] = ()
     remove: tuple[Search, ...] = ()
-    busy_keys: tuple[str, ...] = ()  # of tasks that have not ended and reuse a key: their effects stay
+    busy_keys: tuple[str, ...] = ()  # keys reused by unfinished tasks, whose effects must be kept
     oldest_ms: int = 0
     max_bytes: int
-    erase: bool = False  # afterwards, no byte of a removed task is left in the files
+    erase: bool = False  # also erase all traces of removed tasks from the files
 
 
 class ArchiveWritten(Struct, frozen=True, kw_only=True):
-    """The write is durable, or `error` says why nothing changed."""
+    """The response to `WriteArchive`. The write is durable unless `error` is set, in which case nothing changed."""
 
     error: str = ""
     totals: Totals = field(default_factory=Totals)
-    removed: int = 0  # tasks, by `remove`
+    removed: int = 0  # number of tasks removed by `remove`
     removed_bytes: int = 0
     evicted: int = 0  # tasks that the size limit removed before anybody fetched them
 
 
 class CompactionDue(Struct, frozen=True):
-    """The journal holds many tasks that the archive has taken over. Each start would read them again."""
+    """Requests a compaction, because the journal contains many archived tasks that slow down each start."""
 
 
 class TaskArchive(Protocol):
-    """Reads of the archive. Each may raise StoreError."""
+    """Read access to the task archive. Every method may raise StoreError."""
 
     def heads(self, search: Search, limit: int) -> list[bytes]:
-        """The heads of the newest tasks that match, the newest first."""
+        """Return the heads of the most recent matching tasks, newest first."""
         ...
 
     def body(self, id_: str) -> bytes | None: ...
@@ -115,9 +115,9 @@ class TaskArchive(Protocol):
     def effects(self, task_key: str) -> list[bytes]: ...
 
     def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:
-        """Return the roots of the directories of the tasks that ended since `since_ms`.
+        """Return the directory roots of tasks that ended since `since_ms`.
 
-        Turns after which no other is done count since `last_since_ms`.
+        For turns with no later completed turn, the cutoff is `last_since_ms` instead.
         """
         ...
 

@@ -11,7 +11,7 @@ from wire.ids import PeerId
 
 
 class ExecuteCall(Struct, frozen=True, kw_only=True):
-    """Parse the request, and execute it inside a `ForTask`. Ends with `CallExecuted`."""
+    """Parse an API request and execute it inside a `ForTask`. The response is `CallExecuted`."""
 
     peer: PeerId
     run: str
@@ -29,7 +29,7 @@ class ForTask(ServiceOperation):
 
 
 class CallExecuted(Struct, frozen=True, kw_only=True):
-    """The result as JSON text, or the failure."""
+    """The response to `ExecuteCall`: a JSON result or a failure."""
 
     call: ExecuteCall
     result: bytes = b"null"

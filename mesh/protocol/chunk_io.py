@@ -1,6 +1,6 @@
-"""The orders and reports between a node and its chunk store, so that the node never waits for a disk.
+"""Messages between a node and its chunk store, which keep the node from blocking on disk I/O.
 
-Orders leave as `Instruct` effects; each but `DropChunks` is answered by one `Notice`.
+Orders are sent as `Instruct` effects. Each one except `DropChunks` is answered by one `Notice`.
 """
 
 from __future__ import annotations
@@ -16,21 +16,24 @@ class FindMissing(msgspec.Struct, frozen=True, kw_only=True):
     """Find the missing chunks of the directory `root`. The present ones are durable before `MissingFound` answers."""
 
     root: bytes
-    limit: int = MAX_SIZE  # bytes of its files; more is an error
+    limit: int = MAX_SIZE  # maximum total file size in bytes
 
 
 class MissingFound(msgspec.Struct, frozen=True, kw_only=True):
-    """Some of the missing chunks. Empty `names`: the directory is complete. `error`: it can never be complete."""
+    """Lists some of a directory's missing chunks.
+
+    Empty `names` means it is complete, and `error` that it never can be.
+    """
 
     root: bytes
     names: tuple[bytes, ...] = ()
     error: str = ""
-    size: int = 0  # bytes of its files, once it is whole
-    has_origin: bool = False  # it is whole, and a person's directory
+    size: int = 0  # total file size in bytes, once complete
+    has_origin: bool = False  # the directory is complete and came from a user
 
 
 class StoreChunk(msgspec.Struct, frozen=True, kw_only=True):
-    """Store `data`, which came from `peer`, if `name` is its hash. Ends with `ChunkStored`."""
+    """Store `data` from `peer` if its hash equals `name`. The response is `ChunkStored`."""
 
     peer: PeerId
     root: bytes
@@ -39,7 +42,7 @@ class StoreChunk(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StoreDelta(msgspec.Struct, frozen=True, kw_only=True):
-    """Store the chunks of `delta` that need only the directories `bases`. Ends with `ChunkStored` for its root."""
+    """Store the chunks of `delta` that depend only on `bases`. The response is `ChunkStored` for its root."""
 
     peer: PeerId
     delta: Delta
@@ -48,23 +51,23 @@ class StoreDelta(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ChunkStored(msgspec.Struct, frozen=True, kw_only=True):
-    """The chunk is stored. `wrong`: its hash did not match its name. `error`: the write failed."""
+    """The result of storing a chunk. `wrong` means a hash mismatch, and `error` a failed write."""
 
     peer: PeerId
     root: bytes
     name: bytes
     wrong: bool = False
     error: str = ""
-    unpacked: int = 0  # bytes of the chunks of a delta
+    unpacked: int = 0  # total size of a delta's chunks, in bytes
 
 
 class ReadChunk(msgspec.Struct, frozen=True, kw_only=True):
-    """Read a chunk for `peer`, if it belongs to the directory `root`. Ends with `ChunkRead`."""
+    """Read a chunk for `peer`, if it belongs to the directory `root`. The response is `ChunkRead`."""
 
     peer: PeerId
     root: bytes
     name: bytes
-    bases: tuple[bytes, ...] = ()  # if the chunk is the root, a delta against these may take its place
+    bases: tuple[bytes, ...] = ()  # if the chunk is the root, a delta against these may be returned instead
 
 
 class ChunkRead(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,45 +78,45 @@ class ChunkRead(msgspec.Struct, frozen=True, kw_only=True):
     name: bytes
     data: bytes | None
     delta: Delta | None = None
-    has_origin: bool = False  # the chunk is the root of a person's directory
+    has_origin: bool = False  # the chunk is the root of a user's directory
 
 
 class DropChunks(msgspec.Struct, frozen=True, kw_only=True):
-    """Limit the age and size of the chunks that belong to none of these directories."""
+    """Garbage-collect, by age and size, the chunks that are not in any of the `keep` directories."""
 
     keep: tuple[bytes, ...]
 
 
 class DeleteChunks(msgspec.Struct, frozen=True, kw_only=True):
-    """Delete the directories `roots` and all chunks without an owner, but nothing of the directories `keep`."""
+    """Delete the `roots` directories and all unowned chunks, except chunks used by the `keep` directories."""
 
     roots: tuple[bytes, ...]
     keep: tuple[bytes, ...]
 
 
 class ChunksDeleted(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to `DeleteChunks`. Unless it is `done`, the disk failed or a chunk is in use: repeat the order."""
+    """The response to `DeleteChunks`. If `done` is False, the disk failed or a chunk is in use: retry."""
 
     done: bool = True
 
 
 class EarlierFiles(msgspec.Struct, frozen=True):
-    """The directories of an earlier task that has changed files."""
+    """The input and result directories of an earlier task that changed files."""
 
     task: str
     subject: str
     sent: bytes
     result: bytes
-    checked: str = ""  # the tree on which its check has passed
+    checked: str = ""  # the tree that its check passed on
 
 
 class CombineResults(msgspec.Struct, frozen=True, kw_only=True):
-    """Diff each result, and merge the results that change the repository `files`. Ends with `ResultsCombined`."""
+    """Diff each result, and merge those that change the repository `files`. The response is `ResultsCombined`."""
 
     task: str
     files: bytes | None
     results: tuple[EarlierFiles, ...]
-    diff_bytes: int  # of each diff at most
+    diff_bytes: int  # maximum size of each diff
 
 
 class ResultsCombined(msgspec.Struct, frozen=True, kw_only=True):
@@ -124,26 +127,26 @@ class ResultsCombined(msgspec.Struct, frozen=True, kw_only=True):
     changes: bytes | None = None
     conflicts: tuple[str, ...] = ()
     error: str = ""
-    left_out: tuple[str, ...] = ()  # a sentence for each earlier change that `changes` lacks
-    paths: tuple[str, ...] = ()  # of the conflicts
+    left_out: tuple[str, ...] = ()  # a note for each earlier change that is missing from `changes`
+    paths: tuple[str, ...] = ()  # paths of the conflicts
 
 
 class FindUnresolved(msgspec.Struct, frozen=True, kw_only=True):
-    """Find the `conflicts` of the changes `start` that `result` has not resolved. Ends with `UnresolvedFound`."""
+    """Find which `conflicts` in the changes `start` are unresolved in `result`. The response is `UnresolvedFound`."""
 
     task: str
     sent: bytes
     start: bytes
     result: bytes | None
     conflicts: tuple[str, ...]
-    answer: str  # the agent's
+    answer: str  # the agent's answer
 
 
 class UnresolvedFound(msgspec.Struct, frozen=True, kw_only=True):
     """The answer to `FindUnresolved`: paths, or an error."""
 
     task: str
-    marked: tuple[str, ...] = ()  # they have markers
-    untouched: tuple[str, ...] = ()  # their conflicts have no markers, and the agent has not decided them
-    kept: tuple[str, ...] = ()  # likewise, but the agent says that they stay as they are
+    marked: tuple[str, ...] = ()  # these still contain conflict markers
+    untouched: tuple[str, ...] = ()  # conflicts without markers that the agent has not resolved
+    kept: tuple[str, ...] = ()  # like `untouched`, but the agent chose to keep them as they are
     error: str = ""

@@ -1,6 +1,6 @@
-"""The node's numbers: timing profiles and bounds, each with its unit and its reason.
+"""The node's timing profiles and limits, each with its unit and rationale.
 
-Durations are microseconds (`wire.time.Instant` differences) unless the name says otherwise.
+Durations are in microseconds (`wire.time.Instant` differences) unless the name specifies another unit.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from mesh.protocol.commands import DEADLINE_FOR_PEOPLE_S
 from mesh.protocol.messages import Capabilities
 from wire.time import SECOND, seconds
 
-DEFAULT_AGENTS = 5  # the most agents that one member may have at once, unless `set_policy` changed it
+DEFAULT_AGENTS = 5  # default limit on concurrently borrowed agents per member; `set_policy` overrides it
 DEFAULT_DURATION_S = 2 * 3600
 
 
 class ProfileName(StrEnum):
-    """Timing presets: one building, the internet, or the slow pace of the original specification."""
+    """Timing presets for a local network, the internet, and the slower intervals of the original specification."""
 
     LAN = "lan"
     WAN = "wan"
@@ -35,10 +35,10 @@ class Profile:
     """The intervals and timeouts of a node."""
 
     probe: int  # one ping to each member per period; a lost one is noticed after one period
-    missed_probes: int  # in a row: then a member is suspected, and after twice as many its link is dialled anew
-    pings_per_second: int  # of one node; with more links the period over each is longer
-    heartbeat: int  # signed digest on gossip
-    announce: int  # repeat DISCOVERY on gossip without a change; each new link gets it anyway
+    missed_probes: int  # consecutive misses before a member is suspected; twice as many trigger a reconnect
+    pings_per_second: int  # per node; with more links, each one is pinged less often
+    heartbeat: int  # interval for gossiping a signed state digest
+    announce: int  # interval for gossiping an unchanged DISCOVERY; new links always receive it
     contact_window: int  # members silent for longer do not count as reachable
     redial_cap: int  # longest pause between two dials of one member
     sync_round: int  # periodic anti-entropy with a few random members
@@ -117,13 +117,13 @@ class VotingPolicy:
         return self.rules.get(action, self.default)
 
     def is_routine(self, action: str) -> bool:
-        """Return True if the action is approved without asking anybody."""
+        """Return True if the action is routine and can be approved automatically."""
         return self.routine and self.default is None and action in ROUTINE and action not in self.rules
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
-    """Everything tunable about the pure node."""
+    """All tunable settings of the pure node."""
 
     profile: Profile = PROFILES[ProfileName.LAN]
     capabilities: Capabilities = field(default_factory=Capabilities)
@@ -138,11 +138,11 @@ class NodeConfig:
     seek_pause: int = seconds(1)  # between two SEEK messages to new links
     gossip_interval: int = seconds(0.5)  # two gossip messages a second per owner: gossip is expensive
     gossip_batch_limit: int = 200 * 1024  # bytes; larger batches go to all links instead
-    gossip_writes: bool = False  # every batch goes by gossip, whatever its size, its time and the number of members
+    gossip_writes: bool = False  # always gossip batches, regardless of size, timing and member count
 
     dial_base: int = seconds(0.25)
     refused_cap: int = seconds(10)  # the longest pause between two dials of a peer that refuses us
-    dial_yield: int = seconds(0.3)  # the higher peer id lets the lower one dial first
+    dial_yield: int = seconds(0.3)  # the node with the higher peer ID waits this long, so that the other dials first
     direct_again: int = seconds(60)  # between two direct dials of a member whose link is relayed
     stranger_deadline: int = seconds(10)
     max_strangers: int = 16
@@ -156,7 +156,7 @@ class NodeConfig:
     book_interval: int = seconds(5)
 
     sync_sessions: int = 4
-    sync_deadline: int = seconds(30)  # without progress
+    sync_deadline: int = seconds(30)  # timeout for a sync session that makes no progress
     sync_stall: int = seconds(2)  # a session idle for so long does not count against the session limit
     sync_pause: int = seconds(1)  # between two sessions with one peer
     sync_fanout: int = 3
@@ -164,18 +164,18 @@ class NodeConfig:
     join_retry: int = seconds(2)
     forward_deadline: int = seconds(8)
     promote_retry: int = seconds(2)
-    admission_deadline_s: int = DEADLINE_FOR_PEOPLE_S  # how long the members may vote on a stranger
+    admission_deadline_s: int = DEADLINE_FOR_PEOPLE_S  # how long the members may vote on admitting a non-member
     decision_patience_s: int = 30  # a request waits for a decision this much longer than its deadline
     roll_call_patience: int = seconds(20)  # plus the wait for a decision, this stays below the control API's 60 s
-    indirect_probes: int = 3  # how many others are asked to probe a member that does not answer
+    indirect_probes: int = 3  # number of peers asked to probe an unresponsive member
     accuse_again: int = seconds(30)  # a failed member is accused again, since accusations expire
     suspend_after: int = seconds(60)  # ignored; a failed member keeps its vote
-    absence_interval: int = seconds(900)  # between two looks for voters that are away
-    long_absence_days: int = 7  # after so long, `status` suggests an expulsion
-    submit_retry: int = seconds(1)  # a transaction that is not ordered is sent again, to all
-    rules: int = RULES  # the newest version of the federation's rules that this node knows
-    govern: bool = True  # False: this node does not support the handover from the creator to the queens
-    govern_patience: int = seconds(60)  # how long the creator waits for all members to support the handover
+    absence_interval: int = seconds(900)  # interval between checks for absent voters
+    long_absence_days: int = 7  # after this many days, `status` suggests expelling the member
+    submit_retry: int = seconds(1)  # interval for rebroadcasting a transaction that has not been ordered
+    rules: int = RULES  # the newest federation rules version that this node supports
+    govern: bool = True  # whether this node supports the governance transfer from the creator to the queens
+    govern_patience: int = seconds(60)  # how long the creator waits for all members to support the transfer
     checkpoint_every: int = 100  # in blocks; state sync goes to one of the last two checkpoints
     leap_from: int = 256  # up to this many blocks are replayed instead of using state sync
     replica: ReplicaConfig = field(default_factory=ReplicaConfig)
@@ -185,17 +185,17 @@ class NodeConfig:
     replicated_deadline: int = seconds(10)
 
     compact_bytes: int = 16 * 1024 * 1024  # journal written since the last compaction
-    archive_bytes: int = 4096 * 1024 * 1024  # of ended tasks
+    archive_bytes: int = 4096 * 1024 * 1024  # size limit of the task archive
     archive_days: int = 90
     retain_bytes: int = 4 * 1024 * 1024  # ignored; `crdt.owner_log.Limits.retained_bytes` is the limit
     max_pending_joins: int = 64
     max_pending_ops: int = 4096
     relays: tuple[str, ...] = field(default=(), repr=False)  # with their tokens
     notifies: bool = False  # the owner has a notify command
-    max_pairings: int = 8  # requests that wait for the operator; each is one guess at a newcomer's code
+    max_pairings: int = 8  # limit on pending pairing requests; each is one guess at a joining node's code
     pairing_life: int = seconds(600)
-    blocked: tuple[str, ...] = ()  # names and ids of swarms; a node without pools blocks too
-    secret: Secret | None = None  # of its fleet, at the start
-    secret_file: str = ""  # for advice
-    home_option: str = ""  # what an advised command needs to find this node's home
-    expect: int = 0  # how many machines of its fleet vote; with 0, this one neither founds nor asks for a vote
+    blocked: tuple[str, ...] = ()  # swarm names and IDs; applies even if the node has no pools
+    secret: Secret | None = None  # the fleet secret at startup
+    secret_file: str = ""  # shown in hints
+    home_option: str = ""  # the option that suggested commands need in order to use this node's home
+    expect: int = 0  # number of voting machines in the fleet; with 0, this node never founds it or requests a vote

@@ -1,7 +1,7 @@
-"""The effects of a node: a closed set, which an interpreter carries out, strictly in list order.
+"""The effects that a node can return. An interpreter executes them strictly in list order.
 
-`Persist`, `SaveFile(durable=True)` and `Compact` are durable before any later effect of the same list is released:
-nothing is sent that could be forgotten.
+`Persist`, `SaveFile(durable=True)` and `Compact` are durable before any later effect in the same list runs, so a node
+never sends anything that it could forget in a crash.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class Persist(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SaveFile(msgspec.Struct, frozen=True, kw_only=True):
-    """Replace the file `name` of the home atomically; with `durable`, fsynced."""
+    """Atomically replace the file `name` in the home. With `durable`, also fsync it."""
 
     name: str
     data: bytes
@@ -113,14 +113,14 @@ class Subscribe(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Dial(msgspec.Struct, frozen=True, kw_only=True):
-    """Try to connect to `peer`, one address after another."""
+    """Try to connect to `peer`, using each address in turn."""
 
     peer: PeerId
     addresses: tuple[str, ...]
 
 
 class Excuse(Enum):
-    """Why a node may close its link to an honest member."""
+    """The legitimate reasons for closing a link to an honest member."""
 
     NO_ROOM = "no_room"
     SILENCE = "silence"
@@ -131,11 +131,11 @@ class Disconnect(msgspec.Struct, frozen=True, kw_only=True):
 
     peer: PeerId
     reason: str
-    excuse: Excuse | None = None  # if the peer has done nothing wrong
+    excuse: Excuse | None = None  # set if the peer has done nothing wrong
 
 
 class Trust(msgspec.Struct, frozen=True, kw_only=True):
-    """Lift (or restore) the strict limits that apply to the link of a peer that is not a member."""
+    """Lift or restore the strict limits that apply to non-member links."""
 
     peer: PeerId
     trusted: bool
@@ -154,7 +154,10 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
         """Return the outcome to deliver at `now`."""
         if self.until is None or now <= self.until:
             return self.outcome
-        message = "this node stalled before it could answer, and a backup may have taken over: check on the backup"
+        message = (
+            "this node stalled before it could respond, and a backup may have taken over: check the result on the"
+            " backup"
+        )
         return Failure(kind=FailureKind.NO_QUORUM, message=message, retry_after_s=1.0)
 
 
@@ -168,13 +171,13 @@ class Deliberate(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Conclude(msgspec.Struct, frozen=True, kw_only=True):
-    """Withdraw the `Deliberate` for `proposal` (its id, hex): it is decided or expired."""
+    """Cancel the `Deliberate` for `proposal` (a hex ID), because it was decided or has expired."""
 
     proposal: str
 
 
 class Penalize(msgspec.Struct, frozen=True, kw_only=True):
-    """Count an offence of `peer`. The node itself keeps the scores and bans."""
+    """Report a protocol violation by `peer`. The node itself tracks scores and bans."""
 
     peer: PeerId
     offence: Offence
@@ -192,11 +195,11 @@ class Joined(msgspec.Struct, frozen=True, kw_only=True):
 
     genesis: bytes
     certificate: bytes
-    anchor: Anchor | None  # the block that the ticket names; None where no ticket was needed
+    anchor: Anchor | None  # the ticket's anchor block; None if no ticket was needed
 
 
 class Instruct(msgspec.Struct, frozen=True, kw_only=True):
-    """Hand `order` to the interpreter's worker for its type (agents, files). The outcome comes back as a `Notice`."""
+    """Pass `order` to the interpreter's worker for its type (agents, files). The result arrives as a `Notice`."""
 
     order: msgspec.Struct
 
@@ -206,7 +209,7 @@ class Settle(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Halt(msgspec.Struct, frozen=True, kw_only=True):
-    """Stop the process: going on would be wrong. `reason` is a sentence for the operator."""
+    """Stop the process because it cannot safely continue. `reason` is shown to the operator."""
 
     reason: str
 

@@ -1,8 +1,8 @@
-"""The events of a node: a closed set, which an interpreter (the runtime or the simulator) hands to it.
+"""The events that an interpreter (the runtime or the simulator) can pass to a node.
 
-Addresses are multiaddr strings without their `/p2p/…` part; the peer is named beside them. Events carry no time:
-`Node.handle(event, now)` gets it as an argument. Events and effects are Structs, which take a third of a dataclass's
-time to create.
+Addresses are multiaddr strings without their `/p2p/…` part, and the peer is a separate field. Events carry no time:
+it is an argument of `Node.handle(event, now)`. Events and effects are Structs, which are created three times faster
+than dataclasses.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from wire.types import Channel
 
 
 class PeerUp(msgspec.Struct, frozen=True, kw_only=True):
-    """The first secured connection to `peer` is up; the link has proven the peer id."""
+    """The first secure connection to `peer` is up, and its peer ID is authenticated."""
 
     peer: PeerId
     address: str
@@ -41,7 +41,7 @@ class MessageReceived(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class GossipReceived(msgspec.Struct, frozen=True, kw_only=True):
-    """One message was published on `topic`; `forwarder` handed it on and need not be its author."""
+    """A message was published on `topic`. `forwarder` relayed it and is not necessarily its author."""
 
     forwarder: PeerId
     topic: str
@@ -49,7 +49,7 @@ class GossipReceived(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class DialFailed(msgspec.Struct, frozen=True, kw_only=True):
-    """An attempt to reach `peer` at `address` failed for `cause`; the last address of an attempt has `final`."""
+    """Connecting to `peer` at `address` failed. `final` is set for the last address of an attempt."""
 
     peer: PeerId
     address: str
@@ -58,7 +58,7 @@ class DialFailed(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PeerFound(msgspec.Struct, frozen=True, kw_only=True):
-    """Discovery (`source` is "mdns", "bootstrap", …) says that `peer` listens at `addresses`."""
+    """A discovery mechanism (`source`, such as "mdns" or "bootstrap") found `peer` at `addresses`."""
 
     source: str
     peer: PeerId
@@ -67,7 +67,7 @@ class PeerFound(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StreamOffence(msgspec.Struct, frozen=True, kw_only=True):
-    """The runtime saw `peer` break framing rules: garbage, oversize, too slow, a flood."""
+    """The runtime detected that `peer` sent malformed or oversized frames, was too slow, or flooded a stream."""
 
     peer: PeerId
     offence: Offence
@@ -93,7 +93,7 @@ class CpuLoad(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CloneHeard(msgspec.Struct, frozen=True, kw_only=True):
-    """The body of a `Notice`: another process at `address` announces this node's peer id by mDNS."""
+    """The body of a `Notice`: another process at `address` is announcing this node's peer ID over mDNS."""
 
     address: str
 
@@ -105,7 +105,7 @@ class FreeMemory(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True):
-    """A local user asks for something; exactly one `Reply` with `request_id` answers it."""
+    """A request from a local user. It is answered by exactly one `Reply` with the same `request_id`."""
 
     request_id: int
     operation: Operation

@@ -1,7 +1,7 @@
-"""Members' unproven claims: the height of their chain, and how much of a log they hold.
+"""Decides when to believe members' unproven claims about their chain height and log lengths.
 
-Less than a third of the weight may be Byzantine, so a claim by a third is true. A claim by fewer counts only for
-`claim_patience`, the time needed to prove it.
+Less than a third of the weight may be Byzantine, so a claim made by a third is true. A claim made by fewer is
+believed only for `claim_patience`, the time needed to prove it.
 """
 
 from __future__ import annotations

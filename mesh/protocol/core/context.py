@@ -103,18 +103,18 @@ class Context:
     returning: dict[SwarmId, PeerId] = field(default_factory=dict)  # new queens whose term is not on the chain yet
     may_follow: dict[PeerId, SwarmId] = field(default_factory=dict)  # earlier teammates that have not joined here
     lifecycle: Lifecycle = Lifecycle.INIT
-    queen: bool = False  # the chain names this node as its swarm's queen, by term and key
+    queen: bool = False  # this node is its swarm's queen on the chain, by term and key
     signing: bool = False  # this node is queen and may sign (`mesh.protocol.replication.signing`)
     abstains: bool = False  # this node does not vote
     forked_at: int | None = None  # a height at which two blocks are certified
     counters: Counter[str] = field(default_factory=Counter)
-    loads: dict[SwarmId, int | None] = field(default_factory=dict)  # as the members announce them, in thousandths
+    loads: dict[SwarmId, int | None] = field(default_factory=dict)  # each member's announced load, in thousandths
     _neighbours: list[SwarmId] = field(default_factory=list)
     _voters_near: list[SwarmId] = field(default_factory=list)
     _population: int = 0
     _backup: Backup | None = None
     _successors: dict[PeerId, PeerId] = field(default_factory=dict)
-    _epoch: int | None = None  # of the cached fields
+    _epoch: int | None = None  # the epoch for which the cached fields are valid
     _member: bool = False
 
     def wall_ms(self, now: Instant) -> int:
@@ -133,7 +133,7 @@ class Context:
     def ahead_ms(self, author: Author, now: Instant) -> int:
         """Return how far a log's head is beyond `latest_stamp` after its own clock corrections, or 0."""
         head = self.replica.head(author)
-        if head is None or hlc_wall_ms(head.hlc) <= self.wall.now(now) + FUTURE_MS:  # usual
+        if head is None or hlc_wall_ms(head.hlc) <= self.wall.now(now) + FUTURE_MS:  # the common case
             return 0
         made = made_at(head.hlc, self.replica.shared.corrections(author))
         return max(0, hlc_wall_ms(made) - hlc_wall_ms(self.latest_stamp(now)))
@@ -150,24 +150,24 @@ class Context:
 
     @property
     def queens_decide(self) -> bool:
-        """True if the queens govern, or if this node is configured to support the handover to them."""
+        """True if the queens govern, or if this node is configured to support the governance transfer."""
         return self.config.govern or self.chain.governed
 
     def swarm_of(self, peer: PeerId) -> SwarmId | None:
-        """Return the member swarm that has `peer` as its queen, backup or future queen; None for a stranger."""
+        """Return the member swarm that has `peer` as its queen, backup or future queen; None for a non-member."""
         member = self.chain.member_by_peer(peer) or self.chain.state.membership.by_backup(peer)
         if member is not None:
             return member.swarm
         return next((swarm for swarm, node in self.returning.items() if node == peer), None)
 
     def nodes_of(self, member: Member) -> tuple[PeerId, ...]:
-        """Return every other node that has spoken for a swarm, unless it speaks for another one now."""
+        """Return every other node that has represented a swarm, unless it now belongs to a different swarm."""
         nodes = [*(term.peer for term in member.terms.values()), *(PeerId(one.peer) for one in member.backups)]
         own = (node for node in nodes if node != self.me.peer and self.swarm_of(node) in (None, member.swarm))
         return tuple(sorted(set(own)))
 
     def successors(self) -> Mapping[PeerId, PeerId]:
-        """Return each swarm's queen, by the nodes that were queen before her. It is a new mapping in each epoch."""
+        """Return a mapping from each former queen to its swarm's current queen. It is rebuilt in each epoch."""
         self._refresh()
         return self._successors
 
@@ -176,7 +176,9 @@ class Context:
         return self.successors().get(peer, peer)
 
     def swarm_behind(self, peer: PeerId) -> SwarmId | None:
-        """Return the member swarm that owns the work of `peer`, also if that is a former queen who may not link."""
+        """Return the member swarm that owns the work of `peer`, even if `peer` is a former queen that cannot
+        connect.
+        """
         return self.swarm_of(self.heir_of(peer))
 
     def speaks_for(self, peer: PeerId) -> tuple[PeerId, ...]:
@@ -189,12 +191,12 @@ class Context:
         return Author(swarm, 0 if member is None else member.term)
 
     def name_of(self, swarm: SwarmId) -> str:
-        """A member's name, or its id in hex when the chain does not know it."""
+        """Return a member's name, or its ID in hex if it is not on the chain."""
         member = self.chain.member(swarm)
         return swarm.hex() if member is None else member.name
 
     def name_of_peer(self, peer: PeerId) -> str:
-        """The name of the swarm of a node, or of a relay; else its peer id."""
+        """Return the name of a peer's swarm or relay, falling back to the peer ID."""
         if peer == self.me.peer:
             return self.me.name
         if peer in self.may_follow:
@@ -203,7 +205,7 @@ class Context:
         return self.dialer.name_of_relay(peer) if swarm is None else self.name_of(swarm)
 
     def population(self) -> int:
-        """How many members there are, this one included even before the chain names it."""
+        """Return the number of members, including this swarm even if it is not on the chain yet."""
         self._refresh()
         return self._population
 
@@ -211,7 +213,7 @@ class Context:
         return [member.swarm for member in self.chain.members() if member.swarm != self.me.swarm]
 
     def neighbours(self) -> list[SwarmId]:
-        """The members that this node keeps links with: in all but large federations, every other one."""
+        """Return the members that this node stays connected to. Except in large federations, that is all of them."""
         self._refresh()
         return self._neighbours
 
@@ -226,7 +228,7 @@ class Context:
         return self._backup
 
     def own_backups(self) -> tuple[Backup, ...]:
-        """Return the backups of this node, if the chain names it as queen."""
+        """Return this node's backups, if it is the queen on the chain."""
         member = self.chain.member(self.me.swarm)
         return member.backups if member is not None and member.peer == self.me.peer else ()
 

@@ -28,18 +28,19 @@ Handle = Callable[[PeerId, Any, Instant, Outbox], None]
 _TO_ALL = (MessageType.AGENT_OFFERS, MessageType.MOVE_OFFERS)  # sent to all, so they imply no shared work
 _WATCHED = seconds(15)  # any other message keeps its link probed this long: more than a lease renewal interval
 _ENDS = (MessageType.TASK_RESULT, MessageType.TASK_ACK)
-_PROVEN = seconds(5)  # such a message replaces pings this long. They would be half of a busy swarm's messages
+# Such a message replaces pings for this long; otherwise pings are half of a busy swarm's traffic.
+_PROVEN = seconds(5)
 
 
 class Heard(NamedTuple):
-    """A message that may come from any member's node, or from this one."""
+    """The body type and handler of a message that may come from any member's node or from this one."""
 
     body: type[msgspec.Struct]
     handle: Handle
 
 
 class Direct:
-    """Sends to linked members and to this node."""
+    """Sends messages to connected members and to this node."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -90,7 +91,7 @@ class Direct:
 
 
 class Wrapped(Direct):
-    """A `Direct` that passes everything to another. A subclass changes where messages go, or when."""
+    """A `Direct` that delegates to another one. Subclasses change where or when messages are sent."""
 
     def __init__(self, context: Context, inner: Direct) -> None:
         super().__init__(context)
@@ -107,7 +108,7 @@ class Wrapped(Direct):
 
 
 class ToBorrowers(Wrapped):
-    """A lender's way to its borrowers. Messages for a replaced queen go to her successor."""
+    """Sends a lender's messages to borrowers, redirecting those for a replaced queen to its successor."""
 
     def send(self, peer: PeerId, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> bool:
         return super().send(self._context.heir_of(peer), kind, body, now, out)

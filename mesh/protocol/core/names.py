@@ -1,10 +1,10 @@
-"""The one rule for the swarm that a user's name or id means.
+"""Resolves a user-supplied name or ID to a swarm.
 
-A newcomer may take the name of a swarm that has gone, but it gets nothing that was meant for that swarm. So a name
-means the only swarm that has ever had it, and a name that two swarms have had means neither. A text in the form of an
-id is never a name, or a swarm could call itself by the id of another.
+A new member may reuse the name of a departed swarm, but must not inherit anything that was meant for it. So a name
+resolves only if exactly one swarm has ever used it. A string in the form of an ID is never treated as a name, or a
+swarm could name itself after another's ID.
 
-The names in the federations that this home was in before count too.
+Names from this home's earlier federations count too.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from consensus.membership import MemberState
 from mesh.protocol.commands import Failure, FailureKind
 from wire.ids import SwarmId
 
-NOBODY = SwarmId(bytes(16))  # no swarm has this id, so a restriction to it admits none
+NOBODY = SwarmId(bytes(16))  # no swarm has this ID, so a restriction to it matches nobody
 
 _ID = re.compile(r"[0-9a-fA-F]{32}")
 _GONE = {MemberState.EXPELLED: "was expelled", MemberState.LEFT: "has left", None: "has not joined this federation"}
 
 
 def swarm_named(chain: Chain, text: str) -> SwarmId:
-    """Return the swarm that a name or an id means, even if it has left. NOBODY if the name means none."""
+    """Resolve a name or ID to a swarm, even one that has left. Return NOBODY if it is unknown or ambiguous."""
     if _ID.fullmatch(text):
         return SwarmId(bytes.fromhex(text))
     bearers = _bearers(chain, text)
@@ -33,30 +33,32 @@ def swarm_named(chain: Chain, text: str) -> SwarmId:
 
 
 def unique_name(chain: Chain, swarm: SwarmId) -> str:
-    """Return the text that means this swarm: its name, or else its id."""
+    """Return the swarm's name if it is unambiguous, otherwise its ID."""
     known = chain.state.membership.everyone.get(swarm)
     name = chain.earlier_names.get(swarm) if known is None else known.name
     return name if name is not None and swarm_named(chain, name) == swarm else swarm.hex()
 
 
 def ambiguity(chain: Chain, text: str) -> Failure | None:
-    """Return a failure if several swarms have had this name. It lists their ids."""
+    """Return a failure listing the swarm IDs if several swarms have used this name."""
     if _ID.fullmatch(text) or len(bearers := _bearers(chain, text)) < 2:
         return None
     ids = ", ".join(f"{one.hex()} ({_standing(chain, one)})" for one in bearers)
-    message = f"{len(bearers)} swarms have had the name {text!r}, so it means none of them. Use an id: {ids}"
+    message = (
+        f"the name {text!r} is ambiguous because {len(bearers)} swarms have used it. Specify an ID instead: {ids}"
+    )
     return Failure(kind=FailureKind.USAGE, message=message)
 
 
 def no_member(chain: Chain, text: str) -> Failure | None:
-    """Return a failure unless the name or id means a present member."""
+    """Return a failure unless the name or ID resolves to a current member."""
     swarm = swarm_named(chain, text)
     if chain.member(swarm) is not None:
         return None
     names = sorted(one.name for one in chain.members())
     is_known = swarm in chain.state.membership.everyone or swarm in chain.earlier_names
     why = f": that swarm {_standing(chain, swarm)}" if is_known else ""
-    message = f"no member of the federation is called {text!r}{why}; there are: {', '.join(names)}"
+    message = f"no federation member is named {text!r}{why}; current members: {', '.join(names)}"
     return ambiguity(chain, text) or Failure(kind=FailureKind.USAGE, message=message)
 
 

@@ -1,4 +1,4 @@
-"""The limit on the depth of other members' JSON. The parsers' own limits differ between versions of Python."""
+"""Limits the nesting depth of JSON from other members, since parser limits differ between Python versions."""
 
 from __future__ import annotations
 
@@ -15,4 +15,4 @@ def check_nesting(text: bytes) -> None:
     if text.count(b"[") + text.count(b"{") > MAX_NESTING:
         brackets = _NO_BRACKET.sub(b"", text)
         if max(accumulate(1 if bracket in b"[{" else -1 for bracket in brackets), default=0) > MAX_NESTING:
-            raise ValueError(f"it is nested deeper than {MAX_NESTING} levels")
+            raise ValueError(f"it is nested more than {MAX_NESTING} levels deep")

@@ -21,7 +21,7 @@ class Linked(Struct, frozen=True):
 
 
 class HelloHeard(Struct, frozen=True):
-    """A member has sent HELLO on this link. That may also be the second one, from another connection."""
+    """A member has sent HELLO on this link. This may be a second HELLO, from another connection."""
 
     link: Link
 
@@ -33,7 +33,7 @@ class MemberGone(Struct, frozen=True):
 
 
 class Departed(Struct, frozen=True):
-    """A swarm has left or was expelled, or this one has. Each service drops what it has for that swarm, durably."""
+    """A swarm, possibly this one, has left or was expelled. Each service durably deletes its state for it."""
 
     swarm: SwarmId
     name: str
@@ -41,17 +41,17 @@ class Departed(Struct, frozen=True):
 
 
 class QueenReplaced(Struct, frozen=True):
-    """Another node has become the queen of a swarm. She owns what the earlier queens have borrowed."""
+    """Another node has become a swarm's queen. It takes over everything that the earlier queens borrowed."""
 
 
 class LinkClosed(Struct, frozen=True):
-    """A link is gone. If it was established, services also hear it as `Service.unlinked`."""
+    """A link has closed. If it was established, services also receive `Service.unlinked`."""
 
     link: Link
 
 
 class Probed(Struct, frozen=True):
-    """A PING or a PONG showed the state root of a member."""
+    """A PING or PONG reported a member's state root."""
 
     link: Link
     state_root: bytes
@@ -72,7 +72,7 @@ class HeartbeatReceived(Struct, frozen=True):
 
 
 class AgentsChanged(Struct, frozen=True):
-    """This node's pools changed, or the number of its agents that have a task."""
+    """This node's pools, or its number of busy agents, changed."""
 
     types: tuple[str, ...]
     private: frozenset[str]  # the types that are not lent to every member
@@ -81,7 +81,7 @@ class AgentsChanged(Struct, frozen=True):
 
 
 class OwnEntryWanted(Struct, frozen=True):
-    """An entry of this swarm's log should have this value. None removes it."""
+    """Requests that an entry in this swarm's log be set to `value`, or removed if it is None."""
 
     collection: str
     key: str
@@ -89,7 +89,7 @@ class OwnEntryWanted(Struct, frozen=True):
 
 
 class Banned(Struct, frozen=True):
-    """The offences of a member added up to a ban."""
+    """A member was banned for repeated protocol violations."""
 
     swarm: SwarmId
 
@@ -103,17 +103,17 @@ class SigningChanged(Struct, frozen=True):
 
 
 class VotingChanged(Struct, frozen=True):
-    """This node began to abstain, or votes again."""
+    """This node has started or stopped abstaining."""
 
 
 class VotesWait(Struct, frozen=True):
-    """New proposals wait for the vote of this node's operator. They are rows of `zenmesh proposals`."""
+    """New proposals are waiting for this node's operator to vote. `rows` are as in `zenmesh proposals`."""
 
     rows: list[results.OpenProposal]
 
 
 class ClockSet(Struct, frozen=True):
-    """The wall clock jumped. Timers that follow from a date must be set again."""
+    """The wall clock jumped, so timers derived from a date must be rescheduled."""
 
 
 class PingsDue(Struct, frozen=True):

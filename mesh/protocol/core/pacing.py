@@ -1,6 +1,6 @@
-"""The pace of direct messages to nodes of the first version, which name no features.
+"""Rate-limits direct messages to nodes of the first release, which advertise no features.
 
-Such a node bans a member that keeps sending over 500 messages a second. A batch of short tasks would do that.
+Such a node bans a member that keeps sending more than 500 messages per second, which a batch of short tasks would do.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from wire.types import KIB, Channel, MessageType
 GAP = SECOND // 400  # between two messages; the rest of the 500 is for other services
 UNIT = 64 * KIB  # each full `UNIT` of payload counts as one more message
 BURST = 2 * SECOND  # a quiet sender may save up this much time
-MAX_DELAY = 2 * SECOND  # later messages are dropped, as a full lane drops them
+MAX_DELAY = 2 * SECOND  # messages that would wait longer are dropped, as on a full channel
 
 
 class Pacing:
-    """Delays messages, and keeps their order."""
+    """Delays messages to enforce the rate limit, preserving their order."""
 
     def __init__(self, context: Context) -> None:
         self._context = context

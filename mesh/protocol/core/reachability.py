@@ -25,22 +25,22 @@ from wire.ids import SwarmId
 from wire.time import Instant
 
 FEW = 3  # the average number of nodes for which `among_few` is True
-MUTE = "it does not vote now"
-REMEDY = "start their nodes or repair the network: see `zenmesh peers`"
-REMEDY_FOR_ONE = "start its node or repair the network: see `zenmesh peers`"
-SUSPENDED = "A suspended member votes again only after a quorum of the others has run together with it"
+MUTE = "not currently voting"
+REMEDY = "start their nodes or fix the network connection (see `zenmesh peers`)"
+REMEDY_FOR_ONE = "start its node or fix the network connection (see `zenmesh peers`)"
+SUSPENDED = "A suspended member regains its vote only after it has been online together with a quorum of the others"
 LONE = (
-    "this home knows no other member that votes. If there is none, stop this node and run `zenmesh recover --new-term"
-    " --alone` with the root key, once the members without a vote have been online"
+    "this node has no record of any other voting member. If there is none, wait until the non-voting members have"
+    " been online, then stop this node and run `zenmesh recover --new-term --alone` with the root key"
 )
 CARRY = (
-    "wait a moment if a node has just started. Otherwise update the nodes of members with open ports, so that they"
-    " carry the links of the others: see `zenmesh peers`"
+    "if a node has just started, wait a moment. Otherwise, upgrade the members that have open ports so that they can"
+    " relay connections for the others (see `zenmesh peers`)"
 )
 
 
 class QuorumState(StrEnum):
-    """The state of the reachable weight."""
+    """How much of the voting weight is reachable."""
 
     QUORATE = "QUORATE"  # the epoch's quorum
     DEGRADED = "DEGRADED"  # more than half, but no quorum
@@ -53,7 +53,7 @@ class QuorumState(StrEnum):
 
 
 class Power(StrEnum):
-    """An action that needs a certain weight in reach."""
+    """A class of actions that requires a certain reachable voting weight."""
 
     DECIDE = "decide"  # federation decisions: proposals, admissions, departures
     PROMISE = "promise"  # promises to other swarms that need no decision
@@ -75,12 +75,12 @@ class Reach:
     weight: int
     total: int
     needed: int  # the quorum's weight
-    silent: tuple[str, ...]  # names of voters out of reach
+    silent: tuple[str, ...]  # names of unreachable voters
     votes_away: tuple[str, ...] = ()  # members that count in the total but do not vote, with the reason
     apart: tuple[str, ...] = ()  # reachable members that reach no quorum, if the rest are too few
     mend: str = REMEDY
-    able: tuple[SwarmId, ...] = ()  # the voters in reach that can vote
-    has_vote: bool = True  # False: this swarm takes part without one, so its sentences name members and no weights
+    able: tuple[SwarmId, ...] = ()  # the reachable voters that can vote
+    has_vote: bool = True  # False if this swarm is non-voting; its messages then list members instead of weights
 
     @property
     def away(self) -> tuple[str, ...]:
@@ -88,15 +88,18 @@ class Reach:
 
     @property
     def reason(self) -> str:
-        """The sentence for `status` that explains the state."""
+        """The explanation of the state that `status` shows."""
         if not self.has_vote:
             return self._reason_by_names()
-        here = f"{self.weight} of {self.total} weight is in reach"
+        here = f"{self.weight} of {self.total} voting weight is reachable"
         if self.state is QuorumState.QUORATE:
             return f"{here}: decisions can be made"
         if self.apart:
-            return f"{here}, but too few reach each other: {', '.join(self.apart)} cannot reach enough"
-        return f"{here} and a decision takes {self.needed}: waiting for {', '.join(self.away)}"
+            return (
+                f"{here}, but too few voters are connected to each other: {', '.join(self.apart)} cannot reach a"
+                " quorum"
+            )
+        return f"{here}, but a decision requires {self.needed}: waiting for {', '.join(self.away)}"
 
     def _reason_by_names(self) -> str:
         if self.state is QuorumState.QUORATE:
@@ -113,18 +116,18 @@ class Reach:
 
     @property
     def refusal(self) -> str:
-        """Why nothing can be decided; empty when it can."""
+        """The reason why no decision is possible, or "" if there is a quorum."""
         if Power.DECIDE in self.state.powers:
             return ""
         state = f" ({self.state.value})" if self.has_vote else ""
         refusal = f"{self.reason}{state}; {self.remedy}"
         if self.silent and self.has_vote:
-            refusal += ". If voters are gone for good, `zenmesh doctor` on a member shows the way on"
+            refusal += ". If voters are permanently lost, run `zenmesh doctor` on a member for recovery steps"
         return refusal
 
 
 def reach(context: Context, now: Instant) -> Reach:
-    """Return the weight of the voters in reach, judged by the epoch's quorum rule."""
+    """Return the reachable voting weight, evaluated against the epoch's quorum rule."""
     voters = context.chain.validators()
     linked = [v.swarm for v in voters.validators if in_reach(context, v.swarm, now)]
     silent = tuple(context.name_of(v.swarm) for v in voters.validators if v.swarm not in linked)
@@ -188,10 +191,10 @@ def _all_in_reach(context: Context, now: Instant) -> list[SwarmId]:
 def _why_no_vote(context: Context, swarm: SwarmId) -> str:
     """Return why a reachable voter cannot vote; empty if it can."""
     member, link = context.chain.member(swarm), context.links.of_swarm(swarm)
-    assert member is not None, "a voter is a member"
+    assert member is not None, "a voter must be a member"
     mine = swarm == context.me.swarm
     if not mine and link is not None and abs(sum(link.clock_offsets_ms[-1:])) > WINDOW_MS:
-        return "its clock differs from ours"
+        return "its clock differs from this node's"
     term = context.me.term if mine else link.hello.term if link is not None and link.hello is not None else 0
     if term > member.term:
         return f"its term {term} is not confirmed"
@@ -199,22 +202,23 @@ def _why_no_vote(context: Context, swarm: SwarmId) -> str:
 
 
 def quorum_loss(context: Context, now: Instant) -> str:
-    """Return why admitting one more member would lose the quorum; empty if it stays, or is lost already."""
+    """Return why admitting one more member would lose the quorum, or "" if it would not or it is already lost."""
     chain, voters, seen = context.chain, context.chain.validators(), reach(context, now)
     grown = replace(voters.rule, members=max(voters.rule.members, sum(not m.no_vote for m in chain.members()) + 1))
     if seen.refusal or grown.reached(seen.weight, seen.total):
         return ""
     return (
-        f"with one more member a decision takes {grown.needed(seen.total)} of {seen.total} weight, more than is in "
-        f"reach: waiting for {', '.join(seen.away)}; start their nodes, or expel members that are gone for good"
+        f"with one more member, a decision would require {grown.needed(seen.total)} of {seen.total} voting weight,"
+        f" which is more than is reachable: waiting for {', '.join(seen.away)}; start their nodes, or expel members"
+        " that are permanently gone"
     )
 
 
 def remain_a_quorum(context: Context, changes: Mapping[SwarmId, MemberState], now: Instant) -> bool:
-    """Return True if the running voters could still decide after these members have changed their state.
+    """Return True if the running voters would still form a quorum after these member state changes.
 
-    The chain checks this for all voters, but cannot know which of them run. A member that is no neighbour is
-    presumed to run.
+    The chain checks this for all voters, but cannot tell which of them are running. A member that is not a neighbour
+    is presumed to be running.
     """
     membership, able = context.chain.state.membership, reach(context, now).able
     for swarm, state in changes.items():
@@ -238,10 +242,8 @@ def await_creator(context: Context) -> str:
     """Return the remedy for an unreachable creator that governs alone."""
     members = roots(context.chain)
     needed = members.rule.needed(members.total)
-    keys = (
-        f"{needed} of {members.total} root keys" if needed < members.total else "all root keys, its own among them,"
-    )
-    return f"start its node; where it is lost for good, {keys} take over: `zenmesh takeover request`"
+    keys = f"{needed} of {members.total} root keys" if needed < members.total else "all root keys, including its own,"
+    return f"start its node; if it is permanently lost, run `zenmesh takeover request` ({keys.rstrip(',')} must sign)"
 
 
 def _state(voters: ValidatorSet, heard: list[SwarmId]) -> QuorumState:
@@ -251,7 +253,7 @@ def _state(voters: ValidatorSet, heard: list[SwarmId]) -> QuorumState:
 
 
 def in_reach(context: Context, swarm: SwarmId, now: Instant) -> bool:
-    """Return True if `swarm` answered within the contact window, or is presumed to be in reach."""
+    """Return True if `swarm` responded within the contact window, or is presumed to be reachable."""
     link = context.links.of_swarm(swarm)
     if link is not None and (link.resting or now < link.presumed_until):
         return True
@@ -277,5 +279,5 @@ def is_large_mesh(context: Context) -> bool:
 
 
 def among_few(context: Context) -> bool:
-    """Draw lots for a job that needs only a few nodes. In a small federation every node does it."""
+    """Randomly decide whether this node does a job that needs only a few nodes. Always True in a small federation."""
     return not is_large(context) or context.rng.randbelow(context.population()) < FEW

@@ -1,7 +1,7 @@
-"""Revoked tickets. A revocation is an entry in the inviter's own log, so it also reaches members that are away.
+"""Ticket revocation. A revocation is an entry in the inviter's log, so offline members receive it later.
 
-It is no rule of the chain, which older nodes must follow too. A node that knows of it passes on no join with
-that ticket, and orders none. It still accepts a block that has one.
+It is not a chain rule, because older nodes must be able to follow the chain too. A node that has the revocation
+neither forwards nor proposes a join with that ticket, but still accepts a block that contains one.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from crdt.ops import Op, OpKind
 from mesh.protocol.core.context import Context
 from wire.ids import SwarmId
 
-COLLECTION = "revoked-tickets"  # its keys are ticket ids in hex
+COLLECTION = "revoked-tickets"  # its keys are ticket IDs in hex
 REVOKED = "the ticket was revoked: ask for a new one (`zenmesh invite`)"
 
 
@@ -25,7 +25,7 @@ def has_revoked(context: Context, inviter: SwarmId, ticket_id: bytes) -> bool:
 
 
 def is_revoked(context: Context, grant: bytes | None) -> bool:
-    """Return True if the inviter that a grant names has revoked it. Raises DecodeError, and verifies nothing."""
+    """Return True if the grant's inviter has revoked it. The grant is not verified. Raises DecodeError."""
     if grant is None:
         return False
     claimed = peek_grant(grant)

@@ -1,9 +1,9 @@
-"""Confirms by pings that a quorum is reachable, before a command that commits this swarm to something.
+"""Confirms with pings that a quorum is reachable before running a command that commits this swarm.
 
-A resting link (one without regular pings) counts as in reach, though its last answer may be old. That is enough for
-`status`, but a node that was just cut off must not accept a vote. So the command waits until a quorum has answered,
-or is out of reach. That can take longer than the control API waits, so after `roll_call_patience` the command is
-refused.
+A resting link (one without regular pings) counts as reachable even though its last response may be old. That is
+enough for `status`, but a node that was just partitioned must not accept a vote. So the command waits until a quorum
+has either responded or become unreachable. That can exceed the control API's timeout, so the command fails after
+`roll_call_patience`.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ _RECHECK = seconds(0.02)
 
 
 def after_roll_call(context: Context, handle: OnCommand, *, anew: bool = False) -> OnCommand:
-    """Return `handle`, delayed while a quorum is only presumed to be in reach.
+    """Wrap `handle` so that it waits while a quorum is only presumed to be reachable.
 
-    With `anew`, only answers to pings that were sent after the command count.
+    With `anew`, only responses to pings sent after the command count.
     """
 
     def answered(swarm: SwarmId, asked: Instant, now: Instant) -> bool:
@@ -40,7 +40,7 @@ def after_roll_call(context: Context, handle: OnCommand, *, anew: bool = False) 
             return
         silent = [swarm for swarm in presumed if swarm not in certain]
         if now >= asked + context.config.roll_call_patience:
-            why = f"no answer from {', '.join(map(context.name_of, silent))}; {REMEDY}"
+            why = f"no response from {', '.join(map(context.name_of, silent))}; {REMEDY}"
             out.reply(request_id, not_now("nothing was changed", why, FailureKind.NO_QUORUM))
             return
         for link in context.links.members():

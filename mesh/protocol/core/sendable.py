@@ -1,7 +1,8 @@
-"""The receiver's rules, applied before sending.
+"""Validates outgoing messages against the receiver's limits.
 
-Agents and users choose parts of what a node sends. A receiver bans a node whose messages are too large or out of
-bounds, so the sender reads each message as the receiver will. Prose is shortened to fit; nothing else is changed.
+Agents and users control parts of what a node sends, and a receiver bans a node whose messages are too large or out of
+bounds. So the sender validates each message as the receiver will. Free-text fields are truncated to fit, and nothing
+else is changed.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _PROSE = ("reason", "note", "error", "message", "log")
 
 
 class Unsendable(Exception):
-    """The receiver would refuse this message."""
+    """Raised for a message that the receiver would reject."""
 
 
 def sendable(kind: MessageType, body: Body) -> tuple[Body, bytes]:
@@ -35,10 +36,10 @@ def sendable(kind: MessageType, body: Body) -> tuple[Body, bytes]:
 
 
 def for_earlier_versions(body: msgspec.Struct) -> bytes:
-    """Encode a sendable body without the fields that nodes before `Feature.CHECKPOINTS` do not know.
+    """Encode a body without the fields that were added with or after `Feature.CHECKPOINTS`.
 
-    They would ignore these fields, but they count them, and ban the sender of a message with too many items.
-    A struct that has grown since then says in `EARLIER_FIELDS` how many fields it had.
+    Older nodes would ignore these fields, but they count them and ban the sender of a message with too many items. A
+    struct that has gained fields since then records its old field count in `EARLIER_FIELDS`.
     """
 
     def fields_of(value: object) -> object:
@@ -63,13 +64,13 @@ def _checked(kind: MessageType, body: msgspec.Struct) -> bytes:
     except (DecodeError, UnicodeError) as error:
         raise Unsendable(str(error)) from error
     if len(payload) > REGISTRY[kind].limit:
-        raise Unsendable(f"it has {len(payload):,} bytes, and the limit is {REGISTRY[kind].limit:,}")
+        raise Unsendable(f"it is {len(payload):,} bytes, which exceeds the limit of {REGISTRY[kind].limit:,}")
     return payload
 
 
 def _shortened(body: Body) -> Body:
     layout = inspect.type_info(type(body))
-    assert isinstance(layout, inspect.StructType), "a body is a struct"
+    assert isinstance(layout, inspect.StructType), "a message body must be a struct"
     texts = {
         field.name: clipped(getattr(body, field.name), field.type.max_length, keep_end=field.name == "log")
         for field in layout.fields

@@ -31,10 +31,10 @@ from wire.types import MessageType
 
 
 class Inbound(NamedTuple):
-    """A message on a link: the type of its body (`bytes` leaves it undecoded), and its handler.
+    """The body type and handler for a message on a link. With `bytes`, the body is not decoded.
 
-    The link is a member's, unless the message's row in `REGISTRY` admits strangers. The handler may raise
-    RemoteError, which blames the peer; then it must have changed nothing.
+    The sender is a member, unless the message's `REGISTRY` entry allows non-members. The handler may raise
+    RemoteError to penalize the peer, in which case it must not have changed any state.
     """
 
     body: type[msgspec.Struct] | type[bytes]
@@ -42,28 +42,30 @@ class Inbound(NamedTuple):
 
 
 class Gossip(NamedTuple):
-    """A signed message that any peer may forward, by gossip or on a link.
+    """The handlers for a signed message that any peer may forward, by gossip or on a link.
 
-    `verify` decides whether gossip relays it: False if this node cannot tell. Both raise RemoteError for a forgery.
+    `verify` decides whether gossip relays it, and returns False if this node cannot tell. Both handlers raise
+    RemoteError for a forged message.
     """
 
     verify: Callable[[bytes], bool]
     handle: Callable[[bytes, Instant, Outbox], None]
 
 
-OnCommand = Callable[[int, Any, Instant, Outbox], None]  # request id, operation; answers by a `Reply`, now or later
+# (request ID, operation, ...); responds with a `Reply`, now or later.
+OnCommand = Callable[[int, Any, Instant, Outbox], None]
 OnNotice = Callable[[Any, Instant, Outbox], None]
 
 
 def at_once(answer: Callable[[Any, Instant, Outbox], Outcome]) -> OnCommand:
-    """Wrap `answer` as a command handler that replies at once."""
+    """Wrap `answer` as a command handler that replies immediately."""
     return lambda request_id, operation, now, out: out.reply(request_id, answer(operation, now, out))
 
 
 class Service:
     """The base class of all services. By default a service handles nothing and stores nothing."""
 
-    name = ""  # of its snapshot on disk; empty if it keeps nothing
+    name = ""  # the name of its snapshot on disk; empty if it stores nothing
     only_kind: RecordKind | None = None  # all its records are of this kind, and its snapshot does not repeat it
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -115,7 +117,7 @@ class Service:
         return {}
 
     def warnings(self, now: Instant) -> Iterable[str]:
-        """Warnings for the operator, one sentence each."""
+        """Return warnings for the operator, one sentence each."""
         return ()
 
     def workload(self) -> Mapping[str, int]:

@@ -21,7 +21,7 @@ _STALE = 64  # entries of replaced timers that the heap may hold beyond the live
 
 
 class Timers:
-    """Timers by key."""
+    """A set of timers, indexed by key."""
 
     def __init__(self) -> None:
         self._live: dict[Hashable, tuple[int, Instant, Call]] = {}
@@ -47,12 +47,12 @@ class Timers:
         self._live.pop(key, None)
 
     def when(self, key: Hashable) -> Instant | None:
-        """When the timer of `key` is due; None if it is not set."""
+        """Return when the timer for `key` is due, or None if it is not set."""
         live = self._live.get(key)
         return None if live is None else live[1]
 
     def alarm(self, notice: msgspec.Struct) -> Callable[[Instant | None], None]:
-        """Return a function that sets a timer to send `notice`, for objects that need a timer but are no service."""
+        """Return a function that sets a timer to send `notice`, for objects that are not services."""
 
         def ring(now: Instant, out: Outbox) -> None:
             out.notify(notice)

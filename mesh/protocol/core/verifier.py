@@ -13,7 +13,7 @@ CAPACITY = 2048
 
 
 class MemoVerifier:
-    """A `wire.keys.Verify` that remembers what it verified."""
+    """A `wire.keys.Verify` that caches successful verifications."""
 
     __slots__ = ("_capacity", "_known", "_verify")
 

@@ -19,7 +19,7 @@ from wire.ids import PeerId
 
 
 def outdated(context: Context) -> str:
-    """Return why this node is too old for the rules that the federation has decided; empty if it is not."""
+    """Return why this node is too old for the federation's rules version, or "" if it is not."""
     return unknown_rules(context.chain.standing.protocol_version, context.config.rules)
 
 
@@ -27,13 +27,17 @@ def beyond_us(context: Context, body: ProposalBody) -> str:
     """Return why this queen cannot approve a proposal for a newer rules version; empty if it can."""
     details = read_details(body.subject, body.action, body.details)
     version, known = details.version if isinstance(details, SetProtocolVersion) else 0, context.config.rules
-    return f"this node knows rules up to version {known}, not {version}: update it first" if version > known else ""
+    return (
+        f"this node only supports rules up to version {known}, not {version}: upgrade it first"
+        if version > known
+        else ""
+    )
 
 
 def too_old_for(context: Context, rules: int) -> list[str]:
-    """Name the other nodes that were not seen with a release that knows these rules, with their versions.
+    """List the other nodes, with their versions, that are not known to support rules version `rules`.
 
-    A backup counts only if it was seen, because few members have a link to it.
+    A backup is listed only if it has been seen, because few members connect to it.
     """
     versions: dict[str, str | None] = {}
     for member in context.chain.members():
@@ -48,14 +52,14 @@ def too_old_for(context: Context, rules: int) -> list[str]:
 
 
 def needs_rules(context: Context, what: str, rules: int) -> str:
-    """Return the steps that lead to the rules which `what` needs; empty if the federation has them."""
+    """Return instructions for upgrading to the rules version that `what` requires, or "" if it is in effect."""
     if (version := context.chain.standing.protocol_version) >= rules:
         return ""
     needed, old = f"zenmesh {RULES_SINCE[rules]} or newer", too_old_for(context, rules)
-    first = f" Upgrade and start these first: {', '.join(old)}." if old else ""
+    first = f" First upgrade and start these nodes: {', '.join(old)}." if old else ""
     return (
-        f"{what} takes rules of version {rules}, and the federation has version {version}.{first} The voters run"
-        f" `zenmesh federation upgrade` once. From then on, all nodes and relays need {needed}"
+        f"{what} requires rules version {rules}, but the federation uses version {version}.{first} Each voter must"
+        f" run `zenmesh federation upgrade` once. After that, all nodes and relays require {needed}"
     )
 
 
@@ -68,8 +72,8 @@ def old_rules(context: Context) -> str:
         for member in context.chain.members()
         if member.certified_weight > 1
     ]
-    looked = f"; look first at those that claim more than 1: {', '.join(heavy)}" if heavy else ""
+    looked = f"; first review the members that claim a weight above 1: {', '.join(heavy)}" if heavy else ""
     return (
-        "by this federation's rules, of version 1, a new member chooses its own weight, so that one ticket in"
-        f" wrong hands may take over: once the nodes are updated, `zenmesh propose {decide}`{looked}"
+        "this federation uses rules version 1, which lets a new member choose its own voting weight, so one stolen"
+        f" ticket could take over the federation: upgrade all nodes, then run `zenmesh propose {decide}`{looked}"
     )

@@ -1,15 +1,16 @@
 """Finds the addresses of unreachable members: SEEK lists them, and peers reply with any newer DISCOVERY.
 
-A node that starts, joins or moves tells each new link its own address (`mesh.protocol.discovery.announcing`). While a
-member has no address or cannot be dialled, the node asks one random link each probe period, and each new link at
-once. Telling every new link about all members would take n³ messages when n nodes start.
+A node that starts, joins or moves sends its own address on each new link (`mesh.protocol.discovery.announcing`).
+While a member has no address or cannot be dialled, the node queries one random link each probe period, and each new
+link immediately. Sending all members' addresses on every new link would take n³ messages when n nodes start.
 
-SEEK carries the timestamp of the asker's announcement, so a node that only waits for a partition to end gets no
-answer. An idle federation sends no SEEK, and a newcomer with one link learns all addresses from one answer.
+SEEK carries the timestamp of the announcement that the requester has, so a node that is only waiting for a partition
+to end gets no response. An idle federation sends no SEEK, and a new member with one link learns all addresses from
+one response.
 
-In a large federation a node may know addresses only of members that are not its neighbours. So with few links it
-dials any member. With no link it dials any peer in its address book: after a disk loss its chain names only the
-creator, and nobody dials a node that was replaced meanwhile.
+In a large federation a node may only have addresses for members that are not its neighbours, so with few links it
+dials any member. With no links it dials any peer in its address book: after a disk loss its chain lists only the
+creator, and nobody dials a node that has been replaced in the meantime.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ class AddressQuery(Service):
         self._set_timer(now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Ask a new link at once: it may know addresses that the others did not."""
+        """Query a new link immediately, since it may have addresses that the others did not."""
         if self._last is None or now >= self._last + self._context.config.seek_pause:
             self._ask(link, now, out)
 
@@ -101,7 +102,7 @@ class AddressQuery(Service):
             self._set_timer(now)
 
     def on_seek(self, link: Link, seek: Seek, now: Instant, out: Outbox) -> None:
-        """Answer with the announcements that are newer than the asker's. Each link is rate-limited."""
+        """Reply with the announcements that are newer than the requester's. Each link is rate-limited."""
         if link.sought is not None and now < link.sought + self._context.config.seek_pause // 2:
             self._context.counters["seeks_too_often"] += 1
             return
@@ -122,6 +123,6 @@ class AddressQuery(Service):
         out.send(link.peer, Channel.MESH, MessageType.SEEK, seek)
 
     def _announced_ms(self, swarm: SwarmId) -> int:
-        """The timestamp of the latest announcement held; 0 without one."""
+        """Return the timestamp of the latest stored announcement, or 0 if there is none."""
         known = self._announcing.announcements.get(swarm)
         return 0 if known is None else known.body.timestamp_ms

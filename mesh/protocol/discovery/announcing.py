@@ -58,9 +58,9 @@ _Label = Annotated[str, Meta(pattern="^[A-Za-z0-9._-]+$", max_length=64)]
 @operation("announce")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Announce(ServiceOperation):
-    """Announce the given worker types and load to the members for 60 s, in place of those of the pools.
+    """Announce the given worker types and load to the members for 60 s, instead of those of the pools.
 
-    It is for a runtime beside the node, such as a hive. It lends nothing.
+    This is for an external runtime that runs alongside the node, such as a hive. It does not lend any agents.
     """
 
     worker_types: Annotated[tuple[_Label, ...], Meta(max_length=64)]
@@ -98,7 +98,7 @@ class Announcing(Service):
 
     @property
     def held(self) -> int:
-        """Return the number of held DISCOVERY messages from swarms that the chain does not name yet."""
+        """The number of buffered DISCOVERY messages from swarms that are not on the chain yet."""
         return len(self._held)
 
     def capabilities_of(self, swarm: SwarmId) -> Capabilities | None:
@@ -157,7 +157,7 @@ class Announcing(Service):
             timers.set("capabilities", max(now + _GATHER, self._quiet_until), self._announce_news)
 
     def _announce_news(self, now: Instant, out: Outbox) -> None:
-        """Announce the capabilities, unless they are as before again: a short task causes no message."""
+        """Announce the capabilities, unless they have changed back. A short task therefore causes no message."""
         if self._context.queen and is_news(self.capabilities, self._announced):
             self._quiet_until = now + max(_PAUSE, self._context.population() * _PAUSE_PER_MEMBER)
             self._announce(now, out)
@@ -168,7 +168,7 @@ class Announcing(Service):
         self._set_timers()
 
     def _refuted(self, notice: Refuted, now: Instant, out: Outbox) -> None:
-        """Send a HEARTBEAT at once, so that others hear the refutation before they believe the accusation."""
+        """Send a HEARTBEAT immediately, so that the refutation arrives before the accusation is confirmed."""
         self._next_heartbeat = now
         self._set_timers()
 
@@ -222,12 +222,12 @@ class Announcing(Service):
             out.send(link.peer, Channel.MESH, kind, raw)
 
     def _after(self, period: int, now: Instant) -> Instant:
-        """Return a time about one period from now, with jitter, so that swarms do not all send at once."""
+        """Return a time about one period from now, with jitter, so that swarms do not all send simultaneously."""
         return now + round(period * self._context.rng.uniform(0.9, 1.1))
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Send our latest DISCOVERY, and our latest refutation of accusations, on a new link."""
-        if self._context.links.established == 1:  # nobody heard the earlier announcements
+        if self._context.links.established == 1:  # nobody received the earlier announcements
             self._next_announce = now
             self._set_timers()
         if self._own is not None:
@@ -260,14 +260,14 @@ class Announcing(Service):
         if own or (known and body.timestamp_ms <= known.body.timestamp_ms <= latest_ms):
             return  # a stored timestamp in the future is from a wrong clock, so any DISCOVERY may replace it
         if body.timestamp_ms > latest_ms:
-            raise ProtocolViolation("DISCOVERY from the future", Offence.FUTURE_CLOCK)
+            raise ProtocolViolation("DISCOVERY has a timestamp in the future", Offence.FUTURE_CLOCK)
         if known is not None:
             del self._known_raw[known.raw]
         self.announcements[SwarmId(body.swarm)] = Announcement(body=body, raw=raw)
         self._known_raw[raw] = None
         self._context.loads[SwarmId(body.swarm)] = known_load(body.capabilities)
         member = self._context.chain.member(SwarmId(body.swarm))
-        assert member is not None, "a queen key belongs to a member"
+        assert member is not None, "a queen key must belong to a member"
         suffix = _P2P + member.peer
         addresses = [a.removesuffix(suffix) for a in body.addresses if a.endswith(suffix)]
         self._context.dialer.learn(PeerId(member.peer), addresses, "announcement", now)
@@ -285,7 +285,7 @@ class Announcing(Service):
         envelope = self._open(raw, ContentType.HEARTBEAT, MessageType.HEARTBEAT)
         body = _heartbeat_of(envelope.payload)
         if body.federation != self._context.federation:
-            raise BadSignature("HEARTBEAT names another federation", Offence.FEDERATION)
+            raise BadSignature("HEARTBEAT belongs to another federation", Offence.FEDERATION)
         if not self._by_queen(envelope, body.swarm, body.term):
             return
         known = self.heartbeats.get(SwarmId(body.swarm))

@@ -15,17 +15,18 @@ _MAX_TYPES = 64
 
 
 class OwnCapabilities:
-    """This node's capabilities: those that a runtime gave, else those of its pools, else the configured ones."""
+    """This node's capabilities, taken from an external runtime, its pools or the config, in that order."""
 
     def __init__(self, config: NodeConfig) -> None:
-        self._configured = Capabilities() if config.agents else config.capabilities  # else they describe old pools
-        self.given: Capabilities | None = None  # by a runtime beside the node
+        # With pools, the configured values are stale.
+        self._configured = Capabilities() if config.agents else config.capabilities
+        self.given: Capabilities | None = None  # announced by an external runtime
         self.agents = AgentsChanged((), frozenset(), 0, 0)
         self.memory = config.capabilities.memory_available
         self.cpu_permille = 0
 
     def current(self) -> Capabilities:
-        """Return them as every member may see them: without the types of pools that are lent only to some."""
+        """Return the capabilities to announce, omitting pool types that are not lent to every member."""
         agents, found = self.agents, self.given or self._configured
         if self.given is None and agents.total:
             load = max(round(1000 * agents.busy / agents.total), self.cpu_permille // CPU_STEP * CPU_STEP)
@@ -35,12 +36,12 @@ class OwnCapabilities:
 
 
 def known_load(capabilities: Capabilities) -> int | None:
-    """Return the load in thousandths, or None without workers: an old lender announces none, however busy it is."""
+    """Return the load in thousandths, or None without workers: old lenders announce no workers even when busy."""
     return capabilities.current_load_permille if capabilities.max_workers else None
 
 
 def is_news(current: Capabilities, announced: Capabilities) -> bool:
-    """Return True if the members should hear of a change soon. Free memory always jitters, so small changes wait."""
+    """Return True if a change should be announced soon. Small changes in free memory are ignored as noise."""
     less, more = sorted((current.memory_available, announced.memory_available))
     if more - less >= MEMORY_STEP and more >= 2 * less:
         return True

@@ -1,10 +1,12 @@
-"""Notices two nodes that run with the same keys, as after a machine was cloned.
+"""Detects two nodes running with the same keys, for example after a machine was cloned.
 
-A member keeps one link for each peer id, so the two take that link from each other. Each start of a node draws a boot
-nonce for its HELLO. A restart therefore shows a new nonce, and only a second process can show an earlier one again.
-The member that sees this warns, and sends CLONED, so that the two nodes warn too. mDNS can also show a clone.
+A member keeps one link per peer ID, so the two nodes keep replacing each other's link. A node generates a boot nonce
+for its HELLO at each start. A restart therefore presents a new nonce, and only a second process can present an
+earlier one again. A member that sees this warns and sends CLONED, so that both nodes warn too. mDNS can also reveal a
+clone.
 
-None of this is a proof, so it causes only a warning. A node that stopped writing could be silenced by any member.
+None of this is proof, so it only causes a warning. If it stopped the node from writing, any member could silence
+another.
 """
 
 from __future__ import annotations
@@ -27,10 +29,11 @@ from wire.types import Channel, MessageType
 from zenmesh import results
 from zenmesh.codes import Code, Coded
 
-LASTS = seconds(180)  # a warning ends this long after the last sign
+LASTS = seconds(180)  # the warning clears this long after the last sighting
 CLONE_ADVICE = (
-    "stop the copy before both write, or the swarm loses its vote. To let that machine join by itself, run"
-    " `zenmesh up --home NEW_DIRECTORY --swarm NEW_NAME --join -` there, with a ticket from `zenmesh invite`"
+    "stop the copy before both nodes write, or the swarm will lose its vote. To join that machine as a separate"
+    " swarm, run `zenmesh up --home NEW_DIRECTORY --swarm NEW_NAME --join -` on it with a ticket from `zenmesh"
+    " invite`"
 )
 
 _BOOTS = 8  # remembered for each peer
@@ -40,7 +43,7 @@ _MULTIADDR = re.compile(r"/[A-Za-z0-9/.:_-]+")  # another member's text must not
 
 @dataclass(frozen=True, slots=True)
 class _Sign:
-    """The latest sign that two nodes have one peer id."""
+    """The latest evidence that two nodes share a peer ID."""
 
     at: Instant
     swarm: str
@@ -48,7 +51,10 @@ class _Sign:
 
     @property
     def finding(self) -> str:
-        return f"two nodes run with the keys of {self.swarm}, so one has a copy of the other's home ({self.detail})"
+        return (
+            f"two nodes are running with the keys of {self.swarm}, so one is using a copy of the other's home"
+            f" ({self.detail})"
+        )
 
 
 class Clones(Service):
@@ -69,7 +75,7 @@ class Clones(Service):
 
     def _on_hello(self, heard: HelloHeard, now: Instant, out: Outbox) -> None:
         link = heard.link
-        if link.hello is None or link.swarm is None:  # a block of the same step has ended its membership
+        if link.hello is None or link.swarm is None:  # a block in the same step ended its membership
             return
         boots, nonce = self._boots.setdefault(link.peer, {}), link.hello.boot_nonce
         if nonce in boots and nonce != list(boots)[-1]:
@@ -82,7 +88,7 @@ class Clones(Service):
             del boots[next(iter(boots))]
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Forget the nodes that are no members any more."""
+        """Forget nodes that are no longer members."""
         for peer in [peer for peer in self._boots if self._context.swarm_of(peer) is None]:
             del self._boots[peer]
             self._signs.pop(peer, None)
@@ -97,17 +103,17 @@ class Clones(Service):
             )
 
     def _on_cloned(self, link: Link, body: Cloned, now: Instant, out: Outbox) -> None:
-        assert link.swarm is not None, "only members may send it"
+        assert link.swarm is not None, "only members may send CLONED"
         me, witness = self._context.me, self._context.name_of(link.swarm)
         addresses = " and ".join(filter(_MULTIADDR.fullmatch, body.addresses)) or "unknown addresses"
-        self._note(me.peer, _Sign(now, me.name, f"{witness} sees them at {addresses}"), out)
+        self._note(me.peer, _Sign(now, me.name, f"{witness} saw them at {addresses}"), out)
 
     def _heard(self, heard: CloneHeard, now: Instant, out: Outbox) -> None:
         me = self._context.me
-        self._note(me.peer, _Sign(now, me.name, f"mDNS shows the other one at {heard.address}"), out)
+        self._note(me.peer, _Sign(now, me.name, f"mDNS found the other node at {heard.address}"), out)
 
     def _note(self, peer: PeerId, sign: _Sign, out: Outbox) -> None:
-        """Keep the sign. Log only the first of a series."""
+        """Record a sighting. Only the first of a series is logged."""
         if self._signs.get(peer) not in self._recent(sign.at):
             out.trace(TraceKind.CLONED, swarm=sign.swarm, reason=f"{sign.finding}: {CLONE_ADVICE}")
         self._signs[peer] = sign

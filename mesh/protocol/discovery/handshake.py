@@ -73,7 +73,7 @@ class Handshake(Service):
     def __init__(self, context: Context) -> None:
         self._context = context
         self.state_sync = StateSync(context)
-        self.foreign: dict[PeerId, bytes] = {}  # peers that turned out to belong to another federation (bounded)
+        self.foreign: dict[PeerId, bytes] = {}  # peers known to belong to another federation (bounded)
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {
@@ -105,8 +105,9 @@ class Handshake(Service):
         return [
             Coded(
                 Code.CHAIN_FORKED,
-                f"two blocks are certified at height {height}: more members are faulty, or more keys are stolen, "
-                "than consensus tolerates. Stop deciding; compare `zenmesh decisions` with the other operators",
+                f"two different blocks are certified at height {height}: more members are faulty or compromised than"
+                " consensus can tolerate. Stop making decisions, and compare the output of `zenmesh decisions` with"
+                " the other operators",
             )
         ]
 
@@ -146,7 +147,7 @@ class Handshake(Service):
             self._context.dialer.failed(event.peer, event.cause, now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        assert link.hello is not None, "the link is established"
+        assert link.hello is not None, "the link must be established"
         self._context.dialer.note_version(link.peer, release_of(link.hello.software, link.features))
         self._context.dialer.established(link.peer)
 
@@ -185,8 +186,8 @@ class Handshake(Service):
         """Record a HELLO; it may establish the link."""
         context = self._context
         if hello.protocol_version != PROTOCOL_VERSION:
-            rule = f"this node speaks protocol version {PROTOCOL_VERSION}, not {hello.protocol_version}"
-            self.refuse(link, OTHER_VERSION, f"{rule}: update the older", out)
+            rule = f"this node uses protocol version {PROTOCOL_VERSION}, not {hello.protocol_version}"
+            self.refuse(link, OTHER_VERSION, f"{rule}: upgrade the older node", out)
             return
         if hello.federation != context.federation:
             self._remember_foreign(link.peer, hello.federation)
@@ -194,7 +195,7 @@ class Handshake(Service):
             return
         link.shows(hello.height, context.chain.height)
         if link.swarm is not None and hello.swarm != link.swarm:
-            raise ProtocolViolation("HELLO names another swarm than the chain does")
+            raise ProtocolViolation("the swarm in HELLO does not match this peer's swarm on the chain")
         fresh = link.hello is None
         # The peer reconnected before we noticed the loss, so it has none of our earlier messages.
         anew = not fresh and now >= link.greeted_at + context.config.stranger_deadline // 2
@@ -209,7 +210,7 @@ class Handshake(Service):
         elif link.swarm is None and self._may_return(hello):
             return  # its certificate is on its way
         elif link.swarm is None:
-            self.refuse(link, NOT_A_MEMBER, "the federation's chain names no such member", out)
+            self.refuse(link, NOT_A_MEMBER, "the connecting node is not a member of this federation", out)
             return
         self.greet(link, now, out)
         if link.established:
@@ -233,7 +234,7 @@ class Handshake(Service):
     def on_refusal(self, link: Link, refusal: Refusal, now: Instant, out: Outbox) -> None:
         """Log why the peer closes the link. A second refusal raises ProtocolViolation, since each one is logged."""
         if link.refused:
-            raise ProtocolViolation("a second REFUSAL on one link")
+            raise ProtocolViolation("received a second REFUSAL on the same link")
         link.refused = True
         if refusal.code == OTHER_FEDERATION:
             self._remember_foreign(link.peer, b"")
@@ -254,9 +255,9 @@ class Handshake(Service):
             out.send(link.peer, Channel.MESH, MessageType.CHAIN_REQUEST, ChainRequest(beat.height))
 
     def on_chain_request(self, link: Link, request: ChainRequest, now: Instant, out: Outbox) -> None:
-        """Serve blocks to members, and to strangers that name our federation. The chain is not secret."""
+        """Serve blocks to members, and to non-members that know the federation ID. The chain is not secret."""
         if link.swarm is None and link.asked_chain and not self._context.chain.belonged(link.peer):
-            raise ProtocolViolation("a stranger asked for the chain twice")
+            raise ProtocolViolation("a non-member requested the chain twice")
         link.asked_chain = True
         self._answer(link, request, now, out)
 
@@ -284,12 +285,12 @@ class Handshake(Service):
         return sum(len(part) for record in records for part in record if part is not None)
 
     def on_chain_blocks(self, link: Link, message: ChainBlocks, now: Instant, out: Outbox) -> None:
-        """Append the received blocks. Refuse a stranger that has shown its whole chain and is still no member."""
+        """Append the received blocks. Reject a peer that has sent its whole chain and is still not a member."""
         if self._append(link, message, out):
             out.grew = True
             self.chain_grew(now, out)  # the blocks may admit their sender
         if link.height <= self._context.chain.height and link.swarm is None and link.hello is not None:
-            self.refuse(link, NOT_A_MEMBER, "the federation's chain names no such member", out)
+            self.refuse(link, NOT_A_MEMBER, "the connecting node is not a member of this federation", out)
 
     def _append(self, link: Link, message: ChainBlocks, out: Outbox) -> bool:
         """Append the new blocks durably, and return True if the chain grew. A gap triggers a request for the missing
@@ -340,7 +341,7 @@ class Handshake(Service):
             out.trace(TraceKind.CHAIN_FORKED, height=height, shown_by=shown_by, detail=fork.detail)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Reclassify the links as members' or strangers' after the chain has changed."""
+        """Reclassify each link as a member or non-member link after the chain has changed."""
         context = self._context
         context.dialer.know_backups(PeerId(one.peer) for member in context.chain.members() for one in member.backups)
         wanted = self._wanted()
@@ -369,7 +370,7 @@ class Handshake(Service):
     # probes
 
     def _ping(self, notice: PingsDue, now: Instant, out: Outbox) -> None:
-        """Send the due pings, and close the links that are silent, never sent HELLO, or are expired strangers."""
+        """Send due pings, and close links that are silent, never sent HELLO, or belong to timed-out non-members."""
         context = self._context
         due, lost = context.links.due_pings(now)
         for link in due:
@@ -377,16 +378,18 @@ class Handshake(Service):
             if link.missed:
                 out.notify(PingMissed(link))
         for link in lost:
-            out.disconnect(link.peer, f"no answer to {link.missed} probes", Excuse.SILENCE)
+            out.disconnect(link.peer, f"no response to {link.missed} probes", Excuse.SILENCE)
         for link in context.links.overdue(now):
             if link.swarm is not None:
                 context.links.wait_on(link, now)
-                out.disconnect(link.peer, "no HELLO in time: a full lane may have dropped it", Excuse.SILENCE)
+                out.disconnect(
+                    link.peer, "timed out waiting for HELLO, which a full channel may have dropped", Excuse.SILENCE
+                )
             else:
                 context.counters["strangers_timed_out"] += 1
-                self.refuse(link, NOT_A_MEMBER, "no HELLO of a member and no join request in time", out)
+                self.refuse(link, NOT_A_MEMBER, "timed out waiting for a member's HELLO or a join request", out)
                 context.links.down(link.peer)
-                context.dialer.closed(link.peer, False, "no HELLO of a member", now)
+                context.dialer.closed(link.peer, False, "did not receive a member's HELLO", now)
 
     def on_ping(self, link: Link, ping: Ping, now: Instant, out: Outbox) -> None:
         self._context.links.pinged(link, now)
@@ -396,7 +399,7 @@ class Handshake(Service):
 
     def on_pong(self, link: Link, pong: Ping, now: Instant, out: Outbox) -> None:
         if not self._context.links.pong(link, pong, self._context.wall_ms(now), now):
-            self._context.counters["late_pongs"] += 1  # a late answer is no offence
+            self._context.counters["late_pongs"] += 1  # a late response is not penalized
         self._compare(link, pong, out)
         out.notify(Probed(link, pong.state_root, pong=True))
 
@@ -444,11 +447,11 @@ class Handshake(Service):
         return HeldRow(swarm=newest.swarm, term=newest.term, seq=newest.seq, head=newest.hash)
 
     def _make_room(self, out: Outbox) -> None:
-        """Close the oldest link of a member that is no neighbour. That member will reconnect."""
+        """Close the oldest link to a member that is not a neighbour. That member will reconnect."""
         neighbours = frozenset(self._context.neighbours())
         visitor = next((link for link in self._context.links.members() if link.swarm not in neighbours), None)
         if visitor is not None:
-            out.disconnect(visitor.peer, "its place is needed", Excuse.NO_ROOM)
+            out.disconnect(visitor.peer, "closed to make room for another connection", Excuse.NO_ROOM)
 
     def _too_many_strangers(self, peer: PeerId) -> bool:
         context = self._context

@@ -1,17 +1,16 @@
-"""The relays that a node uses: the configured ones, and those learnt from members.
+"""Manages the relays that a node uses: the configured ones, and those learnt from members.
 
-A node sends each member a RELAYS message with the relays that admit it now. So only relays that work spread, and only
-on encrypted links between members. A new relay never replaces one that works. A learnt relay is forgotten when a new
-token or key works in its place, or when it cannot be used for a day while members are linked without it. Until then
-`status` says why it fails.
+A node sends each member a RELAYS message listing the relays that currently accept it. So only working relays spread,
+and only over encrypted links between members. A new relay never replaces a working one. A learnt relay is forgotten
+when a new token or key works in its place, or when it has been unusable for a day while members were connected
+without it. Until then, `status` shows why it is failing.
 
-A node also stops using a learnt relay that its own swarm has dropped, or most members with a vote. One member is not
-enough for all: it could cut the links that the others need to expel it.
+A node also stops using a learnt relay that its own swarm, or a majority of the voters, has dropped. One member cannot
+drop it for everyone, because it could then cut the links that the others need to expel it.
 
-The node gives its relays a copy of its chain, so that they know the members (`mesh.protocol.peers.relay_admission`).
-
-A relay is no member and has no link. The runtime keeps the connections (`mesh.runtime.relay_client`), and the dialer
-uses each connected relay as a carrier.
+The node sends its relays a copy of its chain, so that they can identify members
+(`mesh.protocol.peers.relay_admission`). A relay is not a member and has no link. The runtime maintains the
+connections (`mesh.runtime.relay_client`), and the dialer can route through each connected relay.
 """
 
 from __future__ import annotations
@@ -39,13 +38,13 @@ from zenmesh.codes import Code, Coded
 
 FORGET_AFTER = seconds(24 * 3600)
 NEWS_PAUSE = seconds(1)  # between two updates from members' relay lists: each costs a disk write and a dial
-DROPPED = "dropped-relays"  # the collection in a swarm's log, with the peer ids of relays as keys
-REVIEW_PAUSE = seconds(10)  # between two looks at what the members have dropped
-GRACE = seconds(2)  # time for a block or a drop to pass through a relay, before it ends the links that carry it
+DROPPED = "dropped-relays"  # the collection in a swarm's log, keyed by relay peer ID
+REVIEW_PAUSE = seconds(10)  # interval between checks of which relays members have dropped
+GRACE = seconds(2)  # time for a block or a drop to propagate through a relay before it closes the links involved
 
 
 def relay_list(relays: Iterable[RelayAddress]) -> RelayList:
-    """The body of a RELAYS message or record."""
+    """Build the body of a RELAYS message or record."""
     return RelayList(tuple(relay.text for relay in relays)[:MAX_RELAYS])
 
 
@@ -72,7 +71,7 @@ class Relays(Service):
         self._learnt: list[RelayAddress] = []  # the one that worked last comes first
         self._news: dict[str, list[RelayAddress]] = {}  # new relay lists, by the peer that sent them
         self._used: tuple[RelayAddress, ...] = ()
-        self._epoch: int | None = None  # of the chain that the runtime shows to the relays
+        self._epoch: int | None = None  # the epoch of the chain that the runtime presents to the relays
         self._states: tuple[RelayState, ...] = ()
         self._next_news: Instant = context.started
 
@@ -114,15 +113,15 @@ class Relays(Service):
         ]
 
     def connected(self) -> list[RelayAddress]:
-        """The relays that admit this node now."""
+        """Return the relays that currently accept this node."""
         return [state.relay for state in self._states if state.connected]
 
     def known(self) -> list[RelayAddress]:
-        """The configured and the learnt relays."""
+        """Return the configured and learnt relays."""
         return list(dict.fromkeys([*self._configured, *self._learnt]))
 
     def drop(self, relay: RelayAddress, now: Instant) -> dict[str, object]:
-        """Leave `relay` soon, because this swarm's log now drops it. Return the reply of `relays/drop`."""
+        """Schedule disconnecting from `relay`, which this swarm has dropped. Return the `relays/drop` result."""
         self._configured = [one for one in self._configured if one.peer != relay.peer]
         self._context.timers.set("relay review", now + GRACE, self._review)
         progress = {"dropped_by": self._names(relay.peer), "missing": self._missing(relay.peer)}
@@ -141,7 +140,8 @@ class Relays(Service):
 
     def _changed(self, event: RelaysChanged, now: Instant, out: Outbox) -> None:
         context, before = self._context, self._shared()
-        inherited = [] if self._states else [state.relay for state in event.states if state.relay.guest]  # a joiner's
+        # Inherited from the joiner.
+        inherited = [] if self._states else [state.relay for state in event.states if state.relay.guest]
         self._states = event.states
         working = self.connected()
         context.dialer.know_relays({relay.peer: relay.name for relay in working}, now, out)
@@ -195,7 +195,10 @@ class Relays(Service):
         self._use(now, out)
 
     def _use(self, now: Instant, out: Outbox) -> None:
-        """Send the runtime the relay list if it changed. Skip members, because a connection to a relay is no link."""
+        """Send the runtime the relay list if it changed.
+
+        Members are skipped, since relay connections are not links.
+        """
         context = self._context
         used = tuple(one for one in self.known() if one.peer != context.me.peer and not context.swarm_of(one.peer))
         if set(used) != set(self._used):
@@ -211,7 +214,7 @@ class Relays(Service):
         out.add(Instruct(order=UseRelays(relays=self._used, credentials=credentials)))
 
     def _review(self, now: Instant, out: Outbox) -> None:
-        """Leave the relays that were dropped, and show the others a new membership."""
+        """Disconnect from dropped relays, and send the current membership to the others."""
         self._keep(self._learnt, now, out)
         if self._used and self._epoch != self._context.chain.epoch:
             self._instruct(out)
@@ -226,7 +229,7 @@ class Relays(Service):
         return sorted(member.name for member in self._droppers(relay))
 
     def _missing(self, relay: PeerId) -> int:
-        """Count the members with a vote that must still drop `relay`, until more than half of them have."""
+        """Count how many more voters must drop `relay` to reach a majority."""
         votes = sum(1 for member in self._droppers(relay) if member.certified_weight)
         return max(0, self._context.chain.state.membership.electorate // 2 + 1 - votes)
 

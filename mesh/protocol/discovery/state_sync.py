@@ -26,8 +26,8 @@ from wire.errors import RemoteError
 from wire.ids import PeerId
 
 CHAIN_BYTES = 1024 * 1024
-_AT_ONCE = 3  # the most chain copies at one time
-_REFUSED = 256  # the most peers that are remembered for an invalid record
+_AT_ONCE = 3  # maximum number of concurrent chain copies
+_REFUSED = 256  # maximum number of peers remembered for sending an invalid record
 
 
 @dataclass(slots=True)
@@ -122,7 +122,7 @@ class StateSync:
     # server
 
     def course(self, request: ChainRequest) -> list[Record]:
-        """Return the records that take the asker to one of our checkpoints; none if plain blocks are enough."""
+        """Return the records that advance the requester to a checkpoint; none if plain blocks are enough."""
         chain, held_height = self._context.chain, request.from_height - 1
         far = chain.height - held_height >= self._context.config.leap_from or request.from_height < chain.first
         if request.leaps is StateSyncMode.NONE or (request.leaps is StateSyncMode.FAR and not far):

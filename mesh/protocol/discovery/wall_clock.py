@@ -1,4 +1,4 @@
-"""The wall clock: this node follows it, and warns when a member's clock differs."""
+"""Tracks the wall clock, and warns when a member's clock differs from it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _ROUND_TRIPS = 3  # the offset is a median and the round trip an average, which 
 
 
 def is_measured(offset_ms: int, round_trip_ms: float) -> bool:
-    """Return False if slow answers can explain a clock's offset, as when one of the two nodes waits for its disk."""
+    """Return False if slow responses, for example due to disk waits, could explain the clock offset."""
     return abs(offset_ms) <= WARNING_MS or abs(offset_ms) > _ROUND_TRIPS * round_trip_ms
 
 
@@ -45,5 +45,6 @@ class Clock(Service):
                 name = self._context.name_of_peer(link.peer)
                 yield Coded(
                     Code.CLOCK_DIFFERS,
-                    f"the clock of {name} differs from ours by {offset / 1000:+.1f} s: check NTP on both machines",
+                    f"the clock of {name} differs from this node's by {offset / 1000:+.1f} s: check NTP on both"
+                    " machines",
                 )

@@ -40,7 +40,7 @@ class BackupQueen(Service):
         self._context = context
         self._detector = detector
         self._driver = driver
-        self._alone_since: Instant | None = None  # no link to the queen since then
+        self._alone_since: Instant | None = None  # when the link to the queen was lost
         self._asked: bytes | None = None  # the pending failover transaction
         self._next_look: Instant = context.started
 

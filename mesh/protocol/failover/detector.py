@@ -110,7 +110,7 @@ class Detector(Service):
         self._wake(now)
 
     def _wake(self, now: Instant) -> None:
-        """Check the voters now. A large federation checks them rarely while all of them answer."""
+        """Check the voters now. In a large federation they are checked rarely while all of them respond."""
         if self._epoch is not None and self._probes.next_look > now + self._context.config.profile.probe // LOOKS:
             self._context.timers.set(TIMER, now, self.look)
 
@@ -175,7 +175,7 @@ class Detector(Service):
     # time
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Start or stop the detector. This node may have got its vote, or lost it."""
+        """Start or stop the detector, since this node may have gained or lost its vote."""
         if not self._context.chain.governed or self._me() is None:
             self._epoch = None
             self._context.timers.cancel(TIMER)
@@ -216,12 +216,12 @@ class Detector(Service):
             self._confirm(swarm, case, voters, now, out)
 
     def _deferred(self, voters: Iterable[SwarmId]) -> frozenset[SwarmId]:
-        """Return the silent `voters` that are not accused. All nodes sort by swarm id, so they agree."""
+        """Return the silent `voters` that are not accused. All nodes sort by swarm ID, so they agree."""
         members = map(self._context.chain.member, sorted(voters))
         return frozenset([member.swarm for member in members if member and not member.backups][MOST_ACCUSED:])
 
     def _in_touch(self, swarm: SwarmId, now: Instant) -> bool:
-        """Return True if this node has heard enough peers, for long enough, to confirm the failure of `swarm`."""
+        """Return True if enough peers have been reachable, for long enough, to confirm that `swarm` has failed."""
         return now >= self._cut_off.get(swarm, self._context.started) + self._probes.patience
 
     def _enter_epoch(self, epoch: int, others: list[SwarmId]) -> bool:
@@ -271,7 +271,7 @@ class Detector(Service):
             out.trace(TraceKind.SUSPECTED, swarm=context.name_of(swarm), silent_ms=silent_ms)
         case.accused_at = now
         accused = voters.validator(swarm)
-        assert accused is not None, "only voters are looked at"
+        assert accused is not None, "only voters can be accused"
         head = context.replica.head(Author(swarm, accused.term))
         body = Accusation(
             federation=context.federation,
@@ -299,7 +299,7 @@ class Detector(Service):
         out.add(Publish(topic=state_topic(context.federation), message=pack(MessageType.ACCUSE, raw)))
         self._driver.tell(Channel.PRIORITY, MessageType.ACCUSE, raw, out)
         backups = [link for link in context.links.members() if link.swarm == swarm and not link.queen]
-        _send(backups, [raw], out)  # a backup has to know as soon as the others do
+        _send(backups, [raw], out)  # a backup must be informed as early as the others
 
     def _collect(self, swarm: SwarmId, now: Instant, out: Outbox) -> None:
         """Forward the accusations to all if this node is their collector and they confirm the failure."""

@@ -40,7 +40,7 @@ class Case:
     said: Words = field(default_factory=dict)
     accused_at: Instant | None = None  # by this node, the last time
     failed_at: Instant | None = None
-    handed_in_at: Instant | None = None  # ignored, like the next one; earlier programs may pass them
+    handed_in_at: Instant | None = None  # this and the next field are ignored; accepted for backward compatibility
     proven_at: Instant | None = None
     forwarded_at: Instant | None = None  # by this node as the collector
 

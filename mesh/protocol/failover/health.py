@@ -43,13 +43,13 @@ class Verdict:
 
 
 class Verdicts:
-    """The last verdict against each swarm, as read off the chain."""
+    """The latest suspension or quarantine of each swarm, read from the chain."""
 
     def __init__(self, chain: Chain) -> None:
         self._chain = chain
         self._height = 0  # the last height read
         self._suspended: dict[SwarmId, Verdict] = {}
-        self._quarantined: dict[PublicKey, Verdict] = {}  # by the queen key that contradicted itself
+        self._quarantined: dict[PublicKey, Verdict] = {}  # by the queen key that equivocated
 
     def read(self) -> None:
         """Read the new blocks that changed the membership."""
@@ -83,7 +83,7 @@ HealthOf = Callable[[Member, Instant], results.Health | None]
 
 
 class HealthBook:
-    """Each member's health, for people and programs."""
+    """Reports each member's health for the CLI and the API."""
 
     def __init__(self, context: Context, detector: Detector) -> None:
         self._context = context

@@ -35,7 +35,7 @@ LOOKS = 4  # checks of all voters per probe period; a large federation makes one
 LONGEST_PAUSE = 16  # periods between two indirect probes of one member, unless the ration demands more
 ASKS_PER_PERIOD = 1
 LONG_SILENCE = 64  # periods; a member that is silent for longer is probably switched off
-MAX_ASKERS = 64  # the most peers that may wait for one member's answer
+MAX_ASKERS = 64  # maximum number of peers waiting for one member's response
 
 
 class Probes(Service):
@@ -46,7 +46,7 @@ class Probes(Service):
         self._silent_since: dict[SwarmId, Instant] = {}
         self._asked: dict[SwarmId, dict[PeerId, Instant]] = {}  # by target: when each peer was asked to probe it
         self._askers: dict[SwarmId, dict[SwarmId, None]] = {}  # by target: the peers that wait for its answer
-        self._last_heard: dict[SwarmId, Instant] = {}  # when each neighbour was last heard; used if its link is down
+        self._last_heard: dict[SwarmId, Instant] = {}  # when each neighbour last responded; used if its link is down
         self._next: Instant = context.started
         self.linking = False  # many voters are silent, but their links are still coming up
         self.lag = 0  # this node's own recent lag, in microseconds
@@ -183,7 +183,7 @@ class Probes(Service):
         return max(self._asked.get(swarm, {}).values(), default=None)
 
     def _ration(self) -> int:
-        """Return the time in which all silent members can be probed once through others; 0 if they are few."""
+        """Return the time needed to probe all silent members indirectly once, or 0 if there are only a few."""
         silent, config = len(self._silent_since), self._context.config
         return silent * config.profile.probe // ASKS_PER_PERIOD if silent > config.probed_links else 0
 

@@ -37,12 +37,12 @@ from wire.time import SECOND, Instant
 from wire.types import Channel, MessageType
 
 TIMER = "watchlist"
-PARTITION = 2  # this many silent links suggest a partition: each side watches at least this many nodes of the other
+PARTITION = 2  # this many silent links suggest a partition: each side watches at least this many nodes on the other
 SAMPLE = 8
 SWEEP_PERIODS = 2
 CLOCK_JUMP_MS = 1_000
-ALARMS = 4  # the most alarms in one burst
-ALARM_PERIODS = 10  # between two further alarms, of all nodes together
+ALARMS = 4  # maximum alarms in one burst
+ALARM_PERIODS = 10  # probe periods between further alarms, across all nodes
 
 
 class Watchlist(Service):
@@ -159,7 +159,7 @@ class Watchlist(Service):
             links.ask(silent.peer, now)
 
     def _count_alarm(self, now: Instant) -> bool:
-        """Count an alarm of any node against the ration. Return False if the ration is used up."""
+        """Count an alarm from any node against the shared rate limit. Return False if it is exhausted."""
         if self._alarms.wait(now):
             return False
         self._alarms.spend(self._alarm_cost, now)
