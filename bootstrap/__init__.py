@@ -1,6 +1,6 @@
-"""Assembles and starts a node: home, keys, configuration, the composition root, services.
+"""Assembles and starts a node: home, keys, configuration, the composition root and services.
 
-This package is internal. docs/reference/stability.md says which names keep working.
+This package is internal. docs/reference/stability.md lists the names that are stable.
 """
 
 import zenmesh  # noqa: F401  it keeps the imports of earlier releases working

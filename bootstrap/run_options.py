@@ -16,7 +16,7 @@ class LogFormat(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunOptions:
-    """Options of `zenmesh run`. `bootstrap` adds to the configured addresses, the others replace."""
+    """Options of `zenmesh run`. `bootstrap` extends the configured addresses; the others override their settings."""
 
     listen: tuple[str, ...] = ()
     bootstrap: tuple[str, ...] = ()

@@ -1,7 +1,7 @@
-"""Makes sure that the three standard streams are open at the start, and flushed at the end.
+"""Ensures that the three standard streams are open at startup and flushed at exit.
 
-If a program starts with one of them closed (`zenmesh run >&-`, some service managers), the next opened file gets its
-number. A journal could become standard error, where every library writes its warnings.
+If a program starts with one of them closed (`zenmesh run >&-`, some service managers), the next file that it opens
+reuses that descriptor. A journal could become standard error, where every library writes its warnings.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ def keep_open() -> None:
         try:
             os.fstat(number)
         except OSError:
-            os.open(os.devnull, os.O_RDWR)  # the lowest free number: this one
+            os.open(os.devnull, os.O_RDWR)  # reuses the lowest free descriptor, which is `number`
             os.set_inheritable(number, True)
         if getattr(sys, name) is None:
             setattr(sys, name, open(number, mode, errors="backslashreplace", closefd=False))  # noqa: SIM115
@@ -28,7 +28,7 @@ def keep_open() -> None:
 
 
 def share_a_file() -> bool:
-    """Return True if standard output and standard error lead to the same terminal, pipe or file."""
+    """Return True if standard output and standard error refer to the same terminal, pipe or file."""
     try:
         return os.path.sameopenfile(sys.stdout.fileno(), sys.stderr.fileno())
     except (OSError, ValueError):
@@ -36,8 +36,9 @@ def share_a_file() -> bool:
 
 
 def write_out() -> OSError | None:
-    """Flush standard output, and return the error if that fails. At the interpreter's exit the error would be a
-    traceback, with a different exit code.
+    """Flush standard output, and return the error if that fails.
+
+    At interpreter exit, the same error would print a traceback and change the exit code.
     """
     try:
         sys.stdout.flush()

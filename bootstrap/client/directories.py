@@ -15,10 +15,10 @@ _log = logging.getLogger(__name__)
 
 
 def upload(client: Client, path: Path, progress: Progress | None = None) -> bytes:
-    """Send a directory to the node, and return its root hash. Raises DirectoryError, CallFailed and NotRunning."""
+    """Upload a directory to the node and return its root hash. Raises DirectoryError, CallFailed or NotRunning."""
     return files.send_directory(path, files.NodeChunks(client.call_raw, progress), _log.warning)
 
 
 def download(client: Client, root: bytes, path: Path, progress: Progress | None = None) -> None:
-    """Write the directory `root` to `path`, which must be new or empty. Raises as `upload`."""
+    """Download the directory `root` to `path`, which must be new or empty. Raises the same errors as `upload`."""
     files.download(root, files.NodeChunks(client.call_raw, progress), path, _log.warning)

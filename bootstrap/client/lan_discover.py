@@ -1,7 +1,7 @@
-"""Scans the LAN once with libp2p's mDNS query, and reads what zenmesh nodes announce.
+"""Scans the LAN once with libp2p's mDNS query and collects the announcements of zenmesh nodes.
 
-The scan reveals nothing about this machine. It needs no home and no running node, and works beside one. This module
-does not import libp2p, so that the command starts quickly.
+The scan reveals nothing about this machine. It requires neither a home nor a running node, and also works while a
+node is running. This module does not import libp2p, so that the command starts quickly.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from wire.rng import Rng
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Found:
-    """A libp2p peer on the LAN. `federation` is a hex id, or empty. `zenmesh` is False for other programs."""
+    """A libp2p peer on the LAN. `federation` is a hex ID or empty. `zenmesh` is False for other programs."""
 
     peer: PeerId
     addresses: tuple[str, ...]
@@ -35,20 +35,22 @@ class Found:
     federation_name: str
     swarm: str
     project: str
-    pairs: bool = False  # it answers PAIR_REQUEST
+    pairs: bool = False  # whether it supports PAIR_REQUEST
 
     @property
     def is_member(self) -> bool:
-        """True if it names a federation, and its names are valid. They are still unproven."""
+        """True if the peer announces a federation and its names are well-formed. The claim is not authenticated."""
         return bool(self.federation) and is_name(self.swarm) and is_name(self.federation_name)
 
 
 def way_to(member: Found, home: Path) -> str:
-    """Say that a member of another federation is on the LAN, and how a swarm that is alone joins it."""
-    seen = f"{member.swarm} is on this LAN, in another federation, {member.federation_name}. To join that one instead"
+    """Return a message that reports a member of another federation on the LAN and explains how to join it."""
+    seen = (
+        f"{member.swarm} is on this LAN but belongs to another federation, {member.federation_name}. To switch to it"
+    )
     address = _address_of(member)
     if not (member.pairs and address):
-        return f"{seen}, get a ticket, and run `zenmesh join --switch -{home_option(home)}`."
+        return f"{seen}, get a ticket and run `zenmesh join --switch -{home_option(home)}`."
     return (
         f"{seen}, check that `zenmesh status -v` on {member.swarm}'s machine shows this address, and run"
         f" `zenmesh join --switch {address}{home_option(home)}`."
@@ -56,7 +58,7 @@ def way_to(member: Found, home: Path) -> str:
 
 
 def _address_of(member: Found) -> str:
-    """Return the member's first valid address, with loopback and IPv6 last. Anybody can announce any text."""
+    """Return the member's best valid address, ranking loopback and IPv6 last. Announcements are untrusted."""
     valid = []
     for address in member.addresses:
         with suppress(ValueError):
@@ -79,9 +81,9 @@ def found_of(event: PeerFound) -> Found:
 
 
 async def discover(timeout_s: float) -> list[Found]:
-    """Return the nodes that answer in `timeout_s`: zenmesh first, then by federation, swarm and peer.
+    """Return the nodes that respond within `timeout_s`: zenmesh nodes first, then by federation, swarm and peer.
 
-    Raises Unavailable when this machine cannot do mDNS at all.
+    Raises Unavailable if mDNS is not available on this machine.
     """
     found: dict[PeerId, Found] = {}
 
@@ -91,5 +93,5 @@ async def discover(timeout_s: float) -> list[Found]:
     async with open_mdns(lambda: None, note, Rng(os.urandom(32))) as mdns:
         await trio.sleep(timeout_s)
         if not found and mdns.stats.sent == 0:
-            raise Unavailable("; ".join(mdns.problems) or "no network interface can send multicast")
+            raise Unavailable("; ".join(mdns.problems) or "no network interface supports multicast")
     return sorted(found.values(), key=lambda one: (not one.zenmesh, one.federation_name, one.swarm, one.peer))

@@ -1,8 +1,8 @@
-"""Verifies a decision offline. It needs only the genesis: no node, no home and no trust.
+"""Verifies a decision offline, using only the genesis. No node, home or trusted party is required.
 
-The document's blocks are replayed from the genesis, each checked by the rules and the voters at its height. Then the
-document is rendered again from the result, and must match byte for byte. Otherwise a part that the proof does not
-cover could be changed unnoticed.
+The document's blocks are replayed from the genesis, and each is checked against the rules and voters at its height.
+The document is then rendered again from the result and must match byte for byte. Otherwise, a part that the proof
+does not cover could be modified undetected.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ _ENTRIES = ({"block", "certificate"}, {"block", "certificate", "state"})
 
 
 class NotProven(ZenmeshError):
-    """The document fails verification; the message says where."""
+    """The document failed verification. The message identifies the invalid part."""
 
 
 @dataclass(frozen=True, slots=True)
 class Verified:
-    """A verified decision: its document, its signers, and the swarms' names at that time, by id."""
+    """A verified decision: its document, its signers, and a map from swarm ID to the swarm's name at that time."""
 
     document: Document
     signers: tuple[str, ...]
@@ -40,12 +40,12 @@ class Verified:
 
 
 def spelled(document: Document, *, ascii_only: bool = False) -> str:
-    """Return the text of a decision file."""
+    """Serialize a decision to the text of a decision file."""
     return json.dumps(document, ensure_ascii=ascii_only) + "\n"
 
 
 def portable(document: Document) -> Document:
-    """Return a decision in the form that every release verifies. Its ballots are then only in its blocks."""
+    """Return a decision in the form that every release can verify: without `votes`, which its blocks also contain."""
     return {name: value for name, value in document.items() if name != "votes"}
 
 
@@ -61,9 +61,9 @@ def verify(text: bytes, genesis: bytes) -> Verified:
     said = _parsed(text)
     federation = sha256(genesis).hex()
     if said["federation_id"] != federation:
-        raise NotProven(f"it is of federation {said['federation_id']}, and the genesis of {federation}")
+        raise NotProven(f"it belongs to federation {said['federation_id']}, but the genesis is for {federation}")
     chain, voters = _replayed(genesis, said["proof"])
-    proposal = _bytes(said["proposal"], "the id of the proposal")
+    proposal = _bytes(said["proposal"], "the proposal ID")
     outcome = chain.standing.outcomes.get(proposal)
     if outcome is None or outcome.height != chain.height:
         raise NotProven(f"its last block does not decide proposal {said['proposal']}")
@@ -79,10 +79,10 @@ def _parsed(text: bytes) -> dict[str, Any]:
     try:
         said = json.loads(text)
     except (ValueError, RecursionError):
-        raise NotProven("it is not JSON: it was cut or changed") from None
+        raise NotProven("it is not valid JSON, so it was truncated or modified") from None
     if not isinstance(said, dict) or not {"federation_id", "proposal", "proof"} <= said.keys():
         raise NotProven(
-            "it holds no decision with its proof: take one with `zenmesh decisions --id ID --output FILE`"
+            "it does not contain a decision with a proof: export one with `zenmesh decisions --id ID --output FILE`"
         )
     return said
 
@@ -103,7 +103,7 @@ def _replayed(genesis: bytes, proof: object) -> tuple[Chain, ValidatorSet]:
         except RemoteError as error:
             raise NotProven(f"block {height} of its proof is invalid: {error.detail}") from None
         if not grew:
-            raise NotProven(f"block {height} of its proof comes twice")
+            raise NotProven(f"block {height} of its proof is a duplicate")
     return chain, voters
 
 
@@ -126,11 +126,11 @@ def _difference(said: Document, proven: Document) -> str:
     """Describe the first difference between a document and what its blocks prove."""
     for name, value in proven.items():
         if said.get(name) != value:
-            return f"it says {name} = {_short(said.get(name))}, and its blocks say {_short(value)}"
+            return f"it claims {name} = {_short(said.get(name))}, but its blocks prove {_short(value)}"
     added = sorted(said.keys() - proven.keys())
     if added:
-        return f"it says {added[0]!r}, which is not in its blocks"
-    return "its text was changed or reformatted: a decision file must stay exactly as zenmesh wrote it"
+        return f"it contains the field {added[0]!r}, which its blocks do not prove"
+    return "it was modified or reformatted: a decision file must be kept exactly as zenmesh wrote it"
 
 
 def _short(value: object) -> str:

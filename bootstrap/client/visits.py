@@ -1,6 +1,6 @@
-"""Talks to a member from a command: to learn its federation, to pair with it, or to be admitted before a switch.
+"""Contacts a member directly from a command, to identify its federation, pair with it, or join before a switch.
 
-The command listens on no port, and stores nothing. So a node of the same home can go on working meanwhile.
+The command does not listen on a port or store anything, so a node with the same home can keep running.
 """
 
 from __future__ import annotations
@@ -42,14 +42,16 @@ from wire.types import Channel, MessageType
 if TYPE_CHECKING:
     from mesh.runtime.network import Libp2pNetwork
 
-ANSWER_S = 30.0  # how long a member may be silent
-DECISION_S = 900.0  # how long people may take
+ANSWER_S = 30.0  # timeout for a member's response
+DECISION_S = 900.0  # timeout for a human decision
 _AGAIN_S = 1.0
-_SILENT = "it does not answer. Its zenmesh may be older than 0.5: ask for a ticket (`zenmesh invite`)"
+_SILENT = (
+    "no response. It may be running a zenmesh version older than 0.5: ask for a ticket instead (`zenmesh invite`)"
+)
 
 
 class PairingVisit:
-    """One pairing with the member `peer`. Its key is new, so only this process can receive the ticket."""
+    """A pairing session with the member `peer`. It uses a fresh key, so only this process can receive the ticket."""
 
     def __init__(self, swarm: SwarmId, name: str, peer: PeerId, addresses: Sequence[str]) -> None:
         self._key = SigningKey(os.urandom(32))
@@ -58,11 +60,14 @@ class PairingVisit:
         self.newcomer = Newcomer(swarm, name, peer_id_of(self._key.public), peer, os.urandom(32))
 
     def until(self, done: Callable[[Newcomer], object]) -> None:
-        """Repeat the request until `done` holds. Raises Rejected, or Unavailable if the member is silent."""
+        """Repeat the request until `done` returns true.
+
+        Raises Rejected, or Unavailable if the member does not respond.
+        """
         trio.run(self.repeat_until, done)
 
     async def repeat_until(self, done: Callable[[Newcomer], object]) -> None:
-        """Do what `until` does, within a running node."""
+        """Async version of `until`, for use inside a running node."""
         newcomer = self.newcomer
 
         def request() -> bytes | None:
@@ -75,11 +80,13 @@ class PairingVisit:
         try:
             await _visit(self._key, talk)
         except RemoteError as error:
-            raise Rejected(f"that machine broke the rules of a pairing, so do not trust it: {error.detail}") from None
+            raise Rejected(
+                f"the remote machine violated the pairing protocol and should not be trusted: {error.detail}"
+            ) from None
 
 
 def federation_of(peer: PeerId, addresses: Sequence[str]) -> Genesis:
-    """Ask a member for the genesis of its federation. Raises Rejected, or Unavailable if one dial fails."""
+    """Fetch the genesis of a member's federation. Raises Rejected, or Unavailable after one failed dial."""
     told: list[Genesis] = []
 
     def request() -> bytes | None:
@@ -92,16 +99,16 @@ def federation_of(peer: PeerId, addresses: Sequence[str]) -> Genesis:
     try:
         trio.run(_visit, SigningKey(os.urandom(32)), talk)
     except RemoteError as error:
-        raise Rejected(f"that machine names no valid federation: {error.detail}") from None
+        raise Rejected(f"the remote machine did not return a valid federation: {error.detail}") from None
     return told[0]
 
 
 def ticket_for_secret(secret: Secret, name: str, peer: PeerId, addresses: Sequence[str]) -> str:
-    """Prove the secret to a member, or to a voter that it names, and return the ticket.
+    """Prove knowledge of the secret to a member, or to a voter that it refers to, and return the ticket.
 
     Raises:
-        Rejected: it has another secret, or gives no ticket.
-        Unavailable: it does not answer.
+        Rejected: the member has a different secret or does not issue a ticket.
+        Unavailable: the member does not respond.
     """
     answer = _prove(secret, name, peer, addresses)
     for voter in answer.contacts if not answer.votes else ():
@@ -109,7 +116,9 @@ def ticket_for_secret(secret: Secret, name: str, peer: PeerId, addresses: Sequen
             answer = _prove(secret, name, PeerId(voter.peer), voter.addresses)
             break
     if not answer.ticket:
-        raise Rejected(f"{answer.name} gives no ticket: {answer.reason or 'it has no vote, and no voter answers'}")
+        raise Rejected(
+            f"{answer.name} did not issue a ticket: {answer.reason or 'it is not a voter, and no voter responded'}"
+        )
     return answer.ticket
 
 
@@ -121,13 +130,13 @@ def _prove(secret: Secret, name: str, peer: PeerId, addresses: Sequence[str]) ->
     def hear(payload: bytes) -> None:
         told.append(cbor.decode_as(payload, FleetAnswer))
         if not secret.proves(told[0].proof, peer, me):
-            raise Rejected("that machine does not have the secret")
+            raise Rejected("the remote machine failed to prove that it has the same secret")
 
     talk = partial(_ask, peer, addresses, lambda: None if told else asking, MessageType.FLEET_ANSWER, hear)
     try:
         trio.run(_visit, key, partial(talk, redials=False, channel=Channel.PRIORITY))
     except RemoteError as error:
-        raise Rejected(f"that machine gave no valid answer: {error.detail}") from None
+        raise Rejected(f"the remote machine sent an invalid response: {error.detail}") from None
     return told[0]
 
 
@@ -142,17 +151,17 @@ async def _ask(
     redials: bool = True,
     channel: Channel = Channel.JOIN,
 ) -> None:
-    """Repeat the next request until there is none. `hear` gets the body of each answer."""
+    """Send `next_request()` repeatedly until it returns None. `hear` is called with the body of each response."""
     linked, dialing, trouble = False, False, _SILENT
     heard = started = trio.current_time()
     while (request := next_request()) is not None:
         if trio.current_time() > heard + ANSWER_S:
-            raise Unavailable(f"the member was asked in vain: {trouble}")
+            raise Unavailable(f"failed to contact the member: {trouble}")
         if trio.current_time() > started + DECISION_S:
-            raise Unavailable("the member has not decided in time: ask again")
+            raise Unavailable("timed out waiting for the member's decision: try again")
         if linked:
             network.send(peer, channel, request)
-        elif not dialing:  # a member closes a stranger's link after some seconds
+        elif not dialing:  # members close connections from non-members after a few seconds
             dialing = True
             network.dial(peer, tuple(addresses))
         with trio.move_on_after(_AGAIN_S):
@@ -165,24 +174,27 @@ async def _ask(
                         linked = False
                     case DialFailed(address=address, cause=cause, final=final):
                         dialing = dialing and not final
-                        trouble = f"{address} cannot be reached ({cause}). Is its port open to this machine?"
+                        trouble = (
+                            f"cannot connect to {address} ({cause}). Check that its port is reachable from this"
+                            " machine"
+                        )
                         if final and not redials:
                             raise Unavailable(trouble)
                     case MessageReceived(peer=other, message=message) if other == peer:
                         code, payload = unpack_message(message)
                         if code == MessageType.REFUSAL and cbor.decode_as(payload, Refusal).code == OTHER_SECRET.code:
-                            raise Rejected(f"that member refused: {OTHER_SECRET.reason}")
+                            raise Rejected(f"the member rejected the request: {OTHER_SECRET.reason}")
                         if code == answer:
                             hear(payload)
                             heard = trio.current_time()
 
 
 def get_admitted(node: SigningKey, applicant: Applicant, ticket: Ticket, tell: Callable[[str], None]) -> None:
-    """Use the ticket, and return once a block admits the applicant. `tell` gets the reasons for a wait.
+    """Redeem the ticket and wait until a block admits the applicant. `tell` is called with progress messages.
 
     Raises:
-        Rejected: the federation refuses.
-        Unavailable: no member answers, or the members do not decide in time.
+        Rejected: the federation rejects the request.
+        Unavailable: no member responds, or the members do not decide in time.
     """
 
     async def join(network: Libp2pNetwork) -> None:
@@ -192,7 +204,7 @@ def get_admitted(node: SigningKey, applicant: Applicant, ticket: Ticket, tell: C
         while not _carry_out(effects, network):
             state, reason = joiner.progress
             if state == "rejected":
-                raise Rejected(f"the federation refused: {reason}")
+                raise Rejected(f"the federation rejected the join request: {reason}")
             if trio.current_time() > started + (DECISION_S if state == "pending" else ANSWER_S):
                 raise Unavailable(reason)
             if state == "pending" and reason != told:
@@ -206,7 +218,7 @@ def get_admitted(node: SigningKey, applicant: Applicant, ticket: Ticket, tell: C
 
 
 def _carry_out(effects: list[Effect], network: Libp2pNetwork) -> bool:
-    """Carry out a joiner's effects on the network. Return True if it has joined."""
+    """Execute a joiner's effects on the network. Return True once it has joined."""
     for effect in effects:
         match effect:
             case Send(peer=peer, channel=channel, message=message):
@@ -223,7 +235,7 @@ def _carry_out(effects: list[Effect], network: Libp2pNetwork) -> bool:
 
 
 async def _visit(key: SigningKey, talk: Callable[[Libp2pNetwork], Awaitable[None]]) -> None:
-    """Run `talk` on a network without a port."""
+    """Run `talk` on a temporary network that does not listen on any port."""
     import_libp2p_lean()
     from mesh.runtime.network import NetworkConfig, open_network
 

@@ -1,1 +1,1 @@
-"""The running node, and what it starts around itself."""
+"""The node daemon and the background workers that it starts."""

@@ -1,8 +1,8 @@
-"""Gives the bootstrap addresses to the node repeatedly, since a member that was down may return at any time.
+"""Periodically passes the bootstrap addresses to the node, since an offline member may return at any time.
 
-The node's address book dials, stores and shares them. `/dnsaddr` names are resolved each time, so that a federation
-can move without a change of configuration. A name that does not resolve is retried sooner at first: a laptop starts
-its services before it has a network.
+The node's address book dials, stores and shares them. `/dnsaddr` names are resolved every time, so that a federation
+can move without a configuration change. Failed lookups are retried with exponential backoff, because a laptop starts
+its services before its network is up.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from mesh.protocol.events import PeerFound
 from mesh.runtime.names import Unresolved, resolve_dnsaddr
 
 PERIOD_S = 60.0
-FIRST_RETRY_S = 2.0  # after a name did not resolve; then twice as long, and so on
-MAX_DEPTH = 3  # a dnsaddr may name another
+FIRST_RETRY_S = 2.0  # delay after a failed lookup; doubles with each failure
+MAX_DEPTH = 3  # a dnsaddr record may refer to another one
 
 _LOGGER = logging.getLogger("zenmesh")
 
 
 async def feed_bootstrap(addresses: Sequence[str], post: Callable[[PeerFound], None]) -> None:
-    """Resolve the addresses and post a PeerFound for each peer, now and every minute."""
+    """Resolve the addresses and post a PeerFound for each peer, immediately and then every minute."""
     retry = FIRST_RETRY_S
     while addresses:
         unresolved: list[Unresolved] = []
@@ -32,7 +32,7 @@ async def feed_bootstrap(addresses: Sequence[str], post: Callable[[PeerFound], N
             for event in await _found(text, MAX_DEPTH, unresolved):
                 post(event)
         for error in unresolved:
-            _LOGGER.warning("%s; trying again in %d s", error, retry)
+            _LOGGER.warning("%s; retrying in %d s", error, retry)
         await trio.sleep(retry if unresolved else PERIOD_S)
         retry = min(2 * retry, PERIOD_S) if unresolved else FIRST_RETRY_S
 
@@ -41,7 +41,7 @@ async def _found(text: str, depth: int, unresolved: list[Unresolved]) -> list[Pe
     try:
         address = parse_typed(text)
     except ValueError as error:
-        _LOGGER.warning("bootstrap address %s is ignored: %s", text, error)
+        _LOGGER.warning("ignoring bootstrap address %s: %s", text, error)
         return []
     if address.family != "dnsaddr":
         if address.peer is None:

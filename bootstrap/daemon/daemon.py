@@ -1,10 +1,10 @@
 """The daemon: the composition root of `zenmesh run`.
 
-Everything is opened from the bottom up (lock, store, machine, network, control socket, mDNS) and closed from the top
-down; errors are reported before any port is open. Then one task drives the node, and the others feed it: the network,
-the control API, discovery, the scrub. SIGTERM and SIGINT end it in order: the last writes become durable, the store
-is marked clean, peers see the links close. So does SIGHUP, which a terminal sends as it closes, unless `nohup` has it
-ignored.
+Resources are opened in order (lock, store, state machine, network, control socket, mDNS) and closed in reverse.
+Errors are reported before any port is open. One task then drives the node, and the others send it events: the
+network, the control API, discovery and the scrub. SIGTERM and SIGINT trigger a graceful shutdown: pending writes are
+flushed, the store is marked clean, and connections are closed. So does SIGHUP, which a terminal sends when it closes,
+unless the process runs under `nohup`.
 """
 
 from __future__ import annotations
@@ -104,26 +104,26 @@ if TYPE_CHECKING:
     from bootstrap.daemon.port_mapping.mapper import PortMapper
     from mesh.runtime.network import Libp2pNetwork
 
-SCRUB_REST_S = 0.0125  # between two pieces; this limits the scrub to 5 MiB a second
+SCRUB_REST_S = 0.0125  # pause between pieces, which limits the scrub to 5 MiB/s
 MACHINE_PAUSE_S = 10
 SCRUB_PAUSE_S = 3600.0
 SPARE_DISK = 256 * MIB  # free space that transfers must leave for the node itself
-STOP_S = 5.0  # to run the last effects and mark the store as cleanly closed
-REPLY_S = 0.2  # to answer the request that stops the node
+STOP_S = 5.0  # time allowed to run the last effects and mark the store as cleanly closed
+REPLY_S = 0.2  # time allowed to answer the request that stops the node
 
 Between = Callable[[Network], Network]
 
 
 def run_daemon(home: Home, options: RunOptions, show: Show | None = None, *, between: Between | None = None) -> None:
-    """Run the node of `home` until told to stop. `show` gets every trace record, for a live view.
+    """Run the node in `home` until it is stopped. `show` is called with every trace record, for a live view.
 
     `between` wraps the node's network, for example to inject Byzantine faults.
 
     Raises:
-        ConfigError: something in the home or the options is wrong; nothing was started.
-        Busy: another process is the node of this home, or an address is not there yet.
-        StoreError: the disk failed.
-        Halted: the node stopped itself, because going on would be wrong.
+        ConfigError: the home or the options are invalid; nothing was started.
+        Busy: another process is using this home, or a listen address is not available yet.
+        StoreError: a disk operation failed.
+        Halted: the node stopped itself because it was unsafe to continue.
     """
     configure_logging(options.log_format, logging.WARNING if options.quiet else logging.INFO)
     config = override(home.config(), listen=options.listen or None, mdns=options.mdns, metrics=options.metrics)
@@ -135,7 +135,7 @@ def run_daemon(home: Home, options: RunOptions, show: Show | None = None, *, bet
         stack.enter_context(home.lock())
         trace_file = stack.enter_context(open_trace(options.trace)) if options.trace else None
         while _run_once(home, config, Reporting(trace_file, show), between):
-            LOGGER.info("starting again, in this swarm's new federation")
+            LOGGER.info("restarting in the new federation")
 
 
 def _run_once(home: Home, config: Config, reporting: Reporting, between: Between | None) -> bool:
@@ -143,12 +143,12 @@ def _run_once(home: Home, config: Config, reporting: Reporting, between: Between
     try:
         finish_switch(home)
     except Rejected as refusal:
-        LOGGER.warning("this swarm stays in its federation: %s", refusal)
+        LOGGER.warning("federation switch cancelled: %s", refusal)
     saved = home.config()
     config = replace(config, agents=saved.agents, relays=saved.relays)  # a reload may have changed them
     store, recovered = Store.open(home.state, expected=True)
     for damage in recovered.damage:
-        LOGGER.error("damaged on disk: %s; members of the federation are asked to repair it", damage)
+        LOGGER.error("found damaged data on disk: %s; requesting a copy from other members", damage)
     daemon = Daemon(home, config, store, recovered, reporting, between)
     try:
         trio.run(daemon.main, clock=AwakeClock())
@@ -195,7 +195,7 @@ class Daemon:
         self._warnings: list[str] = []
         self._secret_file = SecretFile(config.secret_file)
         self._life = trio.CancelScope()
-        self.switching = False  # it stops to start again in another federation
+        self.switching = False  # whether it is stopping in order to restart in another federation
         self._hook = hook_of(home, config, self.execute)
         self._chunks = ChunkStore(home.chunks, spare=SPARE_DISK)
         self._chunk_worker = ChunkWorker(self._chunks, self._notice, room=config.limits.chunk_cache_bytes)
@@ -272,7 +272,7 @@ class Daemon:
                     LOGGER.info("listening at %s/p2p/%s", address, network.peer_id)
                 give_back()
                 notify("READY=1")
-            if not self.switching:  # systemd would end a process that says this and goes on
+            if not self.switching:  # systemd would kill a process that reports STOPPING but keeps running
                 notify("STOPPING=1")
             with trio.CancelScope(shield=True, deadline=trio.current_time() + STOP_S):
                 await loop.stop()
@@ -286,12 +286,12 @@ class Daemon:
     def _switch(self) -> Outcome:
         self.switching = True
         self._life.deadline = trio.current_time() + REPLY_S
-        reason = "the node starts again, in the other federation"
+        reason = "the node is restarting in the new federation"
         return Success(result=results.Joining(state="asking", reason=reason))
 
     @asynccontextmanager
     async def _open_network(self) -> AsyncIterator[Libp2pNetwork]:
-        from mesh.runtime.network import NetworkConfig, open_network  # the libp2p import, after the stubs
+        from mesh.runtime.network import NetworkConfig, open_network  # imports libp2p, so it must follow the stubs
 
         limits = self._config.limits
         config = NetworkConfig(
@@ -317,18 +317,18 @@ class Daemon:
         return self._loop is not None and self._loop.machine.check_gossip(forwarder, topic, message)
 
     def _notice(self, body: msgspec.Struct) -> None:
-        assert self._loop is not None, "agents live while the loop stands"
+        assert self._loop is not None, "agents only run while the node loop exists"
         self._loop.post(Notice(body=body))
 
     async def _watch_machine(self) -> None:
-        """Tell the node the machine's load, and its free memory unless the configuration gives the amount."""
+        """Periodically report the CPU load and available memory to the node. A configured amount of memory wins."""
         while True:
             await trio.sleep(MACHINE_PAUSE_S)
             self._notice(CpuLoad(permille=cpu_load()))
             self._notice(FreeMemory(size=self._config.capabilities.memory_available or free_memory()))
 
     async def _scrub(self) -> None:
-        """Reread the store slowly and for ever, and rewrite damaged data from memory."""
+        """Continuously reread the store at a low rate, and rewrite damaged data from memory."""
         while True:
             await trio.sleep(SCRUB_PAUSE_S)
             pass_ = self._store.scrub()
@@ -340,7 +340,7 @@ class Daemon:
                     self._loop.post(DamageFound(path=str(piece.path), detail=piece.detail))
                 await trio.sleep(SCRUB_REST_S)
 
-    # the machine
+    # the state machine
 
     def _birth(self) -> _Birth:
         now = clock.now()
@@ -397,7 +397,7 @@ class Daemon:
         return _Birth(node, node.begin(now))
 
     def _upgrade(self, joined: Joined) -> tuple[Machine, list[Effect]]:
-        """After an admission, save the membership in the home, and replace the joiner by the node."""
+        """Save the membership in the home after admission, and replace the joiner with the node."""
         if joined.certificate:  # a backup has no certificate of its own: its queen's certificate lists it
             self._home.write_certificate(joined.certificate)
         if joined.anchor is not None:
@@ -439,13 +439,13 @@ class Daemon:
         self._notice(CloneHeard(address=address))
 
     def _mdns_interfaces(self) -> tuple[InterfaceAddress, ...]:
-        """Return where mDNS is spoken. A node on loopback stays off the LAN, unless it must find a member there."""
-        assert self._network is not None, "mDNS runs while the network stands"
+        """Return the interfaces for mDNS. A loopback-only node avoids the LAN unless it must find a member there."""
+        assert self._network is not None, "mDNS only runs while the network is open"
         addresses = self._network.interfaces.addresses()
         return addresses if self._on_lan else tuple(one for one in addresses if one.scope is Scope.LOOPBACK)
 
     def _found_on_lan(self, event: PeerFound) -> None:
-        assert self._loop is not None, "mDNS runs while the loop stands"
+        assert self._loop is not None, "mDNS only runs while the node loop exists"
         self._loop.post(event)
         is_met_by_secret = self._secret_file.secret is not None and ADVERTISED in event.attributes
         if isinstance(self._loop.machine, Node) and not is_met_by_secret:
@@ -473,8 +473,8 @@ class Daemon:
     # the control API
 
     async def execute(self, operation: Operation) -> Outcome:
-        """Hand an operation to the node, and add the process's own facts to its status."""
-        assert self._loop is not None, "the API is served while the loop stands"
+        """Execute an API operation, here or in the node, and add process-level information to status results."""
+        assert self._loop is not None, "the API is only served while the node loop exists"
         if isinstance(operation, ReloadAgents):
             return await self._pools.reload()
         if isinstance(operation, ReloadRelays):
@@ -505,7 +505,7 @@ class Daemon:
 
     def metrics(self) -> Metrics:
         """Return all counters and gauges, for Prometheus."""
-        assert self._loop is not None, "the API is served while the loop stands"
+        assert self._loop is not None, "the API is only served while the node loop exists"
         machine = self._loop.machine
         counters: dict[str, int | float] = dict.fromkeys(counted.OFFENCES, 0)
         counters |= {f"offences_{name}": count for name, count in self._reporting.offences.items()}
@@ -539,7 +539,7 @@ class Daemon:
         if self._hook is not None and self._hook.last_failure:
             count = self._hook.stats["failures"]
             warnings.append(
-                Coded(Code.HOOK_FAILED, f"voting.hook failed {count} time(s), last: {self._hook.last_failure}")
+                Coded(Code.HOOK_FAILED, f"voting.hook failed {count} time(s); last error: {self._hook.last_failure}")
             )
         if slow_s := POSIX.slow_sync_s():
             warnings.append(Coded(Code.SLOW_DISK, slow_disk_warning(slow_s)))
@@ -557,7 +557,7 @@ _END = object()
 
 
 async def _watch_own_files() -> None:
-    """Ask for a restart when an upgrade has replaced the files that this node runs from."""
+    """Log a warning to restart once an upgrade has replaced the files that this node is running from."""
     while not own_files.have_changed():
         await trio.sleep(MACHINE_PAUSE_S)
         await trio.to_thread.run_sync(own_files.glance)
@@ -570,12 +570,12 @@ def _ending() -> list[signal.Signals]:
 
 
 def _raise_first(group: BaseExceptionGroup[BaseException]) -> NoReturn:
-    """Raise the one error of an exception group that the user can act on."""
+    """Unwrap an exception group and raise the first error that the user can act on."""
     expected = group.subgroup((ZenmeshError, Halted)) or group.subgroup(KeyboardInterrupt)  # an early Ctrl-C
     if expected is None:
         raise group
     error: BaseException = expected
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
-    logging.getLogger("zenmesh").debug("ended by", exc_info=group)
+    logging.getLogger("zenmesh").debug("stopped by an exception", exc_info=group)
     raise error

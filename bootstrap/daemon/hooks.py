@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def hook_of(home: Home, config: Config, execute: Execute) -> Hook | None:
-    """Return the hook that config.toml names, if any. Raises ConfigError."""
+    """Return the voting hook configured in config.toml, if any. Raises ConfigError."""
     if not config.hook.program:
         return None
     from mesh.runtime.hook import Hook, HookConfig
@@ -29,6 +29,6 @@ def find_program(config: Config) -> str:
     name = config.hook.program[0]
     found = shutil.which(name) if "/" not in name or os.path.isabs(name) else None
     if found is None:
-        rule = "not a program that this user can run: give an executable's path, or a name on the PATH"
+        rule = "program not found or not executable: specify an absolute path or a command on the PATH"
         raise ConfigError("voting.hook", name, rule)
     return found

@@ -1,7 +1,8 @@
-"""Notices another federation of the same name on the LAN.
+"""Detects another federation with the same name on the LAN.
 
-Machines that start at the same moment do not see each other before they found. So a node that is still alone keeps
-looking. A node with teammates does not: it cannot switch, and any stranger could fill its status.
+Machines that start simultaneously do not see each other before each creates a federation, so a node that is still the
+only member keeps looking. A node with other members does not: it cannot switch, and any non-member could flood its
+status with warnings.
 """
 
 from __future__ import annotations
@@ -18,18 +19,18 @@ from wire.time import SECOND, Instant
 from zenmesh.codes import Code, Coded
 
 MOST = 4
-_KEPT = int(2 * RECALL_S) * SECOND  # mDNS reports a peer again in half this time, while its records are valid
+_KEPT = int(2 * RECALL_S) * SECOND  # mDNS reports a peer again after half this time, as long as its records are valid
 
 
 class Namesakes:
-    """The members of other federations that have the name of this node's."""
+    """Tracks members of other federations that have the same name as this node's federation."""
 
     def __init__(self, home: Path) -> None:
         self._home = home
         self._seen: dict[PeerId, tuple[Found, Instant]] = {}
 
     def hear(self, event: PeerFound, chain: Chain, now: Instant) -> None:
-        """Note a peer that mDNS has found."""
+        """Record a peer discovered by mDNS."""
         self._forget(chain, now)
         is_new = self._seen.pop(event.peer, None) is None
         found = found_of(event)
@@ -40,7 +41,7 @@ class Namesakes:
                 LOGGER.warning("%s", way_to(found, self._home))
 
     def warnings(self, chain: Chain, now: Instant) -> list[str]:
-        """Return one line for each of these federations."""
+        """Return one warning for each such federation."""
         self._forget(chain, now)
         members = sorted((found for found, _ in self._seen.values()), key=lambda one: (one.pairs, one.peer))
         by_federation = {one.federation: one for one in members}

@@ -14,34 +14,34 @@ from wire.types import MIB
 from zenmesh.codes import Code, Coded
 
 TIMEOUT_S = 30.0
-GRACE_S = 5.0  # for those that wait when the node stops; a service manager gives the whole stop 20 s
-WAITING = 256  # the most notifications that wait for a slow command
+GRACE_S = 5.0  # for queued commands at shutdown; a service manager allows 20 s for the whole shutdown
+WAITING = 256  # maximum number of queued notifications
 OF_THE_NODE = "the notify command"
 
 
 class Notifier:
-    """Runs each command in `directory`, without a shell. The node waits for it only when it stops."""
+    """Runs notify commands in `directory`, without a shell. The node only waits for them at shutdown."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._enter, self._waiting = trio.open_memory_channel[tuple[Notify, Sequence[str], str]](WAITING)
-        self._failures: dict[str, str] = {}  # by the name of a command: why its last run failed
+        self._failures: dict[str, str] = {}  # command name -> error of its last run
 
     def send(self, order: Notify, command: Sequence[str], name: str = OF_THE_NODE) -> None:
-        """Queue a run of `command`, unless it is empty. Warnings call it `name`, since its words may be secret."""
+        """Queue a run of `command`, unless it is empty. Warnings use `name`, since the arguments may be secret."""
         try:
             if command:
                 self._enter.send_nowait((order, command, name))
         except trio.WouldBlock:
-            self._fail(name, f"{WAITING} notifications wait already")
+            self._fail(name, f"the queue is full ({WAITING} notifications are pending)")
         except trio.ClosedResourceError:
-            self._fail(name, "the node stops")
+            self._fail(name, "the node is shutting down")
 
     def warnings(self) -> list[str]:
         return [Coded(Code.NOTIFY_FAILED, f"{name} failed: {why}") for name, why in self._failures.items()]
 
     async def run(self) -> None:
-        """Run the commands until cancelled, and then those that still wait, for at most GRACE_S."""
+        """Run queued commands until cancelled, then drain the queue for at most GRACE_S."""
         grace = trio.CancelScope(shield=True)
 
         async def work() -> None:
@@ -49,7 +49,7 @@ class Notifier:
                 await self._run_commands()
             if grace.cancelled_caught:
                 lost = 1 + self._waiting.statistics().current_buffer_used
-                LOGGER.warning("%d notification(s) are lost: their command took too long for the stop", lost)
+                LOGGER.warning("dropped %d notification(s): the notify command did not finish before shutdown", lost)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(work)

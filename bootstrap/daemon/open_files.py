@@ -1,6 +1,6 @@
-"""Raises the limit on open files. Each connection and each pipe of an agent needs one.
+"""Raises the open file limit. Each connection and each agent pipe requires a file descriptor.
 
-Shells start programs with a low limit (256 on macOS, 1024 on most others) that any program may raise for itself.
+Shells start programs with a low soft limit (256 on macOS, 1024 on most other systems), which any program may raise.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ def allow_open_files(config: Config) -> None:
 
 
 def raise_limit(wanted: int, setting: str) -> None:
-    """Raise the limit to `wanted` files. If the system refuses, the warning names the `setting` to lower."""
+    """Raise the open file limit to `wanted`. If that fails, log a warning that suggests lowering `setting`."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= wanted:
         return
     most = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-    with suppress(OSError, ValueError):  # macOS has another limit above this one
+    with suppress(OSError, ValueError):  # macOS enforces an additional system-wide limit
         resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
         soft = most
     if soft < wanted:
         advice = f"raise the limit (`ulimit -n`, LimitNOFILE in a systemd unit), or lower {setting}"
-        _LOGGER.warning("this node may open %d files, and could need %d: %s", soft, wanted, advice)
+        _LOGGER.warning("the open file limit is %d, but this node may need %d: %s", soft, wanted, advice)

@@ -1,6 +1,7 @@
-"""Pairs with a member for a node that has only its address, and joins with the ticket that it gets.
+"""Pairs with a member when only its address is known, then joins with the resulting ticket.
 
-Nobody confirms the code at this end. The address names the member's key, so no other machine can answer.
+The pairing code is not confirmed on this side. The address contains the member's key, so no other machine can
+respond.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from wire.errors import ZenmeshError
 
 
 class PairingWorker:
-    """Carries out the joiner's `Pair` orders, one at a time."""
+    """Executes the joiner's `Pair` orders, one at a time."""
 
     def __init__(
         self, execute: Callable[[Operation], Awaitable[Outcome]], notice: Callable[[msgspec.Struct], None]
@@ -35,7 +36,7 @@ class PairingWorker:
         self._ordered.set()
 
     def cancel(self) -> None:
-        """End the present pairing, because another join has replaced it."""
+        """Cancel the current pairing, because another join has replaced it."""
         self._attempt.cancel()
         self._order = None
 
@@ -65,13 +66,13 @@ class PairingWorker:
         visit = PairingVisit(order.swarm, order.name, order.peer, order.addresses)
         newcomer = visit.newcomer
         await visit.repeat_until(lambda one: one.code)
-        assert newcomer.parties is not None, "a code belongs to its parties"
+        assert newcomer.parties is not None, "the parties are known once there is a code"
         self._notice(CodeKnown(member=newcomer.parties.member, code=newcomer.code))
-        LOGGER.info("asking %s to let this swarm in, with the code %s", newcomer.parties.member, newcomer.code)
+        LOGGER.info("asking %s to admit this swarm; the pairing code is %s", newcomer.parties.member, newcomer.code)
         await visit.repeat_until(lambda one: one.ticket)
-        assert newcomer.ticket is not None, "the visit has waited for it"
+        assert newcomer.ticket is not None, "repeat_until waited for the ticket"
         return newcomer.ticket.text
 
     def _fail(self, reason: str) -> None:
-        LOGGER.info("no ticket yet: %r", reason)
+        LOGGER.info("failed to obtain a ticket: %r", reason)
         self._notice(PairingFailed(reason=reason))

@@ -1,4 +1,4 @@
-"""Prepares a home's pools for its node: the paths of their programs, and their sandbox."""
+"""Prepares a home's agent pools for the node: resolves their program paths and sets up their sandbox."""
 
 from __future__ import annotations
 
@@ -45,11 +45,12 @@ from zenmesh.codes import Code, Coded
 from zenmesh.common import own_files
 from zenmesh.images.names import ANY
 
-if TYPE_CHECKING:  # the module takes nearly 1 MB
+if TYPE_CHECKING:  # importing the module costs nearly 1 MB
     from zenmesh.results import PoolImages, PoolStatus, Reloaded
 
 CALL_SERVER = CallServer(sockets.listen, serve_calls)
-# The checker pool: its program does nothing, so only the set-up and check run. `zenmesh lend` may change its limits.
+# The checker pool's program does nothing, so only the setup and check commands run. `zenmesh lend` can change its
+# limits.
 BUILT_IN = Pool(
     type=CHECKER,
     command=("true",),
@@ -60,7 +61,7 @@ BUILT_IN = Pool(
     memory_mib=4096,
     disk_mib=10240,
     max_processes=512,
-    images=(ANY,),  # only this swarm's own tasks name one
+    images=(ANY,),  # only this swarm's own tasks can request an image
 )
 _CHECKS_BY = BUILT_IN.command, BUILT_IN.mode, True, True
 
@@ -75,7 +76,7 @@ class Pools:
         self._ask, self._asked = trio.open_memory_channel[StartChecker](math.inf)
         self.workers: Mapping[type[Struct], Worker] = {StartChecker: self._ask.send_nowait}
         self._config, self._checks = config, False
-        self.notify = config.notify  # a reload applies the node's notify command too, as it does those of the pools
+        self.notify = config.notify  # a reload updates the node's notify command as well as those of the pools
         pools, sandbox = self._prepare(config)
         self.agents = Agents(pools, home.agents, report, chunks, sandbox, CALL_SERVER)
 
@@ -111,7 +112,7 @@ class Pools:
             except ZenmeshError as error:
                 return Failure(kind=FailureKind.USAGE, message=error.coded_message)
             if sandbox.problem and self.agents.sandbox.program:
-                message = f"nothing was changed, because agents would lose their sandbox: {sandbox.problem}"
+                message = f"reload cancelled, because agents would lose their sandbox: {sandbox.problem}"
                 return Failure(kind=FailureKind.FAILED, message=message)
             old, new = ({pool.type: pool for pool in each} for each in (self.agents.pools, pools))
             self.agents.change(pools, sandbox, self._config.blocked)
@@ -156,7 +157,7 @@ class Pools:
         return row
 
     def _prepare(self, config: Config) -> tuple[tuple[Pool, ...], Sandbox]:
-        config = replace(config, secret_file=self._config.secret_file)  # the command line may have named it
+        config = replace(config, secret_file=self._config.secret_file)  # it may have been set on the command line
         sandbox = sandbox_of(self._home, config) if config.agents or self._checks else Sandbox()
         for warning in _warnings(config.agents, sandbox):
             LOGGER.warning("%s", warning)
@@ -170,24 +171,25 @@ def _warnings(pools: Sequence[Pool], sandbox: Sandbox) -> list[str]:
     return [
         Coded(
             Code.NO_SANDBOX,
-            f"agents have no sandbox and can read this node's keys: {sandbox.problem}. To fix it: {sandbox.remedy}",
+            f"agents are not sandboxed and can read this node's keys: {sandbox.problem}. To fix this:"
+            f" {sandbox.remedy}",
         )
     ]
 
 
 def _lost_tools(pools: Sequence[Pool]) -> Iterator[str]:
-    """Warn of tools that no longer exist. A version manager removes old versions."""
+    """Yield a warning for each pool with a missing tool, for example one that a version manager removed."""
     for pool in pools:
         if pool.engine is Engine.LOCAL and (lost := [tool for tool in pool.tools if not os.path.exists(tool)]):
             options = (word for tool in pool.tools for word in ("--tool", os.path.basename(tool)))
             command = shlex.join(["zenmesh", "lend", pool.type, *options])
-            yield f"agents of type {pool.type}: {lost[0]} is gone. To find it again: {command}"
+            yield f"agents of type {pool.type}: {lost[0]} no longer exists. To locate it again, run: {command}"
 
 
 def images_of(pool: Pool, stored: Sequence[Stored], *, offered: bool) -> PoolImages:
-    """Describe the images that a pool allows, and those of them that are `stored`."""
+    """Describe the images that a pool allows, and which of them are stored locally."""
     missing = missing_programs()
-    problem = f"{missing}: install that ({INSTALL}), then run `zenmesh reload`" if missing else "run `zenmesh reload`"
+    problem = f"{missing}: install it ({INSTALL}), then run `zenmesh reload`" if missing else "run `zenmesh reload`"
     return {
         "allowed": list(pool.images),
         "stored": {one.name: -(-one.size >> 20) for one in stored},
@@ -197,14 +199,16 @@ def images_of(pool: Pool, stored: Sequence[Stored], *, offered: bool) -> PoolIma
 
 
 def status_of(pool: Pool, sandbox: Sandbox, on_ray: Sequence[RayAgent] = ()) -> PoolStatus:
-    """Return the isolation that the agents of `pool` get. On Ray, the worker with the least protection counts."""
+    """Return the isolation status of a pool's agents. On Ray, this is that of the least protected worker."""
     if pool.engine is Engine.RAY:
         lack = max((agent.sandbox_problem for agent in on_ray), default="")
         return {
             "type": pool.type,
             "isolation": "none" if lack else "closed" if wants_closed(pool) else "open",
             "problem": f"on a Ray worker, {lack}" if lack else None,
-            "remedy": "have bubblewrap work on all Ray workers, then run `zenmesh reload`" if lack else None,
+            "remedy": "make sure that bubblewrap works on all Ray workers, then run `zenmesh reload`"
+            if lack
+            else None,
         }
     problem, remedy = (sandbox.problem, sandbox.remedy) if sandbox.problem else (None, None)
     return {"type": pool.type, "isolation": sandbox.isolation(pool).value, "problem": problem, "remedy": remedy}
@@ -226,8 +230,11 @@ def sandbox_of(home: Home, config: Config | None = None) -> Sandbox:
 def trial(
     home: Home, config: Config, type_: str, command: tuple[str, ...] | None = None
 ) -> Iterator[tuple[tuple[str, ...], dict[str, str]]]:
-    """Yield the arguments and the environment that start a pool's agent, or `command`, in its sandbox on scratch
-    directories. Raises ConfigError if the pool needs a sandbox that cannot start."""
+    """Yield the command and environment that run a pool's agent, or `command`, in its sandbox with temporary
+    directories.
+
+    Raises ConfigError if the pool requires a sandbox that cannot start.
+    """
     sandbox = sandbox_of(home, config)
     pool = next(pool for pool in pools_of(home, config, sandbox) if pool.type == type_)
     if sandbox.problem and wants_closed(pool):
@@ -244,21 +251,26 @@ def trial(
 
 
 def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
-    """Return the pools of config.toml, with the paths of their programs resolved.
+    """Return the pools in config.toml, with their program paths resolved.
 
-    A word of a command that names something in `agents/` of the home is that file; `~/` is the user's home. The
-    command's script is looked for nowhere else: a script that is missing there could come from a borrower. Without a
-    sandbox, agents that execute what others send are lent to nobody. Raises ConfigError.
+    A command argument that names a file in the home's `agents/` directory resolves to that file, and `~/` expands to
+    the user's home directory. A command's script is never looked up elsewhere, because a borrower could then supply a
+    missing script. Without a sandbox, agents that execute borrowers' code are not lent. Raises ConfigError.
     """
     pools = []
     keys = {pool.key_env for pool in config.agents}
     for pool in config.agents:
         if pool.type == CHECKER and (pool.command, pool.mode, pool.runs_code, pool.closed) != _CHECKS_BY:
             raise ConfigError(
-                f"agents[{CHECKER}]", pool.command[0], "it runs your checks: keep its program and sandbox"
+                f"agents[{CHECKER}]",
+                pool.command[0],
+                "this pool runs your checks, so its program and sandbox settings cannot be changed",
             )
         for name in keys.intersection(pool.environment):
-            rule = "it holds the key of a gateway, which no agent gets: use another variable for this pool"
+            rule = (
+                "this variable contains a gateway's API key, which agents must not see: use a different variable for"
+                " this pool"
+            )
             raise ConfigError(f"agents[{pool.type}].environment", name, rule)
         script = None if pool.runs_code else script_of(pool.command)
         command = tuple(_located(word, home, needed=context == script) for context, word in enumerate(pool.command))
@@ -266,19 +278,21 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
         tools = tuple(_readable(path, pool, home, "tools") for path in pool.tools)
         shown += [path for word in command if (path := _to_show(word, home))]
         if pool.runs_code and pool.lend_to and sandbox.problem and pool.engine is Engine.LOCAL:
-            why = f"there is no sandbox: {sandbox.problem}"
-            LOGGER.warning("agents of type %s execute what others send, and are lent to nobody: %s", pool.type, why)
+            why = f"no sandbox is available: {sandbox.problem}"
+            LOGGER.warning(
+                "agents of type %s will not be lent, because they execute borrowers' code and %s", pool.type, why
+            )
             pool = replace(pool, lend_to=())
         if pool.type == CHECKER:
             pool = replace(pool, images=pool.images or BUILT_IN.images)
-        elif pool.images and missing_programs():  # its tasks go to lenders who can pull
+        elif pool.images and missing_programs():  # its tasks are then routed to lenders that can pull images
             pool = replace(pool, images=())
         pools.append(replace(pool, command=command, readable=tuple(dict.fromkeys(shown)), tools=tools))
     return tuple(pools)
 
 
 def _located(word: str, home: Home, *, needed: bool) -> str:
-    """Resolve a word of a command that may name a file. A `needed` file gets its path even if it is missing."""
+    """Resolve a command argument that may name a file. A `needed` file is resolved even if it does not exist."""
     if word.startswith("~/"):
         return os.path.expanduser(word)
     inside = home.agents / word
@@ -288,15 +302,19 @@ def _located(word: str, home: Home, *, needed: bool) -> str:
 def _readable(path: str, pool: Pool, home: Home, field: str = "readable") -> str:
     found = os.path.expanduser(path)
     if Path(found).resolve().is_relative_to(home.path):
-        raise ConfigError(f"agents[{pool.type}].{field}", path, "no agent sees the home of its node")
+        raise ConfigError(
+            f"agents[{pool.type}].{field}",
+            path,
+            "this path is inside the node's home, which agents cannot access: choose a path outside it",
+        )
     return found
 
 
 def _to_show(word: str, home: Home) -> str:
-    """Return the path that the sandbox must show for a file in a command: the file, or its directory in `agents/`."""
+    """Return the path to mount in the sandbox for a command argument: the file, or its directory in `agents/`."""
     path = Path(os.path.normpath(word))
     if home.agents in path.parents:  # the file may not exist yet
         return str(home.agents / path.relative_to(home.agents).parts[0])
-    if not path.is_absolute() or not os.path.isfile(path):  # the word may be a long inline script
+    if not path.is_absolute() or not os.path.isfile(path):  # the argument may be a long inline script
         return ""
     return "" if path.resolve().is_relative_to(home.path) else word

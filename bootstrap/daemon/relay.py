@@ -1,4 +1,4 @@
-"""The process of `zenmesh relay`: it runs the server and its metrics until a signal ends it."""
+"""The `zenmesh relay` process: runs the relay server and its metrics endpoint until it receives a signal."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ from wire.errors import ZenmeshError
 
 _SPARE_FILES = 256  # descriptors for unadmitted peers, dial-back tests and metrics clients
 
-Started = Callable[[RelayServer, list[str]], None]  # gets the addresses of the metrics
+Started = Callable[[RelayServer, list[str]], None]  # called with the addresses of the metrics endpoint
 
 
 def run_relay(config: RelayConfig, seed: bytes, metrics: str | None, started: Started) -> None:
-    """Run a relay until told to stop. Raises ConfigError or Busy if it cannot listen."""
+    """Run a relay until it is stopped. Raises ConfigError or Busy if it cannot listen."""
     configure_logging("text", logging.INFO)
     one_arena()
     raise_limit(2 * config.max_nodes + _SPARE_FILES, "--max-nodes")

@@ -1,7 +1,7 @@
 """Renews an expired certificate automatically, if the root key is in the node's home.
 
-Normally `zenmesh renew` does this, and `status` asks for it in time. But a home that was created with a clock years
-behind has a certificate that is long expired once the clock is corrected.
+Normally the user runs `zenmesh renew`, and `status` warns well before expiry. But if a home was created while the
+clock was years behind, its certificate expires as soon as the clock is corrected.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ LOOK_AGAIN_S = 20.0
 
 
 async def renew_ended(home: Home, execute: Callable[[Operation], Awaitable[Outcome]]) -> None:
-    """Check the certificate at intervals, for ever, and renew it if it has expired."""
+    """Check the certificate periodically, and renew it if it has expired."""
     while True:
         if has_key(home.keys, ROOT) and (renewal := renewal_of(home, await execute(GetMembers()), clock.wall_ms())):
             await execute(renewal)
@@ -32,7 +32,7 @@ async def renew_ended(home: Home, execute: Callable[[Operation], Awaitable[Outco
 
 
 def renewal_of(home: Home, members: Outcome, wall_ms: int) -> Renew | None:
-    """Return the replacement for the certificate of this node's queen, if it has expired."""
+    """Return a `Renew` operation for this node's certificate if it has expired, otherwise None."""
     if not isinstance(members, Success):
         return None  # it has no federation yet
     found = cast(dict[str, Any], members.result)
@@ -43,6 +43,8 @@ def renewal_of(home: Home, members: Outcome, wall_ms: int) -> Renew | None:
     try:
         raw = certified(ended[0], found["federation_id"], read_key(home.keys, ROOT), backups_of(ended[0]), wall_ms)
     except ZenmeshError as error:  # the root key is another swarm's, or damaged
-        LOGGER.warning("the certificate has ended, and the root key in this home does not renew it: %s", error)
+        LOGGER.warning(
+            "the certificate has expired and could not be renewed with the root key in this home: %s", error
+        )
         return None
     return Renew(certificate=raw.hex())

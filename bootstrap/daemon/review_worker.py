@@ -1,6 +1,6 @@
-"""Carries out the orders for reviews (`mesh.protocol.work.review_io`), and those to notify the owner.
+"""Executes review orders (`mesh.protocol.work.review_io`) and sends notifications to the owner.
 
-The code for the owner's repository loads on first use: it takes memory, and most nodes have no reviews.
+The git code is imported on first use, because it costs memory and most nodes have no reviews.
 """
 
 from __future__ import annotations
@@ -39,12 +39,15 @@ from zenmesh.common.own_files import FilesChanged
 from zenmesh.files.git.commits import GitData
 from zenmesh.files.trees.errors import explained
 
-BRANCHING = 4  # branches at once, so that a large change holds up no other
-COMPARE_S = 5.0  # for all bases of one request
+BRANCHING = 4  # branches created concurrently, so that a large change does not block others
+COMPARE_S = 5.0  # timeout for comparing all bases of one request
 
 
 class ReviewWorker:
-    """Makes branches, and notifies. `pools` returns the current pools, and `notify` the node's own command."""
+    """Creates review branches and sends notifications.
+
+    `pools` returns the current pools, and `notify` returns the node's notify command.
+    """
 
     def __init__(
         self,
@@ -95,7 +98,10 @@ class ReviewWorker:
                 nursery.start_soon(self._compare_bases, order)
 
     async def _compare_bases(self, order: CompareBases) -> None:
-        """Ask git about each base. A git that hangs, as on a network drive, holds one thread for its repository."""
+        """Check which bases have moved.
+
+        If git hangs (on a network drive, say), it blocks one thread per repository.
+        """
         moved = dict.fromkeys(order.changes, NO_ANSWER)
 
         async def ask(one: Based) -> None:
@@ -110,18 +116,18 @@ class ReviewWorker:
         self._report(BasesCompared(request=order.request, moved={one: tip for one, tip in moved.items() if tip}))
 
     def _notify_review(self, order: NotifyReview) -> None:
-        """Run the command of the review's pool, or else that of the node."""
+        """Run the notify command of the review's pool, or the node's if the pool has none."""
         review = msgspec.json.decode(order.review)
-        title = f"a change from {review['swarm']} waits for your review"
-        notice = notification("review", title, f"Read it: zenmesh review show {review['id'][:8]}", review)
+        title = f"a change from {review['swarm']} is waiting for your review"
+        notice = notification("review", title, f"To view it, run: zenmesh review show {review['id'][:8]}", review)
         if own := next((pool.notify for pool in self._pools() if pool.type == order.type), ()):
-            self._notifier.send(notice, own, f"agents of type {order.type}: their notify command")
+            self._notifier.send(notice, own, f"agents of type {order.type}: the notify command")
         else:
             self._notifier.send(notice, self._notify())
 
 
 def make_branch(order: MakeBranch, chunks: ChunkStore) -> BranchMade:
-    """Make the branch of an accepted change, or return it if it was made before. This blocks."""
+    """Create the branch for an accepted change, or return the existing one. This call blocks."""
     from zenmesh.files.project.own_repository import OwnRepository
     from zenmesh.files.project.proposal import Proposal
     from zenmesh.files.project.starting import AcceptedChange, merged
@@ -134,7 +140,7 @@ def make_branch(order: MakeBranch, chunks: ChunkStore) -> BranchMade:
         )
         top = Path(os.path.expanduser(order.repo))
         if order.start.builds_on and not (repository := OwnRepository(top)).commit_of(proposal.commit):
-            # `git gc` has removed the merge that the agent started from, since no branch had it.
+            # `git gc` removed the merge commit that the agent started from, since no branch referenced it.
             merged(repository, order.start.tip, [AcceptedChange(*astuple(one)) for one in order.start.builds_on])
         (secrets := Secrets()).add_seen(order.subject)
         name, commit = proposal.make_branch(
@@ -153,7 +159,7 @@ def make_branch(order: MakeBranch, chunks: ChunkStore) -> BranchMade:
 
 
 def moved_base(change: Based, chunks: ChunkStore) -> str:
-    """Return the commit of a change's base if that has moved on. Empty if not, or if git cannot tell. This blocks."""
+    """Return the new tip of a change's base branch, or "" if it has not moved or git fails. This call blocks."""
     from zenmesh.files.project.own_repository import OwnRepository
     from zenmesh.files.project.starting import has_moved
 

@@ -1,4 +1,4 @@
-"""Reads the secret file of a node's fleet again and again, so that a new secret needs no restart."""
+"""Polls the fleet's secret file, so that the secret can be rotated without a restart."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _LOGGER = logging.getLogger("zenmesh")
 
 
 class SecretFile:
-    """The secret that the file has now. Replacing the file replaces it, and removing the file drops it."""
+    """Tracks the secret in a file. Replacing the file rotates the secret, and removing the file clears it."""
 
     def __init__(self, path: str) -> None:
         self._path = Path(path).expanduser() if path else None
@@ -42,7 +42,7 @@ class SecretFile:
             before = self.secret
             await trio.to_thread.run_sync(self._read)
             if self.secret != before:
-                _LOGGER.info("%s", self.problem or f"the secret file {self._path} has a new secret")
+                _LOGGER.info("%s", self.problem or f"loaded a new secret from {self._path}")
                 post(Notice(body=SecretChanged(self.secret)))
 
     def _read(self) -> None:

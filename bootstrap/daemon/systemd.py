@@ -1,4 +1,4 @@
-"""Readiness for a service manager: the sd_notify protocol, which is one datagram to the socket in $NOTIFY_SOCKET."""
+"""Reports readiness to the service manager with sd_notify: a datagram sent to the socket in $NOTIFY_SOCKET."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import socket
 
 
 def notify(state: str) -> None:
-    """Tell the service manager `state` ("READY=1", "STOPPING=1", "STATUS=…"); without one, do nothing."""
+    """Send `state` ("READY=1", "STOPPING=1", "STATUS=…") to the service manager, if there is one."""
     address = os.environ.get("NOTIFY_SOCKET")
     if not address:
         return

@@ -1,6 +1,6 @@
-"""Does the I/O for a node's own tasks: writes the archive, runs agents' calls, merges and measures results.
+"""Performs the I/O for a node's own tasks: writes the archive, runs agents' calls, merges and measures results.
 
-The code that reads results loads on first use: it takes memory, and only plans and best-of need it.
+The code that reads results is imported on first use, because it costs memory and only plans and best-of need it.
 """
 
 from __future__ import annotations
@@ -83,8 +83,8 @@ class TaskWorker:
         except (ZenmeshError, OSError) as error:
             notice = failed(error=str(error))
         except Exception:  # results come from other swarms, and must not crash the node
-            LOGGER.exception("the results for task %s cannot be read", task)
-            notice = failed(error="the node's log says why")
+            LOGGER.exception("failed to read the results for task %s", task)
+            notice = failed(error="see the node's log for details")
         self._report(notice)
 
     async def _call(self, call: ExecuteCall) -> None:
@@ -98,8 +98,8 @@ class TaskWorker:
         except BadRequest as error:
             outcome = Failure(kind=FailureKind.USAGE, message=error.coded_message)
         except Exception:  # the call comes from another swarm, and must not crash the node
-            LOGGER.exception("a task's call of %r failed", call.operation)
-            outcome = Failure(kind=FailureKind.FAILED, message="the call failed: the borrower's log says why")
+            LOGGER.exception("operation %r, called by a task, failed", call.operation)
+            outcome = Failure(kind=FailureKind.FAILED, message="the call failed: see the borrower's log for details")
         self._report(CallExecuted(call=call, failure=outcome))
 
 

@@ -1,6 +1,6 @@
-"""The file of `zenmesh run --trace`. It is only for diagnosis, so a full disk does not stop the node.
+"""The output file of `zenmesh run --trace`. It is only diagnostic, so a full disk does not stop the node.
 
-`logrotate` may move it away: then the next record begins a new one.
+If `logrotate` moves the file, the next record creates a new one.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ def open_trace(path: Path) -> io.TextIOWrapper:
 class _Appended(io.RawIOBase):
     """Appends to the file at `path`, and creates it again if it was moved away."""
 
-    _handle = -1  # Python also closes an object whose file did not open
+    _handle = -1  # Python calls `close` even if opening the file failed
 
     def __init__(self, path: Path) -> None:
         self.name = str(path)
@@ -43,7 +43,9 @@ class _Appended(io.RawIOBase):
             self._lost = False
         except OSError as error:
             if not self._lost:
-                _LOGGER.warning("%s: %s; trace records are lost until it can be written", self._path, error.strerror)
+                _LOGGER.warning(
+                    "%s: %s; dropping trace records until the file is writable again", self._path, error.strerror
+                )
             self._lost = True
         return len(memoryview(data))
 

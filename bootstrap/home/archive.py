@@ -1,16 +1,16 @@
-"""`zenmesh home export` and `home restore`: write a home into one archive, and make a home from an archive.
+"""Implements `zenmesh home export` and `home restore`: save a home to an archive, and recreate it from one.
 
-The archive is a plain tar of the home's files, sorted. A MANIFEST at its end gives the size and SHA-256 of each. A
-restore checks everything first, so it succeeds completely or changes nothing. Left out are the files of a process
-(lock, socket, agents' directories and logs), files set aside as damaged, and, unless requested, every copy of the
-root key.
+The archive is an uncompressed tar of the home's files, in sorted order. A final MANIFEST entry lists the size and
+SHA-256 of each. A restore verifies everything first, so it either succeeds completely or changes nothing. The archive
+excludes runtime files (lock, socket, agents' directories and logs), files set aside as damaged and, unless requested,
+every copy of the root key.
 
-Links are followed, for example to keys on an encrypted disk: the archive holds their contents. Agents' programs keep
-their hidden files, links and execute permission.
+Symlinks are followed, for example to keys on an encrypted disk, and the archive stores their contents. Agent programs
+keep their hidden files, symlinks and execute permission.
 
-An archive holds old state. A node that resumed from it would sign the same log positions again, and fork its log. So
-a restored home has a marker and starts in a new term. Access grants are left out too, so that a restore cannot bring
-back revoked ones.
+An archive contains old state. A node that resumed from it would sign the same log positions again and fork its log.
+So a restored home is marked, and starts in a new term. Access grants are also excluded, so that a restore cannot
+bring back revoked ones.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from wire.errors import ConfigError
 from zenmesh.presets import PRESETS
 
 MANIFEST = "MANIFEST"
-ARCHIVED_CONFIG = "config.archived.toml"  # the config.toml of an archive, if the home had one already
+ARCHIVED_CONFIG = "config.archived.toml"  # where the archive's config.toml is saved if the home already has one
 
 _KIND = "home archive"
 _UNPACKED = ".unpacked"  # inside the new home, which may be the only directory of its disk that this user can write
@@ -48,19 +48,23 @@ _LEFT_OUT = re.compile(
 _PART = r"(?!\.\.?(?:/|$))[^/\x00-\x1f\ud800-\udfff]+"
 _SAFE = re.compile(rf"(?!.*: ){_PART}(/{_PART})*")  # relative, without `..`, and fits one line of the manifest
 _AGENTS = "agents/"
-_REMEDY = "use another archive"
+_REMEDY = "use a different archive"
 
 
 def export_home(home: Home, file: Path, *, with_root_key: bool = False) -> list[str]:
-    """Write `home` into the new archive `file` (0600: it holds keys). Returns the names of the files in it.
+    """Export `home` to the new archive `file` (mode 0600, as it contains keys). Return the archived file names.
 
     Raises:
-        HomeInUse: its node runs.
-        ConfigError: there is such a file already, or one in the home has a name that no archive can hold.
-        StoreError: the disk refused.
+        HomeInUse: the node is running.
+        ConfigError: `file` already exists, or the home has a file whose name cannot be archived.
+        StoreError: a disk operation failed.
     """
     if file.exists():
-        raise ConfigError(str(file), "present", "an archive is never overwritten; name another file")
+        raise ConfigError(
+            str(file),
+            "present",
+            "the file already exists, and archives are never overwritten; choose a different name",
+        )
     manifest: dict[str, str] = {}
     with home.lock(), disk_errors(file):
         replace_file(file, _archive(home.path, manifest, with_root_key=with_root_key))
@@ -68,11 +72,11 @@ def export_home(home: Home, file: Path, *, with_root_key: bool = False) -> list[
 
 
 def restore_home(file: Path, path: Path) -> Home:
-    """Make the home `path` from the archive `file`. A config.toml at `path` stays.
+    """Restore the archive `file` to a new home at `path`. An existing config.toml at `path` is kept.
 
     Raises:
-        ConfigError: the archive is unreadable, damaged or no archive of a home; or there is something at `path`.
-        StoreError: the disk refused.
+        ConfigError: the archive is unreadable, damaged or not a home archive, or `path` is not empty.
+        StoreError: a disk operation failed.
     """
     home = Home(path.expanduser().resolve())
     unpacked = Home(home.path / _UNPACKED)
@@ -103,7 +107,7 @@ def _fit_to_config(unpacked: Home, home: Home) -> None:
 
 
 def _move_up(unpacked: Home, home: Home) -> None:
-    """Move the checked files into the home, but for `format`. config.toml goes last, because no retry removes it."""
+    """Move the verified files, except `format`, into the home. config.toml is last, as a retry never removes it."""
     with disk_errors(home.path):
         names = sorted(set(os.listdir(unpacked.path)) - {FILE, LOCK, CONFIG})
         mark_unfinished(home.path, [_UNPACKED, *names])
@@ -125,12 +129,14 @@ def _files_of(directory: Path, within: str = "") -> Iterator[str]:
             yield from _files_of(path, f"{inner}/")
         elif path.is_file() or path.is_symlink():
             if not _SAFE.fullmatch(inner):
-                raise ConfigError(str(path), "not exported", "its name does not fit into an archive; give it another")
+                raise ConfigError(
+                    str(path), "not exported", "its name cannot be stored in an archive; rename the file"
+                )
             yield inner
 
 
 def _is_workspace(path: Path) -> bool:
-    """Return True for the directory of an agent: it holds borrowers' files, and whatever their tasks left."""
+    """Return True for an agent's workspace, which contains borrowers' files and the output of their tasks."""
     return (path.parent / ".private" / "agents" / path.name).is_dir()
 
 
@@ -172,7 +178,7 @@ def _fingerprint(info: tarfile.TarInfo, data: bytes) -> str:
 
 
 def _extract(file: Path, directory: Path) -> None:
-    """Put the files of the archive into `directory`, and check them against its manifest."""
+    """Extract the archive into `directory` and verify the files against its manifest."""
     found: dict[str, str] = {}
     links: dict[Path, str] = {}  # created last, so that no file is written through a link
     manifest: Mapping[str, str] | None = None
@@ -181,7 +187,7 @@ def _extract(file: Path, directory: Path) -> None:
             name, target = member.name, directory / PurePosixPath(member.name)
             is_link = member.issym() and name.startswith(_AGENTS)
             if not (member.isreg() or is_link) or not _SAFE.fullmatch(name) or name in found or manifest is not None:
-                raise _bad(file, f"{name!r} does not belong in the archive of a home")
+                raise _bad(file, f"unexpected entry {name!r} in a home archive")
             content = None if is_link else archive.extractfile(member)
             data = b"" if content is None else content.read()
             if name == MANIFEST:
@@ -199,15 +205,15 @@ def _extract(file: Path, directory: Path) -> None:
         with disk_errors(target):
             target.symlink_to(linked)
     if manifest is None:
-        raise _bad(file, "its end is missing")
+        raise _bad(file, "the archive is truncated")
     for name in sorted(found.keys() | manifest.keys()):
         if found.get(name) != manifest.get(name):
-            raise _bad(file, f"{name!r} in it was changed after the export")
+            raise _bad(file, f"{name!r} was modified after the export")
 
 
 @contextlib.contextmanager
 def _readable(file: Path) -> Iterator[None]:
-    """Turn errors of tarfile and of the disk into a ConfigError that names `file`."""
+    """Convert tarfile and I/O errors to a ConfigError for `file`."""
     try:
         yield
     except FileNotFoundError:

@@ -28,25 +28,28 @@ _SEPARATOR = ": "
 
 def render(kind: str, fields: Mapping[str, str]) -> bytes:
     lines = [_TITLE + kind, *(name + _SEPARATOR + value for name, value in fields.items())]
-    assert all("\n" not in line for line in lines), "one line each"
-    assert not any(_SEPARATOR in name for name in fields), "a name ends at the first separator"
+    assert all("\n" not in line for line in lines), "each field must fit on one line"
+    assert not any(_SEPARATOR in name for name in fields), "a field name must not contain the separator"
     body = "".join(line + "\n" for line in lines).encode()
     return body + f"{_CHECK}{_SEPARATOR}{hashlib.sha256(body).hexdigest()}\n".encode()
 
 
 def parse(kind: str, raw: bytes) -> dict[str, str]:
-    """Return the fields of a file of `kind`. Raises ValueError, whose message quotes no value of the file."""
+    """Parse a file of `kind` and return its fields.
+
+    Raises ValueError, whose message never includes a field's value.
+    """
     try:
         title, *lines = raw.decode().split("\n")
     except UnicodeDecodeError:
-        raise ValueError("it is not text") from None
+        raise ValueError("it is not a text file") from None
     pairs = [line.partition(_SEPARATOR) for line in lines[:-2]]
     fields = {name: value for name, _, value in pairs}
     if title == _TITLE + kind and raw == render(kind, fields):
         return fields
     if title.startswith(_TITLE) and raw == render(title.removeprefix(_TITLE), fields):
-        raise ValueError(f"it is a {title.removeprefix(_TITLE)!r} file, not a {kind!r} file")
-    raise ValueError("its checksum does not match: it was changed or damaged")
+        raise ValueError(f"expected a {kind!r} file, got a {title.removeprefix(_TITLE)!r} file")
+    raise ValueError("checksum mismatch: the file was modified or damaged")
 
 
 def write(path: Path, kind: str, fields: Mapping[str, str]) -> None:
@@ -88,4 +91,4 @@ def to_bytes(text: str) -> bytes:
     try:
         return base64.b64decode(text, validate=True)
     except binascii.Error:
-        raise ValueError("its body is not base64") from None
+        raise ValueError("its data is not valid base64") from None

@@ -1,8 +1,8 @@
-"""config.toml: the node's configuration. It is read once and fully checked before anything starts.
+"""Loads and validates config.toml. The whole file is validated before anything starts.
 
-`FIELDS` lists every field with its check, its default and the comment that `zenmesh init` writes above it.
-`POOL_FIELDS` does the same for an `[[agents]]` table. Each error names the field (or the line), the value and the
-rule.
+`FIELDS` lists every field with its validator, its default and the comment that `zenmesh init` writes above it.
+`POOL_FIELDS` does the same for an `[[agents]]` table. Each error includes the field (or line), the value and the
+violated rule.
 """
 
 from __future__ import annotations
@@ -58,25 +58,25 @@ DEFAULT_PORT = 4150
 DEFAULT_LISTEN = (f"/ip4/0.0.0.0/tcp/{DEFAULT_PORT}", f"/ip6/::/tcp/{DEFAULT_PORT}")
 MAX_ADDRESSES = 16
 MIB = 1024 * 1024
-MAX_AGENTS = 1000  # of one type
-MAX_TYPE = 56  # characters; the agents are called TYPE-NUMBER
-MAX_COST = 1_000_000  # units an hour
+MAX_AGENTS = 1000  # per agent type
+MAX_TYPE = 56  # characters; agents are named TYPE-NUMBER
+MAX_COST = 1_000_000  # units per hour
 MAX_ABOUT = 200  # characters
 ANY_SWARM = "*"
 ASK = "ask"  # the voting rule that leaves the vote to the operator or the hook
 CHOICES: dict[str, Choice | None] = {**{choice.name.lower(): choice for choice in Choice}, ASK: None}
 
 _LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
-_LABEL_RULE = "1 to 64 of a-z A-Z 0-9 . _ -, beginning with a letter or digit"
+_LABEL_RULE = "expected 1 to 64 characters from a-z A-Z 0-9 . _ -, starting with a letter or digit"
 MAX_PROJECT = 128  # bytes of UTF-8; the name must fit into an mDNS entry
-_PROJECT_RULE = f"letters, digits and . _ - with a letter or digit first, at most {MAX_PROJECT} bytes"
+_PROJECT_RULE = f"expected letters, digits and . _ -, starting with a letter or digit, at most {MAX_PROJECT} bytes"
 
-# These are written as comments until they are set: older versions refuse them.
+# These fields are written as comments unless they are set, because older versions reject them.
 _NEWER = (
     *("gossip_writes", "relays", "map_port", "notify", "blocked", "price_table", "limits.chunk_cache_mib"),
     *("secret_file", "expect", "seed_hosts", "federation"),
 )
-_SHOWN = 80  # characters of a line that is wrong
+_SHOWN = 80  # characters of an invalid line to include in the error
 _VARIABLE = re.compile(r"(?!ZENMESH_)[A-Za-z_][A-Za-z0-9_]*")
 _PATH = re.compile(r"~?/[^\0]*")
 _EFFORT = re.compile(r"[a-z][a-z0-9_-]{0,15}")
@@ -89,18 +89,18 @@ _HOST = re.compile(r"(?:[A-Za-z0-9_][A-Za-z0-9._-]*|\[(?P<ip6>[0-9A-Fa-f:.]+)\])
 
 # `zenmesh init` writes this example at the end of the file.
 _EXAMPLE = """\
-# Agents that work here, for this swarm and for others: one table for each type (see docs/guides/agents.md).
+# Agent pools that run on this node, for this swarm and for others: one table per type (see docs/guides/agents.md).
 #
 # [[agents]]
-# type = "echo"        # what others ask for
-# command = ["cat"]    # the task's input is its standard input, its output is the result
-# count = 2            # so many work at once
+# type = "echo"        # the name that borrowers request
+# command = ["cat"]    # reads the task's input from stdin and writes the result to stdout
+# count = 2            # how many run concurrently
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """The `[limits]` table: limits on links, on links of non-members, on the journal and on the task archive."""
+    """The `[limits]` table: limits on connections, non-member connections, the journal and the task archive."""
 
     max_links: int = 256
     max_strangers: int = 16
@@ -112,7 +112,7 @@ class Limits:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Hook:
-    """The voting hook: a program, with its arguments, that decides where the rules say `ask`. Empty means none."""
+    """The voting hook: a command that decides votes for which the rule is `ask`. An empty `program` disables it."""
 
     program: tuple[str, ...] = ()
     timeout_s: int = 30
@@ -120,7 +120,10 @@ class Hook:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Config:
-    """A checked configuration. `metrics` is None or (host, port); `bootstrap` addresses carry their /p2p/ part."""
+    """A validated configuration.
+
+    `metrics` is None or (host, port). `bootstrap` addresses include their /p2p/ part.
+    """
 
     swarm: str
     project: str
@@ -138,7 +141,7 @@ class Config:
     agents: tuple[Pool, ...] = ()
     relays: tuple[str, ...] = field(default=(), repr=False)  # with their tokens
     map_port: bool = False
-    notify: tuple[str, ...] = field(default=(), repr=False)  # it may hold a token
+    notify: tuple[str, ...] = field(default=(), repr=False)  # it may contain a token
     blocked: tuple[str, ...] = ()
     price_table: str = ""
     secret_file: str = ""
@@ -182,7 +185,7 @@ def _project_name(value: object) -> str:
 def _member(kind: type[StrEnum]) -> Callable[[object], StrEnum]:
     def check(value: object) -> StrEnum:
         if value not in list(kind):
-            raise ValueError("one of " + ", ".join(kind))
+            raise ValueError("expected one of: " + ", ".join(kind))
         return kind(str(value))
 
     return check
@@ -190,14 +193,14 @@ def _member(kind: type[StrEnum]) -> Callable[[object], StrEnum]:
 
 def _switch(value: object) -> bool:
     if not isinstance(value, bool):
-        raise ValueError("true or false")
+        raise ValueError("expected true or false")
     return value
 
 
 def _number(low: int, high: int, unit: int = 1) -> Callable[[object], int]:
     def check(value: object) -> int:
         if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
-            raise ValueError(f"a whole number from {low} to {high}")
+            raise ValueError(f"expected an integer from {low} to {high}")
         return value * unit
 
     return check
@@ -205,18 +208,18 @@ def _number(low: int, high: int, unit: int = 1) -> Callable[[object], int]:
 
 def _texts(value: object, most: int, what: str) -> list[str]:
     if not isinstance(value, list | tuple) or not all(isinstance(item, str) for item in value) or len(value) > most:
-        raise ValueError(f"a list of at most {most} {what}")
+        raise ValueError(f"expected a list of at most {most} {what}")
     return list(value)
 
 
 def _agent_type(value: object) -> str:
     if not isinstance(value, str) or not is_name(value) or len(value) > MAX_TYPE:
-        raise ValueError(f"1 to {MAX_TYPE} of a-z 0-9 . _ -, beginning with a letter or digit")
+        raise ValueError(f"expected 1 to {MAX_TYPE} characters from a-z 0-9 . _ -, starting with a letter or digit")
     return value
 
 
 def _each(most: int, what: str, fits: Callable[[str], object], rule: str) -> Callable[[object], tuple[str, ...]]:
-    """Return a validator for a list of at most `most` strings. `rule` is the error for one that `fits` refuses."""
+    """Return a validator for a list of at most `most` strings. `rule` is the error for an item that fails `fits`."""
 
     def check(value: object) -> tuple[str, ...]:
         texts = _texts(value, most, what)
@@ -229,31 +232,31 @@ def _each(most: int, what: str, fits: Callable[[str], object], rule: str) -> Cal
 
 
 _names = _each(64, "names", _LABEL.fullmatch, _LABEL_RULE)
-_models = _each(64, "names of models", _MODEL.fullmatch, "the name of a model, as its server spells it")
-_efforts = _each(8, "efforts", _EFFORT.fullmatch, "an effort, such as low or high")
-_paths = _each(64, "paths", _PATH.fullmatch, "an absolute path, or one that begins with ~/")
+_models = _each(64, "model names", _MODEL.fullmatch, "expected a model name, as used by the model server")
+_efforts = _each(8, "efforts", _EFFORT.fullmatch, "expected an effort level, such as low or high")
+_paths = _each(64, "paths", _PATH.fullmatch, "expected an absolute path, or one that starts with ~/")
 _variables = _each(
     64,
-    "names of environment variables",
+    "environment variable names",
     _VARIABLE.fullmatch,
-    "a name such as OPENAI_API_KEY; ZENMESH_… are the node's own",
+    "expected a name such as OPENAI_API_KEY; ZENMESH_* variables are reserved",
 )
 _swarms = _each(
     256,
-    'names of swarms, or ["*"] for every member',
+    'swarm names, or ["*"] for all members',
     lambda name: name == ANY_SWARM or is_name(name),
-    f'"{ANY_SWARM}", or a name: {NAME_RULE}',
+    f'expected "{ANY_SWARM}" or a swarm name: {NAME_RULE}',
 )
 
 
 def _listen(value: object) -> tuple[str, ...]:
     texts = _texts(value, MAX_ADDRESSES, "multiaddrs")
     if not texts:
-        raise ValueError("at least one multiaddr")
+        raise ValueError("expected at least one multiaddr")
     for text in texts:
         address = _typed(text)
         if address.family not in ("ip4", "ip6") or address.peer is not None:
-            raise ValueError(f"{text!r}: listen on an IP address and a port, such as {DEFAULT_LISTEN[0]}")
+            raise ValueError(f"{text!r}: expected an IP address and a port, such as {DEFAULT_LISTEN[0]}")
     return tuple(texts)
 
 
@@ -262,9 +265,11 @@ def _announce(value: object) -> tuple[str, ...]:
     for text in texts:
         address = _typed(text)
         if not address.port or address.peer is not None:
-            raise ValueError(f"{text!r}: announce a host and the port that reaches this node, without /p2p/")
+            raise ValueError(f"{text!r}: expected the host and port at which this node is reachable, without /p2p/")
         if address.family in ("ip4", "ip6") and ip_address(address.host).is_unspecified:
-            raise ValueError(f"{text!r}: that is every address of a machine, and others would dial themselves")
+            raise ValueError(
+                f"{text!r}: a wildcard address cannot be announced, because peers would connect to themselves"
+            )
     return tuple(texts)
 
 
@@ -273,23 +278,23 @@ def _bootstrap(value: object) -> tuple[str, ...]:
     for text in texts:
         address = _typed(text)
         if address.family != "dnsaddr" and not (address.port and address.peer):
-            raise ValueError(f"{text!r}: a bootstrap address has a port and ends with /p2p/PEER_ID")
+            raise ValueError(f"{text!r}: a bootstrap address must include a port and end with /p2p/PEER_ID")
     return tuple(texts)
 
 
 def seed_host(text: str) -> str:
-    """Return the multiaddr of HOST, HOST:PORT, [IPV6]:PORT, or a multiaddr without a peer id. Raises ValueError."""
+    """Convert HOST, HOST:PORT, [IPV6]:PORT or a multiaddr without a peer ID to a multiaddr. Raises ValueError."""
     multiaddr = text
     if not text.startswith("/"):
         found = _HOST.fullmatch(f"[{text}]" if text.count(":") > 1 and "[" not in text else text)
         if found is None:
-            raise ValueError(f"{text!r}: HOST or HOST:PORT, such as seed.example.org")
+            raise ValueError(f"{text!r}: expected HOST or HOST:PORT, such as seed.example.org")
         host = found["ip6"] or text.partition(":")[0]
         family = "ip4" if re.fullmatch(r"[0-9.]+", host) else "dns"
         multiaddr = f"/{'ip6' if found['ip6'] else family}/{host}/tcp/{found['port'] or DEFAULT_PORT}"
     address = _typed(multiaddr)
     if not address.port or address.peer is not None:
-        raise ValueError(f"{text!r}: a seed host has a port, and no /p2p/")
+        raise ValueError(f"{text!r}: a seed host must include a port and must not include /p2p/")
     return address.address
 
 
@@ -298,7 +303,7 @@ def _seed_hosts(value: object) -> tuple[str, ...]:
 
 
 def _relays(value: object) -> tuple[str, ...]:
-    relays = [parse_relay(text) for text in _texts(value, MAX_RELAYS, "addresses of relays")]
+    relays = [parse_relay(text) for text in _texts(value, MAX_RELAYS, "relay addresses")]
     for relay in relays:
         _typed(relay.address)
     return tuple(relay.text for relay in relays)
@@ -313,29 +318,31 @@ def _typed(text: str) -> TypedAddress:
 
 def _choice(value: object) -> Choice | None:
     if not isinstance(value, str) or value not in CHOICES:
-        raise ValueError("one of " + ", ".join(CHOICES))
+        raise ValueError("expected one of: " + ", ".join(CHOICES))
     return CHOICES[value]
 
 
 def _rules(value: object) -> dict[str, Choice | None]:
     if not isinstance(value, dict):
-        raise ValueError('a table of actions and choices, such as { set_priority = "approve", expel = "ask" }')
+        raise ValueError(
+            'expected a table that maps actions to choices, such as { set_priority = "approve", expel = "ask" }'
+        )
     for action in value:
         try:
             from_full_name(action)
         except UsageError as error:
             near = difflib.get_close_matches(action, ACTIONS, n=1)
-            raise ValueError(f"no action is called {action!r}; did you mean {near[0]}?" if near else error) from None
+            raise ValueError(f"unknown action {action!r}; did you mean {near[0]}?" if near else error) from None
     try:
         return {action: _choice(choice) for action, choice in value.items()}
     except ValueError as error:
-        raise ValueError(f"the choice of each action is {error}") from None
+        raise ValueError(f"invalid choice for an action, {error}") from None
 
 
 def _program(value: object) -> tuple[str, ...]:
-    words = _texts(value, 64, "words: a program and its arguments")
+    words = _texts(value, 64, "strings: a program and its arguments")
     if (words and not words[0]) or any("\0" in word for word in words):
-        raise ValueError("the first word is a program: an absolute path, or a name on the PATH")
+        raise ValueError("the first item must be a program: an absolute path or a command on the PATH")
     return tuple(words)
 
 
@@ -344,20 +351,20 @@ def _metrics(value: object) -> tuple[str, int] | None:
         return None
     host, colon, port = value.rpartition(":") if isinstance(value, str) else ("", "", "")
     if not (host and colon and port.isascii() and port.isdigit() and int(port) <= 0xFFFF):
-        raise ValueError('HOST:PORT such as 127.0.0.1:9150, or "" for none')
+        raise ValueError('expected HOST:PORT, such as 127.0.0.1:9150, or "" to disable')
     return host.removeprefix("[").removesuffix("]"), int(port)
 
 
 def _command(value: object) -> tuple[str, ...]:
     words = _program(value)
     if not words:
-        raise ValueError('a program and its arguments, such as ["python3", "/srv/agents/index.py"]')
+        raise ValueError('expected a program and its arguments, such as ["python3", "/srv/agents/index.py"]')
     return words
 
 
 def _cost(value: object) -> int:
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= MAX_COST:
-        raise ValueError(f"a number from 0 to {MAX_COST}, in steps of 0.001")
+        raise ValueError(f"expected a number from 0 to {MAX_COST}, in steps of 0.001")
     return round(value * 1000)
 
 
@@ -377,7 +384,7 @@ def _optional(check: Callable[[list[str]], object], what: str) -> Callable[[obje
 def _one_of(names: Iterable[str]) -> Callable[[object], str]:
     def check(value: object) -> str:
         if value not in ("", *names):
-            raise ValueError("one of " + ", ".join(names))
+            raise ValueError("expected one of: " + ", ".join(names))
         return str(value)
 
     return check
@@ -388,7 +395,8 @@ def _model_url(value: object) -> str:
         return ""
     if not isinstance(value, str) or not (found := _MODEL_URL.fullmatch(value)):
         raise ValueError(
-            "an address such as http://127.0.0.1:11434, without a key; only api-version may be its query"
+            "expected a URL such as http://127.0.0.1:11434, without an API key; api-version is the only query"
+            " parameter allowed"
         )
     _hosts([found["host"]])
     return value
@@ -396,7 +404,7 @@ def _model_url(value: object) -> str:
 
 def _dollars(value: object) -> float:
     if isinstance(value, bool) or not isinstance(value, int | float) or not (value == 0 or 0.0001 <= value <= 1e6):
-        raise ValueError("dollars from 0.0001 to 1000000, or 0 for no limit")
+        raise ValueError("expected a dollar amount from 0.0001 to 1000000, or 0 for no limit")
     return value
 
 
@@ -408,9 +416,9 @@ def _headers(value: object) -> tuple[str, ...]:
     headers = _texts(value, 16, "headers")
     for header in headers:
         if not _HEADER.fullmatch(header):
-            raise ValueError('a name, a colon and a value, such as "anthropic-workspace-id: wrkspc_01"')
+            raise ValueError('expected "name: value", such as "anthropic-workspace-id: wrkspc_01"')
         if _OWN_HEADER.match(header):
-            raise ValueError(f"the gateway sets {header.partition(':')[0]} itself")
+            raise ValueError(f"the {header.partition(':')[0]} header is set by the gateway and cannot be overridden")
     return tuple(headers)
 
 
@@ -419,7 +427,7 @@ def _hosts(value: object) -> tuple[str, ...]:
     for host in hosts:
         found = _HOST.fullmatch(host)
         if found is None or not 0 < int(found["port"] or 1) <= 0xFFFF:
-            raise ValueError(f"{host!r}: HOST or HOST:PORT, such as packages.example.org")
+            raise ValueError(f"{host!r}: expected HOST or HOST:PORT, such as packages.example.org")
         if found["ip6"]:
             IPv6Address(found["ip6"])
     return tuple(hosts)
@@ -430,9 +438,9 @@ def _indexes(value: object) -> tuple[str, ...]:
     kinds = [index.partition("=")[0] for index in indexes]
     for kind, index in zip(kinds, indexes, strict=True):
         if kind not in INDEXES or kinds.count(kind) > 1:
-            raise ValueError("KIND=URL, with each of these kinds at most once: " + ", ".join(INDEXES))
+            raise ValueError("expected KIND=URL, using each of these kinds at most once: " + ", ".join(INDEXES))
         if not _INDEX.fullmatch(index):
-            raise ValueError(f"an address such as {kind}=https://packages.example.org/path, without a password")
+            raise ValueError(f"expected a URL without a password, such as {kind}=https://packages.example.org/path")
         _hosts([index_host(index)])
     return tuple(indexes)
 
@@ -449,7 +457,7 @@ def _images(value: object) -> tuple[str, ...]:
 
 def _schedule(value: object) -> str:
     if not isinstance(value, str):
-        raise ValueError('days and hours, such as "Mon-Fri 19:00-07:00"')
+        raise ValueError('expected days and hours, such as "Mon-Fri 19:00-07:00"')
     if value:
         parse_schedule(value)
     return value
@@ -457,28 +465,28 @@ def _schedule(value: object) -> str:
 
 def _about(value: object) -> str:
     if not isinstance(value, str) or len(value) > MAX_ABOUT or len(f"{value}.".splitlines()) > 1:
-        raise ValueError(f"one line of at most {MAX_ABOUT} characters")
+        raise ValueError(f"expected a single line of at most {MAX_ABOUT} characters")
     if any(unicodedata.category(letter) in ("Cc", "Cs") for letter in value):
-        raise ValueError("text without control characters")
+        raise ValueError("must not contain control characters")
     return value
 
 
 def _offered_name(value: object) -> str:
     if not isinstance(value, str) or not re.fullmatch(f"[{LETTERS}]{{0,{MAX_NAME}}}", value):
-        raise ValueError(f"up to {MAX_NAME} letters, digits, dots, dashes and underscores")
+        raise ValueError(f"expected at most {MAX_NAME} letters, digits, dots, dashes and underscores")
     return value
 
 
 def _branch(value: object) -> str:
     if not isinstance(value, str) or not re.fullmatch(r"(?!-)[^\x00-\x20\x7f~^:?*\[\\]{0,250}", value):
-        raise ValueError("the name of a branch, such as main or origin/main")
+        raise ValueError("expected a branch name, such as main or origin/main")
     return value
 
 
 def _ray_address(value: object) -> str:
     found = _HOST.fullmatch(value.removeprefix("ray://")) if isinstance(value, str) else None
     if value not in ("", "auto") and not (found and 0 < int(found["port"] or 0) <= 0xFFFF):
-        raise ValueError('"auto", "HOST:PORT" or "ray://HOST:PORT"')
+        raise ValueError('expected "auto", "HOST:PORT" or "ray://HOST:PORT"')
     return str(value)
 
 
@@ -489,86 +497,150 @@ def _processors(value: object) -> float:
         and (0.001 <= value < 1 or value in range(1025))
     ):
         return value
-    raise ValueError("a whole number up to 1024, or a share of one, such as 0.25")
+    raise ValueError("expected an integer up to 1024, or a fraction below 1, such as 0.25")
 
 
 POOL_FIELDS: dict[str, _Field] = {
-    "type": _Field(_agent_type, None, "The name that borrowers ask for."),
-    "preset": _Field(_one_of(PRESETS), "", "A known coding agent. It sets command, mode and model_api."),
+    "type": _Field(_agent_type, None, "The agent type that borrowers request."),
+    "preset": _Field(_one_of(PRESETS), "", "A supported coding agent. Sets command, mode and model_api."),
     "command": _Field(_command, None, "The program and its arguments."),
-    "count": _Field(_number(1, MAX_AGENTS), 1, "Agents that work at once."),
+    "count": _Field(_number(1, MAX_AGENTS), 1, "The number of agents that run concurrently."),
     "mode": _Field(
-        _member(Mode), "once", "once: a plain program. lines: a resident one, in JSON lines. acp: a coding agent."
+        _member(Mode),
+        "once",
+        "once: one process per task. lines: a long-running process that uses JSON lines. acp: a coding agent.",
     ),
-    "cost": _Field(_cost, 0, "Resource units for an hour of one agent."),
-    "tags": _Field(_names, [], "Tags that borrowers see."),
-    "max_duration_s": _Field(_number(1, 366 * 24 * 3600), 2 * 3600, "The time limit of one task."),
-    "memory_mib": _Field(_number(0, 2**30), 0, "Memory of an agent with all that it starts; 0: no limit."),
-    "standby": _Field(_number(0, MAX_AGENTS), 0, "Spare processes that start in advance (lines)."),
+    "cost": _Field(_cost, 0, "The cost of one agent, in resource units per hour."),
+    "tags": _Field(_names, [], "Tags shown to borrowers."),
+    "max_duration_s": _Field(_number(1, 366 * 24 * 3600), 2 * 3600, "The time limit for one task, in seconds."),
+    "memory_mib": _Field(
+        _number(0, 2**30), 0, "The memory limit for an agent and its child processes, in MiB; 0 for no limit."
+    ),
+    "standby": _Field(
+        _number(0, MAX_AGENTS), 0, "The number of spare processes to start in advance (mode lines only)."
+    ),
     "lend_to": _Field(
-        _swarms, [ANY_SWARM], 'Swarms that may borrow them; "*" is every member, [] keeps them at home.'
+        _swarms, [ANY_SWARM], 'The swarms that may borrow these agents; "*" for all members, [] for local use only.'
     ),
     "runs_code": _Field(
-        _switch, False, "It executes what a borrower sends: lent in a sandbox, to swarms named above."
+        _switch,
+        False,
+        "Whether the agent executes borrowers' code. If so, it is only lent in a sandbox, to named swarms.",
     ),
-    "readable": _Field(_paths, [], "Paths that its sandbox shows, such as where its tools are."),
-    "tools": _Field(_paths, [], "Programs outside of the system that its sandbox shows, with what they need."),
-    "environment": _Field(_variables, [], "Variables of the node's environment that it gets, such as an API key's."),
-    "closed": _Field(_switch, False, "Its sandbox shows none of your files, and has no network."),
-    "knows": _Field(_optional(_paths, "a path"), "", "A git repository of yours. It gets a read-only copy."),
-    "about": _Field(_about, "", "What its agents are for. Borrowers read it."),
+    "readable": _Field(_paths, [], "Paths to make readable in the sandbox, such as tool directories."),
+    "tools": _Field(
+        _paths,
+        [],
+        "Programs outside the system directories to make available in the sandbox, with their dependencies.",
+    ),
+    "environment": _Field(
+        _variables, [], "Environment variables to pass from the node to the agent, such as an API key."
+    ),
+    "closed": _Field(_switch, False, "Run in a closed sandbox, with no access to your files or the network."),
+    "knows": _Field(
+        _optional(_paths, "expected a path"), "", "A local git repository. The agent receives a read-only copy."
+    ),
+    "about": _Field(_about, "", "A description of the agents, shown to borrowers."),
     "works_on": _Field(
-        _optional(_paths, "a path"), "", "A git repository of yours. You review its changes to a copy."
+        _optional(_paths, "expected a path"),
+        "",
+        "A local git repository. The agent edits a copy, and you review its changes.",
     ),
-    "base": _Field(_branch, "", "The branch that works_on or follow uses. Default: the main branch."),
-    "follow": _Field(_switch, False, "Fetch that branch from its remote each minute, and start from there."),
-    "project": _Field(_offered_name, "", "The name of works_on or knows for borrowers. Default: its directory's."),
-    "review_days": _Field(_number(1, 366), REVIEW_DAYS, "How long a change waits for your review."),
-    "notify": _Field(_program, [], "A program that gets each new review as JSON on its input."),
-    "move_to": _Field(lambda value: None if value is None else _swarms(value), None, "Where its work may move."),
-    "key_file": _Field(_optional(_paths, "a path"), "", "The file with the API key that the gateway adds."),
-    "key_env": _Field(_optional(_variables, "the name of a variable"), "", "Or the node's variable with the key."),
-    "model_api": _Field(_one_of(APIS), "", "The API of its model."),
-    "model_url": _Field(_model_url, "", "The model server, if it is not the vendor's."),
-    "models": _Field(_models, [], "The models that it may use, its default first; []: all."),
-    "efforts": _Field(_efforts, [], "The efforts that a task may choose, the default first; []: all."),
-    "model_headers": _Field(_headers, [], 'Headers for the model server, each as "name: value".'),
+    "base": _Field(_branch, "", "The branch used by works_on or follow. Default: the main branch."),
+    "follow": _Field(
+        _switch, False, "Fetch the base branch from its remote every minute, and start tasks from the fetched commit."
+    ),
+    "project": _Field(
+        _offered_name, "", "The project name shown to borrowers for works_on or knows. Default: the directory name."
+    ),
+    "review_days": _Field(_number(1, 366), REVIEW_DAYS, "The number of days that a change waits for your review."),
+    "notify": _Field(_program, [], "A command to run for each new review. It receives the review as JSON on stdin."),
+    "move_to": _Field(
+        lambda value: None if value is None else _swarms(value),
+        None,
+        "The swarms to which this pool's tasks may be migrated.",
+    ),
+    "key_file": _Field(
+        _optional(_paths, "expected a path"),
+        "",
+        "The file containing the API key that the gateway adds to model requests.",
+    ),
+    "key_env": _Field(
+        _optional(_variables, "expected an environment variable name"),
+        "",
+        "The node's environment variable containing the API key, as an alternative to key_file.",
+    ),
+    "model_api": _Field(_one_of(APIS), "", "The API that the model server implements."),
+    "model_url": _Field(_model_url, "", "The model server's URL. Default: the vendor's server."),
+    "models": _Field(_models, [], "The allowed models, with the default first; [] allows all."),
+    "efforts": _Field(_efforts, [], "The allowed effort levels, with the default first; [] allows all."),
+    "model_headers": _Field(_headers, [], 'Extra headers to send to the model server, each as "name: value".'),
     "context_window": _Field(
-        _number(0, 10**8), 0, "The context window of its models, in tokens; 0: the agent's default."
+        _number(0, 10**8), 0, "The models' context window, in tokens; 0 uses the agent's default."
     ),
-    "vendor_tools": _Field(_switch, False, "Allow tools that run at the vendor, such as web search."),
-    "allow_hosts": _Field(_hosts, [], "Hosts that it may reach through the gateway, such as package registries."),
-    "indexes": _Field(_indexes, [], 'Package indexes of your own, each as "KIND=URL". Their hosts are allowed.'),
-    "index_tokens": _Field(_index_tokens, [], 'Tokens that the gateway adds for reading, each as "KIND=URL,FILE".'),
-    "images": _Field(_images, [], 'Registries or images that a project may run on, such as "ghcr.io/acme".'),
-    "images_mib": _Field(_number(1, 2**30), IMAGES_MIB, "Disk for all images of this node."),
-    "tokens_per_day": _Field(_number(0, 10**15), TOKENS_PER_DAY, "Tokens for each borrower; 0: no limit."),
-    "usd_per_day": _Field(_dollars, 0, "Dollars for each borrower; 0: no limit. It replaces the default of tokens."),
+    "vendor_tools": _Field(_switch, False, "Allow tools that run on the vendor's servers, such as web search."),
+    "allow_hosts": _Field(
+        _hosts, [], "Hosts that the agent may reach through the gateway, such as package registries."
+    ),
+    "indexes": _Field(
+        _indexes, [], 'Custom package indexes, each as "KIND=URL". Their hosts are allowed automatically.'
+    ),
+    "index_tokens": _Field(
+        _index_tokens, [], 'Index tokens that the gateway adds to read requests, each as "KIND=URL,FILE".'
+    ),
+    "images": _Field(_images, [], 'Container registries or images that projects may use, such as "ghcr.io/acme".'),
+    "images_mib": _Field(_number(1, 2**30), IMAGES_MIB, "The disk space for all images on this node, in MiB."),
+    "tokens_per_day": _Field(
+        _number(0, 10**15), TOKENS_PER_DAY, "The daily token quota per borrower; 0 for no limit."
+    ),
+    "usd_per_day": _Field(
+        _dollars,
+        0,
+        "The daily dollar quota per borrower; 0 for no limit. Setting it disables the default token quota.",
+    ),
     "unpriced_quota": _Field(
-        _number(0, 10**15), 0, "Beside usd_per_day: tokens of models without a price; 0: they are refused."
+        _number(0, 10**15),
+        0,
+        "With usd_per_day, the token quota for models with no known price; 0 rejects such models.",
     ),
-    "prices": _Field(_prices, [], 'Dollars for a million tokens: "MODEL=INPUT,OUTPUT[,CACHE_READ[,CACHE_WRITE]]".'),
-    "premium_tiers": _Field(_switch, False, "Let requests choose the vendor's faster, more expensive tiers."),
-    "available": _Field(_schedule, "", 'When others may borrow it, such as "Mon-Fri 19:00-07:00".'),
-    "max_processes": _Field(_number(0, 2**22), 0, "Processes of one agent; 0: no limit."),
-    "disk_mib": _Field(_number(0, 2**30), 0, "Files of one agent; 0: no limit."),
-    "keep_mib": _Field(_number(1, 2**30), KEEP_MIB, "Workspaces and histories that each borrower may leave."),
-    "warm_s": _Field(_number(0, 24 * 3600), WARM_S, "Seconds that a coding agent waits for the next turn."),
-    "engine": _Field(_member(Engine), "local", "local: on this machine. ray: on a Ray cluster."),
+    "prices": _Field(
+        _prices, [], 'Prices in dollars per million tokens: "MODEL=INPUT,OUTPUT[,CACHE_READ[,CACHE_WRITE]]".'
+    ),
+    "premium_tiers": _Field(
+        _switch, False, "Allow requests to use the vendor's faster, more expensive service tiers."
+    ),
+    "available": _Field(
+        _schedule, "", 'The times when others may borrow these agents, such as "Mon-Fri 19:00-07:00".'
+    ),
+    "max_processes": _Field(_number(0, 2**22), 0, "The maximum number of processes per agent; 0 for no limit."),
+    "disk_mib": _Field(_number(0, 2**30), 0, "The disk space per agent, in MiB; 0 for no limit."),
+    "keep_mib": _Field(
+        _number(1, 2**30), KEEP_MIB, "The disk space for each borrower's saved workspaces and histories, in MiB."
+    ),
+    "warm_s": _Field(
+        _number(0, 24 * 3600),
+        WARM_S,
+        "How long a coding agent keeps running while waiting for the next turn, in seconds.",
+    ),
+    "engine": _Field(
+        _member(Engine), "local", "Where the agents run. local: on this machine. ray: on a Ray cluster."
+    ),
     "address": _Field(_ray_address, "", "The address of the Ray cluster."),
-    "cpus": _Field(_processors, 1, "CPUs that Ray reserves for one agent."),
-    "gpus": _Field(_processors, 0, "GPUs that Ray reserves for one agent."),
+    "cpus": _Field(_processors, 1, "The number of CPUs that Ray reserves per agent."),
+    "gpus": _Field(_processors, 0, "The number of GPUs that Ray reserves per agent."),
 }
 
 
 def _pools(value: object) -> tuple[Pool, ...]:
-    """Check the `[[agents]]` tables, and return their pools. A ConfigError names the pool and its field."""
+    """Validate the `[[agents]]` tables and return their pools. A ConfigError identifies the pool and the field."""
     if not isinstance(value, list | tuple) or not all(isinstance(table, dict) for table in value):
-        raise ValueError("one [[agents]] table for each type of agent")
+        raise ValueError("expected one [[agents]] table per agent type")
     pools = [_pool(table, number) for number, table in enumerate(value, 1)]
     for number, pool in enumerate(pools):
         if pool.type in [other.type for other in pools[:number]]:
-            raise ConfigError("agents.type", pool.type, "two [[agents]] tables have this type; raise `count` in one")
+            raise ConfigError(
+                "agents.type", pool.type, "duplicate type in two [[agents]] tables; keep one and increase its `count`"
+            )
     return tuple(pools)
 
 
@@ -604,7 +676,8 @@ def _implied(table: Mapping[str, object]) -> dict[str, object]:
         implied |= {"command": list(preset.command), "mode": "acp", "model_api": next(iter(preset.apis))}
     elif table.get("model_url"):
         vendors = [name for name, api in APIS.items() if str(table["model_url"]).removesuffix("/v1") == api.url]
-        implied["model_api"] = vendors[0] if vendors else "openai"  # what Ollama, vLLM and llama.cpp speak
+        # The API that Ollama, vLLM and llama.cpp implement.
+        implied["model_api"] = vendors[0] if vendors else "openai"
     if "usd_per_day" in table:
         implied["tokens_per_day"] = 0
     given = {**implied, **table}
@@ -626,152 +699,196 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
     if pool.standby and (pool.mode is not Mode.LINES or pool.runs_code):
         yield (
             "standby",
-            'only agents with mode = "lines" can have standbys, and only if they do not execute what others send',
+            'requires mode = "lines" and cannot be used with runs_code',
         )
     if pool.engine is Engine.RAY and not pool.address:
-        yield "address", 'name the Ray cluster: "auto", "HOST:PORT" or "ray://HOST:PORT"'
+        yield "address", 'engine = "ray" requires a cluster address: "auto", "HOST:PORT" or "ray://HOST:PORT"'
     if pool.engine is Engine.RAY and pool.standby:
-        yield "standby", "agents on Ray cannot have standbys"
+        yield "standby", 'cannot be used with engine = "ray"'
     for name in ("address", "cpus", "gpus"):
         if pool.engine is not Engine.RAY and getattr(pool, name) != POOL_FIELDS[name].default:
-            yield name, 'it needs engine = "ray"'
+            yield name, 'requires engine = "ray"'
     for name in ("review_days", "notify"):
         if not pool.works_on and getattr(pool, name) not in (POOL_FIELDS[name].default, ()):
-            yield name, "it needs works_on, a repository of yours"
+            yield name, "requires works_on to be set to a repository"
     for name in ("project", "follow"):
         if getattr(pool, name) and not (pool.works_on or pool.knows):
-            yield name, "it needs works_on or knows, a repository of yours"
+            yield name, "requires works_on or knows to be set to a repository"
     if pool.base and not (pool.works_on or pool.follow):
-        yield "base", "it needs works_on, a repository of yours, or knows with follow"
+        yield "base", "requires either works_on, or both knows and follow"
     if pool.index_tokens and pool.engine is Engine.RAY:
-        yield "index_tokens", "agents on Ray cannot use a token for an index"
+        yield "index_tokens", 'cannot be used with engine = "ray"'
     if pool.works_on and pool.engine is Engine.RAY:
-        yield "works_on", "agents on Ray cannot work on a repository of yours"
+        yield "works_on", 'cannot be used with engine = "ray"'
     if pool.works_on and pool.mode is Mode.LINES and not pool.runs_code:
-        yield "works_on", 'a process that serves several tasks cannot work on your repository: use mode = "once"'
+        yield "works_on", 'cannot be used with a process that serves several tasks: use mode = "once"'
     if pool.works_on and pool.move_to:
-        yield "move_to", "work on your own repository never moves to another swarm"
+        yield "move_to", "cannot be used with works_on: tasks on your repository are never migrated to another swarm"
     if pool.standby and confined:
-        yield "standby", "agents with a model, allow_hosts or knows cannot have standbys"
+        yield "standby", "cannot be used with a model, allow_hosts or knows"
     if (pool.runs_code or pool.mode is Mode.ACP) and ANY_SWARM in pool.lend_to:
-        yield "lend_to", "agents that execute what a borrower sends are lent to swarms that you name, never to all"
+        yield "lend_to", 'agents that execute code from borrowers cannot be lent to "*": list the swarms by name'
     if confined and not pool.closed:
-        yield "closed", "coding agents, and agents with a model, allow_hosts, knows or works_on, are always closed"
+        yield "closed", "must be true for coding agents and for agents with a model, allow_hosts, knows or works_on"
     if pool.images and not (pool.closed and pool.runs_commands and pool.engine is Engine.LOCAL):
-        yield "images", "an image needs a closed sandbox on this machine, and a coding agent or runs_code"
-    if ANY in pool.images and pool.lend_to:  # a borrower could have skopeo call any host of the LAN
-        yield "images", 'name each registry, such as "docker.io": only agents that are lent to nobody may have "*"'
+        yield "images", "requires a closed sandbox on this machine, and either a coding agent or runs_code"
+    if ANY in pool.images and pool.lend_to:  # a borrower could make skopeo connect to any host on the LAN
+        yield "images", '"*" is only allowed for agents that are not lent: list each registry, such as "docker.io"'
     if pool.key_file and pool.key_env:
-        yield "key_env", "name either a key file or a variable, not both"
+        yield "key_env", "cannot be used with key_file"
     if pool.key_env in pool.environment:
-        yield "environment", f"{pool.key_env} holds the key, which only the gateway may see"
+        yield "environment", f"{pool.key_env} contains the API key, which only the gateway may access"
     if not pool.model_api and (pool.key_file or pool.key_env or pool.models or pool.model_url or pool.model_headers):
-        yield "model_api", "name the API of the model: " + ", ".join(APIS)
+        yield "model_api", "the other model settings require it to be one of: " + ", ".join(APIS)
     if pool.model_api and not (pool.key_file or pool.key_env or pool.model_url):
-        yield "key_file", "the agent needs an API key, or the address of a model server of your own"
+        yield "key_file", "the agent requires an API key, or the URL of your own model server"
     if pool.unpriced_quota and not pool.usd_per_day:
-        yield "unpriced_quota", "it needs usd_per_day; without that, use tokens_per_day"
+        yield "unpriced_quota", "requires usd_per_day; otherwise, use tokens_per_day"
     if (pool.usd_per_day or pool.prices) and not pool.model_api:
-        yield "usd_per_day" if pool.usd_per_day else "prices", "only an agent with a model has a cost in dollars"
+        yield "usd_per_day" if pool.usd_per_day else "prices", "requires an agent that uses a model"
     if pool.context_window and (pool.preset not in PRESETS or not PRESETS[pool.preset].takes_window):
         takers = listed((name for name, preset in PRESETS.items() if preset.takes_window), "and")
-        yield "context_window", f"only the presets {takers} can be told their context window"
+        yield "context_window", f"only supported by the presets {takers}"
     if 0 < pool.context_window < 1024:
-        yield "context_window", "a number of tokens, such as 65536"
+        yield "context_window", "expected a token count of at least 1024, such as 65536"
     if pool.efforts and Ability.EFFORT not in abilities_of(pool):
-        yield "efforts", f"{pool.preset or 'this kind of agent'} has no choice of efforts"
+        yield "efforts", f"{pool.preset or 'this kind of agent'} does not support effort levels"
     elif (known := efforts_of(replace(pool, efforts=()))) and not set(pool.efforts) <= set(known):
-        yield "efforts", f"{pool.preset} knows only " + ", ".join(known)
+        yield "efforts", f"{pool.preset} only supports " + ", ".join(known)
     if preset := PRESETS.get(pool.preset):
         if pool.mode is not Mode.ACP:
-            yield "mode", "a preset always has the mode acp"
+            yield "mode", 'a preset requires mode = "acp"'
         if pool.model_api not in preset.apis:
-            yield "model_api", f"{pool.preset} speaks only " + ", ".join(preset.apis)
+            yield "model_api", f"{pool.preset} only supports " + ", ".join(preset.apis)
         if preset.needs_model and not pool.models:
-            yield "models", f"{pool.preset} has no default model, so name one"
+            yield "models", f"{pool.preset} has no default model, so you must specify one"
 
 
 FIELDS: dict[str, _Field] = {
-    "swarm": _Field(_swarm_name, None, "The name of this swarm, unique in its federation."),
-    "project": _Field(_project_name, None, "The project that its agents work on."),
+    "swarm": _Field(_swarm_name, None, "The name of this swarm. It must be unique within the federation."),
+    "project": _Field(_project_name, None, "The project that this swarm's agents work on."),
     "profile": _Field(
-        _member(ProfileName), "lan", "Timing: lan (one building), wan (the internet) or spec (slow and frugal)."
+        _member(ProfileName),
+        "lan",
+        "Timing profile: lan (local network), wan (the internet) or spec (slow, with little traffic).",
     ),
-    "listen": _Field(_listen, list(DEFAULT_LISTEN), "Where to listen. Port 0 takes any free port at each start."),
-    "bootstrap": _Field(_bootstrap, [], "Members to dial at start, with /p2p/PEER_ID at the end."),
-    "secret_file": _Field(_optional(_paths, "a path"), "", "The secret by which this node joins and admits."),
-    "expect": _Field(_number(0, MAX_EXPECT), 0, "With a secret: so many machines found and vote. 0 only joins."),
-    "seed_hosts": _Field(_seed_hosts, [], "With a secret: other machines, as HOST or HOST:PORT."),
+    "listen": _Field(
+        _listen, list(DEFAULT_LISTEN), "Multiaddrs to listen on. Port 0 picks a free port at each start."
+    ),
+    "bootstrap": _Field(
+        _bootstrap, [], "Multiaddrs of members to connect to at startup, each ending in /p2p/PEER_ID."
+    ),
+    "secret_file": _Field(
+        _optional(_paths, "expected a path"),
+        "",
+        "The file with the shared secret that this node uses to join and to admit other nodes.",
+    ),
+    "expect": _Field(
+        _number(0, MAX_EXPECT),
+        0,
+        "With secret_file: how many machines create the federation and vote. With 0, this node only joins.",
+    ),
+    "seed_hosts": _Field(_seed_hosts, [], "With secret_file: other machines to contact, as HOST or HOST:PORT."),
     "federation": _Field(
-        _optional(_each(1, "names", is_name, NAME_RULE), "a name"), "", "With `expect`: the name of what they found."
+        _optional(_each(1, "names", is_name, NAME_RULE), "expected a name"),
+        "",
+        "With expect: the name of the federation to create.",
     ),
-    "announce": _Field(_announce, [], "Addresses to tell others instead of those of this machine (NAT, proxies)."),
-    "relays": _Field(_relays, [], "Relays for members that cannot dial each other. Their addresses are secret."),
-    "mdns": _Field(_switch, True, "Find others on this LAN, and be found."),
-    "gossip_writes": _Field(_switch, False, "Send all writes by gossipsub, also where direct links are cheaper."),
-    "map_port": _Field(_switch, False, "Ask the router to forward the port, by NAT-PMP or UPnP."),
-    "metrics": _Field(_metrics, "", 'Serve Prometheus metrics on HOST:PORT too; "" for the control socket only.'),
-    "notify": _Field(_program, [], "A program that runs when a turn or a plan ends, or something waits for you."),
-    "blocked": _Field(_each(1024, "names of swarms", is_name, NAME_RULE), [], "Swarms that get none of your agents."),
-    "price_table": _Field(_optional(_paths, "a path"), "", "The prices of models, from `zenmesh lent update`."),
+    "announce": _Field(
+        _announce, [], "Addresses to advertise instead of this machine's own, for example behind a NAT or proxy."
+    ),
+    "relays": _Field(
+        _relays, [], "Relays for members that cannot connect to each other directly. Keep these addresses secret."
+    ),
+    "mdns": _Field(_switch, True, "Discover other nodes on the LAN over mDNS, and announce this one."),
+    "gossip_writes": _Field(
+        _switch, False, "Send all writes over gossipsub, even where direct connections are cheaper."
+    ),
+    "map_port": _Field(_switch, False, "Ask the router to forward the port, using NAT-PMP or UPnP."),
+    "metrics": _Field(
+        _metrics, "", 'Also serve Prometheus metrics on HOST:PORT; "" serves them on the control socket only.'
+    ),
+    "notify": _Field(
+        _program, [], "A command to run when a turn or plan finishes, or when something needs your attention."
+    ),
+    "blocked": _Field(
+        _each(1024, "swarm names", is_name, NAME_RULE), [], "Swarms that may not borrow any of your agents."
+    ),
+    "price_table": _Field(
+        _optional(_paths, "expected a path"), "", "The table of model prices, as downloaded by `zenmesh lent update`."
+    ),
     "govern": _Field(
-        _switch, True, "Ready to govern with the other queens. false holds back the handover of an older federation."
+        _switch,
+        True,
+        "Take part in governance with the other queens. false delays the governance transfer in an older federation.",
     ),
     "voting.rules": _Field(
-        _rules, {}, 'How this queen votes by itself, by action: { set_priority = "approve", expel = "reject" }.'
+        _rules, {}, 'Automatic votes for each action, such as { set_priority = "approve", expel = "reject" }.'
     ),
     "voting.default": _Field(
         _choice,
         ASK,
-        "For other actions: approve, reject, abstain, or ask (the hook, else `zenmesh vote`).",
+        "The vote for all other actions: approve, reject, abstain, or ask (use the hook, or wait for `zenmesh"
+        " vote`).",
     ),
     "voting.hook": _Field(
-        _program, [], "A program that is asked: the proposal as JSON on its input, its choice as JSON on its output."
+        _program,
+        [],
+        "A command that decides votes. It reads the proposal as JSON on stdin and writes its choice as JSON to"
+        " stdout.",
     ),
     "voting.hook_timeout_s": _Field(
-        _number(1, 3600), 30, "The hook's time limit. After it, vote with `zenmesh vote`."
+        _number(1, 3600), 30, "The hook's timeout, in seconds. If it times out, vote with `zenmesh vote`."
     ),
-    "capabilities.worker_types": _Field(_names, [], "What this swarm's agents can do."),
+    "capabilities.worker_types": _Field(_names, [], "The agent types that this swarm provides."),
     "capabilities.max_workers": _Field(
-        _number(0, 1_000_000), 0, "Agents that it can run at once; both follow from [[agents]], if any."
+        _number(0, 1_000_000),
+        0,
+        "How many agents can run concurrently. If there are [[agents]] tables, they determine this and worker_types.",
     ),
-    "capabilities.memory_mib": _Field(_number(0, 2**30, MIB), 0, "Memory it offers them, in MiB; 0: what is free."),
-    "limits.max_links": _Field(_number(8, 4096), 256, "Open connections at most."),
-    "limits.max_strangers": _Field(_number(1, 1024), 16, "How many of these may come from non-members."),
-    "limits.journal_mib": _Field(_number(1, 4096, MIB), 16, "The journal size that starts a compaction."),
-    "limits.task_archive_mib": _Field(_number(1, 1 << 20, MIB), 4096, "Room for ended tasks and their results."),
-    "limits.task_archive_days": _Field(_number(1, 36500), 90, "How long ended tasks are kept."),
-    "limits.chunk_cache_mib": _Field(_number(0, 1 << 20, MIB), 4096, "Room for files that no task needs any more."),
-    "agents": _Field(_pools, [], "Agents that work here, for this swarm and for others."),
+    "capabilities.memory_mib": _Field(
+        _number(0, 2**30, MIB), 0, "Memory available to agents, in MiB; 0 uses the machine's free memory."
+    ),
+    "limits.max_links": _Field(_number(8, 4096), 256, "The maximum number of open connections."),
+    "limits.max_strangers": _Field(_number(1, 1024), 16, "The maximum number of connections from non-members."),
+    "limits.journal_mib": _Field(_number(1, 4096, MIB), 16, "The journal size that triggers a compaction, in MiB."),
+    "limits.task_archive_mib": _Field(
+        _number(1, 1 << 20, MIB), 4096, "Disk space for finished tasks and their results, in MiB."
+    ),
+    "limits.task_archive_days": _Field(_number(1, 36500), 90, "How many days to keep finished tasks."),
+    "limits.chunk_cache_mib": _Field(
+        _number(0, 1 << 20, MIB), 4096, "Disk space for cached files that no task currently needs, in MiB."
+    ),
+    "agents": _Field(_pools, [], "Agent pools that run on this node, for this swarm and for others."),
 }
 
 
 def load_config(path: Path) -> Config:
-    """Read and check the file `path`. A ConfigError names the file and line, or the field, its value and the rule."""
+    """Read and validate the file `path`. A ConfigError identifies the invalid line, or the field and its rule."""
     return check_config(read_defaults(path.parent) | read_fields(path))
 
 
 def read_fields(path: Path) -> dict[str, Any]:
-    """Return the unchecked fields of the file `path`. Raises ConfigError."""
-    remedy = "fix it, or restore a backup"
+    """Return the fields in the file `path` without validating them. Raises ConfigError."""
+    remedy = "fix the file or restore it from a backup"
     text = ""
     try:
         text = saved_text(path.read_bytes())
         return tomllib.loads(text)
     except FileNotFoundError:
-        rule = 'restore a backup, or write two lines into it: swarm = "NAME" and project = "NAME"'
+        rule = 'restore it from a backup, or create it with these two lines: swarm = "NAME" and project = "NAME"'
         raise ConfigError(str(path), "missing", rule) from None
     except OSError as error:
         raise ConfigError(str(path), "unreadable", error.strerror or str(error)) from None
     except UnicodeDecodeError as error:
         line = 1 + error.object.count(b"\n", 0, error.start)
-        raise ConfigError(str(path), f"line {line}", f"neither UTF-8 nor UTF-16 text; {remedy}") from None
+        raise ConfigError(str(path), f"line {line}", f"not valid UTF-8 or UTF-16; {remedy}") from None
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(str(path), "not TOML", f"{error}{_where(str(error), text)}; {remedy}") from None
 
 
 def _where(error: str, text: str) -> str:
-    """Show the line that `error` names, with invisible characters escaped, and a likely cause."""
+    """Return the line that `error` refers to, with invisible characters escaped, and a hint at the likely cause."""
     found = re.search(r"at line (\d+)", error)
     if found is None:
         return ""
@@ -780,18 +897,18 @@ def _where(error: str, text: str) -> str:
     if shown != line:
         hint = " (the \\u escape here marks an invisible character: remove it)"
     elif "twice" in error and line.startswith("["):
-        hint = " (the file has this table already: change the fields there)"
+        hint = " (this table is already defined: edit the fields there)"
     elif "\\" in line:
-        hint = " (in a text, a backslash is written twice)"
+        hint = " (in a string, write a backslash as \\\\)"
     elif "Invalid value" in error:
-        hint = ' (text needs straight quotes: "text"; true and false are lower case)'
+        hint = ' (strings require straight quotes: "text"; true and false are lowercase)'
     else:
         hint = ""
     return f": {shown[:_SHOWN]}{hint}"
 
 
 def check_config(values: Mapping[str, object]) -> Config:
-    """Check `values`, as parsed from TOML. Raises ConfigError for an unknown, missing or invalid field."""
+    """Validate `values`, as parsed from TOML. Raises ConfigError for an unknown, missing or invalid field."""
     given = _flatten(values)
     for name in given:
         if name not in FIELDS:
@@ -824,9 +941,9 @@ def _no_such_field(place: str, value: object, name: str, known: Iterable[str]) -
     near = difflib.get_close_matches(name.lower(), known, n=1)
     last = name.rpartition(".")[2]
     if last in FIELDS and place != last:  # TOML puts a field that follows a table into that table
-        hint = f"{last} belongs above the first [table] of the file"
+        hint = f"{last} must appear before the first [table] in the file"
     else:
-        hint = f"did you mean {near[0]}?" if near else "known are " + ", ".join(known)
+        hint = f"did you mean {near[0]}?" if near else "valid fields are " + ", ".join(known)
     return ConfigError(place, value, Coded(Code.UNKNOWN_SETTING, f"no such field; {hint}"))
 
 
@@ -835,12 +952,12 @@ def check_field(name: str, value: object) -> Any:
     try:
         return FIELDS[name].check(value)
     except ValueError as error:
-        shown = list(value) if isinstance(value, tuple) else value  # as it would stand in the file
+        shown = list(value) if isinstance(value, tuple) else value  # as it would appear in the file
         raise ConfigError(name, shown, str(error)) from None
 
 
 def override(config: Config, **values: object) -> Config:
-    """Replace top-level fields by values of the command line. None keeps a field. Raises ConfigError."""
+    """Override top-level fields with command-line values, ignoring those that are None. Raises ConfigError."""
     return replace(config, **{name: check_field(name, value) for name, value in values.items() if value is not None})
 
 
@@ -864,7 +981,7 @@ def render_config(values: Mapping[str, object]) -> str:
 
 
 def _toml(value: object) -> str:
-    """Render a TOML value. Apart from tables, it is the same as JSON."""
+    """Render a TOML value. Except for tables, the syntax is the same as JSON."""
     if isinstance(value, dict) and value:
         return "{ " + ", ".join(f"{json.dumps(key)} = {_toml(inner)}" for key, inner in value.items()) + " }"
     return json.dumps(value)

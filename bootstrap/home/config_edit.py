@@ -1,4 +1,4 @@
-"""Change fields or one `[[agents]]` table of config.toml, and keep the rest of the file as the person wrote it."""
+"""Edits fields or one `[[agents]]` table in config.toml, preserving the user's formatting and comments."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class ConfigFile:
         return next((table for table in self._tables() if table.get("type") == type_), {})
 
     def set_pool(self, type_: str, fields: Mapping[str, object]) -> None:
-        """Give the pool exactly these fields. Without fields, remove it."""
+        """Replace the pool's fields with `fields`. If `fields` is empty, remove the pool."""
         document = tomlkit.parse(self._text)
         tables = document.get("agents", [])
         table = next((table for table in tables if table.get("type") == type_), None)
@@ -84,7 +84,7 @@ class ConfigFile:
         self._write(self._text.replace("\n", "\r\n" if b"\r\n" in self._original else "\n").encode())
 
     def restore(self) -> None:
-        """Put back the file as it was."""
+        """Restore the file's original contents."""
         if self._path.read_bytes() != self._original:
             self._write(self._original)
 
@@ -99,7 +99,7 @@ class ConfigFile:
             except OSError as error:
                 if error.errno not in _READ_ONLY:
                     raise
-                rule = "make this change in the source of that file, and restart the node"
+                rule = "make this change wherever the file is generated or mounted from, then restart the node"
                 raise ConfigError(str(self._path), "read-only", rule) from None
         self._path.chmod(before.st_mode)
         if os.geteuid() == 0:  # the node may run as another user

@@ -1,27 +1,27 @@
 """The home: the directory of one node. Anyone who has this directory can act as that node.
 
-    format          which version of this layout; a newer one is refused, an older one is migrated after a copy
+    format          the layout version; a newer one is rejected, an older one is backed up and migrated
     config.toml     the user's configuration                     (bootstrap.home.config)
     config.defaults the options of `init`, if config.toml was there   (bootstrap.home.defaults)
     keys/           root.key, node.key, queen-<term>.key, backup.key   (bootstrap.home.keyfiles)
-    genesis         of the federation; may be handed out
+    genesis         the federation's genesis; not secret
     member.cert     the root-signed certificate of this swarm
-    backup.request  this home is a backup of that queen          (bootstrap.identity.backups)
+    backup.request  marks this home as a queen's backup          (bootstrap.identity.backups)
     join.ticket     a pending join, or a switch of federation    (bootstrap.identity.switching)
-    anchor          the block of the federation's chain that the ticket named
+    anchor          the block of the federation's chain that the ticket refers to
     state/          journal and snapshots                        (mesh.storage.store)
-    tasks.db        ended tasks and their results                (mesh.storage.task_archive)
-    chunks/         contents of directories that travel          (mesh.storage.chunks)
+    tasks.db        finished tasks and their results              (mesh.storage.task_archive)
+    chunks/         contents of transferred directories          (mesh.storage.chunks)
     agents/         programs, directories and logs of agents     (mesh.agents)
-    hive.db         which requests of a hive were carried out    (frontends.hive.journal)
+    hive.db         the hive requests already executed           (frontends.hive.journal)
     access/         who may use this node from other hosts       (frontends.web.grants)
-    restored        this home came out of an archive: it must start in a new term
-    lock            held by the process that is this node
-    control.sock    where its daemon answers                     (bootstrap.home.socket_path)
+    restored        marks a home restored from an archive, which must start in a new term
+    lock            held by the running node
+    control.sock    the daemon's control socket                  (bootstrap.home.socket_path)
 
-Every file but config.toml has a checksum. An error names a bad file and the remedy. Directories are 0700, files 0600.
+Every file but config.toml has a checksum. Errors identify the file and the fix. Directories are 0700, files 0600.
 During creation, `format` marks the home as unfinished, and a second attempt starts over. A home may be the
-top of a volume, so it is made in place. A config.toml that is there is never replaced or removed.
+root of a volume, so it is created in place. An existing config.toml is never replaced or removed.
 
     home = Home.create(path, {"swarm": "alpha", "project": "demo"}, keys)
     home = Home.open(path)
@@ -72,12 +72,12 @@ from wire.ids import sha256
 from wire.keys import SigningKey
 
 Migration = Callable[[Path], None]
-# Steps from each format to the next; an interrupted step runs again. Format 2 adds a queen's votes and ballots to the
-# same files. An older version would drop them, and could vote twice.
+# Migrations from each format to the next. An interrupted one runs again. Format 2 adds a queen's votes and ballots to
+# the same files. An older version would drop them and could vote twice.
 MIGRATIONS: dict[int, Migration] = {1: lambda path: None}
 
-_COPIED = """{path} is of this version's format now. As it was it is in {copy}, with its node and queen keys,
-without the root key: delete that copy once this version has run well for a while.
+_COPIED = """Migrated {path} to the current format. A backup is in {copy}, including the node and queen keys
+but not the root key. Delete the backup once you are satisfied with this version.
 """
 
 
@@ -97,7 +97,7 @@ class _Entry:
 
 @dataclass(frozen=True, slots=True)
 class Home:
-    """The home at `path` (absolute, links resolved)."""
+    """A node's data directory. `path` is absolute, with symlinks resolved."""
 
     path: Path
 
@@ -130,13 +130,13 @@ class Home:
         keys: Mapping[KeyName, SigningKey],
         keep: Callable[[Home], None] | None = None,
     ) -> Home:
-        """Make a home. `settings` are the non-default fields of config.toml. `keep` is called to write more files.
+        """Create a home. `settings` are the non-default config.toml fields. `keep` is called to write extra files.
 
-        If there is a config.toml already, `settings` count for the fields that it lacks.
+        If a config.toml already exists, `settings` only apply to the fields that it does not set.
 
         Raises:
-            ConfigError: a setting is wrong, or there is something at `path` already; nothing was written.
-            StoreError: the disk refused.
+            ConfigError: a setting is invalid, or `path` is not empty; nothing was written.
+            StoreError: a disk operation failed.
         """
         home = cls(path.expanduser().resolve())
         if home.is_free():
@@ -160,10 +160,10 @@ class Home:
 
     @classmethod
     def find(cls, path: Path) -> Home:
-        """Return the home at `path` without migrating it. A node of an older format may be running.
+        """Return the home at `path` without migrating it, since a node of an older version may be running.
 
         Raises:
-            ConfigError: there is none, its format is newer, or its format file is damaged.
+            ConfigError: there is no home at `path`, its format is too new, or its format file is damaged.
         """
         home = cls(path.expanduser().resolve())
         home.check_format()
@@ -174,8 +174,8 @@ class Home:
         """Return the home at `path`, after making it private and migrating it to the current format.
 
         Raises:
-            ConfigError: as `find`.
-            HomeInUse: it is of an older format, and its node runs.
+            ConfigError: see `find`.
+            HomeInUse: the home needs migrating, but its node is running.
         """
         home = cls.find(path)
         make_private(home.path, home.keys)
@@ -184,7 +184,7 @@ class Home:
         return home
 
     def is_free(self) -> bool:
-        """Return True if a home can be made here, after undoing an interrupted attempt. Raises HomeInUse."""
+        """Roll back any interrupted creation, and return True if a home can be created here. Raises HomeInUse."""
         if not self.path.is_dir():
             return not self.path.exists()
         if self._is_unfinished():
@@ -195,32 +195,32 @@ class Home:
 
     @property
     def has_config(self) -> bool:
-        """True if there is a config.toml, or a link that leads nowhere in its place."""
+        """True if config.toml exists, even as a broken symlink."""
         return os.path.lexists(self.config_file)
 
     def given_settings(self) -> dict[str, Any]:
-        """Return the fields of a config.toml that was put here before the home is made. Raises ConfigError."""
+        """Return the fields of a config.toml that was placed here before the home's creation. Raises ConfigError."""
         return read_fields(self.config_file) if self.has_config else {}
 
     def check_settings(self, settings: Mapping[str, object]) -> None:
-        """Raise ConfigError unless a home can be made here with `settings`, and with the config.toml that is here."""
+        """Raise ConfigError if `settings` are invalid or conflict with an existing config.toml."""
         given = self.given_settings()
         check_config({**settings, **given})
         for name in ("swarm", "project"):
             if name in settings and given.get(name, settings[name]) != settings[name]:
-                rule = f"{self.config_file} says {given[name]!r}: use that name, or take it out of that file"
+                rule = f"{self.config_file} sets it to {given[name]!r}: use that name, or remove it from the file"
                 raise ConfigError(name, settings[name], rule)
 
     @contextlib.contextmanager
     def making(self) -> Iterator[None]:
-        """Lock the directory for a new home, and mark it as unfinished. The caller writes `format` last.
+        """Lock the directory for a new home and mark it as unfinished. The caller writes `format` last.
 
-        After an error, the directory is as it was before.
+        On error, the directory is restored to its previous state.
 
         Raises:
-            ConfigError: there is something here already, or this user cannot write here.
-            HomeInUse: another process makes a home here.
-            StoreError: the disk refused.
+            ConfigError: the directory is not empty or not writable.
+            HomeInUse: another process is creating a home here.
+            StoreError: a disk operation failed.
         """
         if not self.is_free():
             raise occupied(self.path)
@@ -232,7 +232,7 @@ class Home:
                 POSIX.sync_directory(self.path.parent)
         if not os.access(self.path, os.W_OK | os.X_OK):
             command = f"sudo chown {os.geteuid()} {shlex.quote(str(self.path))}"
-            rule = f"mount it for writing, and give it to this user: `{command}`, or `fsGroup` in Kubernetes"
+            rule = f"mount it read-write and make this user its owner, with `{command}` or `fsGroup` in Kubernetes"
             raise ConfigError(str(self.path), "not writable", rule)
         with self.lock():
             if occupants(self.path):  # another process was faster
@@ -249,7 +249,7 @@ class Home:
         make_private(self.path, self.keys)
 
     def _undo(self) -> None:
-        """Remove what an unfinished attempt has made. `format` goes last, so that this can be interrupted too."""
+        """Remove the files of an unfinished home. `format` is removed last, so this is safe to interrupt."""
         if not self._is_unfinished():
             return
         made = (self.keys, self.agents, self.state, self.defaults_file, self.backup_file, self.ticket_file)
@@ -309,10 +309,10 @@ class Home:
         checksummed_file.write(self.certificate_file, "member certificate", {"data": checksummed_file.to_text(raw)})
 
     def anchor(self) -> Anchor | None:
-        """Return the block that this swarm's ticket named, or None if it joined without one. Raises ConfigError."""
+        """Return the anchor block from this swarm's ticket, or None if it joined without one. Raises ConfigError."""
         if not self.anchor_file.exists():
             return None
-        remedy = f"{RESTORE}; if there is none, remove it: the node then trusts the chain from its genesis"
+        remedy = f"{RESTORE}; if you have none, remove the file, and the node will trust the chain from its genesis"
         fields = checksummed_file.read(self.anchor_file, "anchor", remedy)
         try:
             return cbor.decode_as(_data(self.anchor_file, fields, remedy), Anchor)
@@ -320,7 +320,7 @@ class Home:
             raise ConfigError(str(self.anchor_file), "damaged", f"{error}; {remedy}") from error
 
     def write_anchor(self, anchor: Anchor) -> None:
-        """Save the block that the ticket named. Raises StoreError."""
+        """Save the ticket's anchor block. Raises StoreError."""
         checksummed_file.write(
             self.anchor_file, "anchor", {"data": checksummed_file.to_text(cbor.encode_struct(anchor))}
         )
@@ -346,7 +346,7 @@ class Home:
 
     def mark_restored(self) -> None:
         """Mark the home as restored, so that it must begin a new term. Raises StoreError."""
-        note = "this home came out of an archive, and must start in a new term: zenmesh recover --new-term"
+        note = "this home was restored from an archive and must start in a new term: zenmesh recover --new-term"
         checksummed_file.write(self.restored_file, "restored home", {"note": note})
 
     def clear_restored(self) -> None:
@@ -355,13 +355,13 @@ class Home:
 
     @contextlib.contextmanager
     def lock(self) -> Iterator[None]:
-        """Lock the home for this process. The lock is released however the process ends.
+        """Lock the home for this process. The lock is released even if the process crashes.
 
         This also works on a full or read-only disk, so that the owner can export the home.
 
         Raises:
-            HomeInUse: it is locked.
-            ConfigError: this file system has no locks.
+            HomeInUse: another process holds the lock.
+            ConfigError: the file system does not support locks.
         """
         with disk_errors(self.lock_file):
             handle = self._open_lock()
@@ -373,14 +373,14 @@ class Home:
                 with contextlib.suppress(OSError):
                     holder = os.pread(handle, 20, 0).decode(errors="replace").strip()
                 raise HomeInUse(
-                    f"{self.path} is in use by process {holder or 'unknown'}: stop that one first"
+                    f"{self.path} is in use by process {holder or 'unknown'}: stop that process first"
                 ) from None
             except OSError as error:
                 raise ConfigError(
-                    "home", str(self.path), f"this file system has no locks: {error.strerror}"
+                    "home", str(self.path), f"the file system does not support locks: {error.strerror}"
                 ) from None
             with contextlib.suppress(OSError):
-                os.pwrite(handle, b"%-10d\n" % os.getpid(), 0)  # in place: a full disk has no other room
+                os.pwrite(handle, b"%-10d\n" % os.getpid(), 0)  # overwrite in place, which also works on a full disk
                 for directory in filter(Path.is_dir, (self.path, self.keys)):
                     remove_temporaries(directory)
             try:
@@ -404,14 +404,14 @@ class Home:
             POSIX.sync_directory(self.path)
 
     def copies(self) -> list[Path]:
-        """Return the copies that migrations have left beside the home. They hold its keys."""
+        """Return the backups that migrations created next to the home. They contain its keys."""
         return list(filter(Path.exists, map(self._beside, range(1, FORMAT))))
 
     def _beside(self, version: int) -> Path:
         return self.path.with_name(f"{self.path.name}.format-{version}")
 
     def _copy_of(self, version: int) -> Path:
-        """Return the place for a migration's copy. The keys of a volume stay on that volume."""
+        """Return the path for a migration's backup. If the home is a volume, its keys must not leave that volume."""
         if os.path.ismount(self.path) or not os.access(self.path.parent, os.W_OK):
             return self.path / f".format-{version}"
         return self._beside(version)
@@ -432,11 +432,11 @@ class Home:
 
 def read_genesis(path: Path) -> bytes:
     """Read the genesis from the file `path`, which may come from another member. Raises ConfigError."""
-    remedy = "take the copy of any other member's home"
+    remedy = "copy it from another member's home"
     fields = checksummed_file.read(path, "genesis", remedy)
     raw = _data(path, fields, remedy)
     if sha256(raw).hex() != fields.get("federation"):
-        raise ConfigError(str(path), "damaged", f"it is not of the federation that it names; {remedy}")
+        raise ConfigError(str(path), "damaged", f"its contents do not match its federation ID; {remedy}")
     return raw
 
 
@@ -448,7 +448,7 @@ def copy_home(path: Path, copy: Path) -> None:
         partial = private_directory(copy)
         try:
             shutil.copytree(path, partial, True, _not_copied, _copy_file, dirs_exist_ok=True)
-            partial.chmod(DIRECTORY_MODE)  # it has got the mode of `path`
+            partial.chmod(DIRECTORY_MODE)  # copytree gave it the mode of `path`
             hand_to_owner(partial)
             POSIX.rename(partial, copy)
         except OSError:
@@ -458,7 +458,7 @@ def copy_home(path: Path, copy: Path) -> None:
 
 
 def _not_copied(directory: str, names: list[str]) -> list[str]:
-    """Return the names of a process's files, of earlier copies, and of the volume's own directories."""
+    """Return the names to skip when copying: runtime files, earlier copies, and the volume's own directories."""
     own = shutil.ignore_patterns("lock", "control.*", ".format-*", "..format-*")(directory, names)
     return [*own, *filter(OF_THE_VOLUME.fullmatch, names)]
 

@@ -4,8 +4,8 @@
 |---|---|---|
 | root | signs the swarm's certificates; kept offline once set up | the swarm can never get a new queen key |
 | node | the libp2p identity of one process | the address that others know |
-| queen | signs everything the swarm says in one term | nothing: a new term takes a new key |
-| backup | signs once this node took over as queen | nothing: another backup is made |
+| queen | signs the swarm's messages during one term | nothing: a new term uses a new key |
+| backup | signs after this node takes over as queen | nothing: set up another backup |
 
 Each is a checksummed text file (see `checksummed_file`), 0600, with its role and public key. A key file is never
 overwritten, and no message shows its secret.
@@ -38,20 +38,20 @@ class Role(StrEnum):
 
 
 _NOTES = {
-    Role.ROOT: "secret; keep a copy offline, whoever holds this file owns the swarm",
+    Role.ROOT: "secret; keep a copy offline, because anyone with this file owns the swarm",
     Role.NODE: "secret; the network identity of this node",
-    Role.QUEEN: "secret; whoever holds this file speaks for the swarm in this term",
-    Role.BACKUP: "secret; whoever holds this file speaks for the swarm once the federation made it queen",
+    Role.QUEEN: "secret; anyone with this file can act as the swarm during this term",
+    Role.BACKUP: "secret; anyone with this file can act as the swarm once the federation makes this backup the queen",
 }
 
-MAX_KEY_FILE = 1 << 16  # bytes; a real one has a few hundred
+MAX_KEY_FILE = 1 << 16  # bytes; real key files are a few hundred
 _ROOT_KEY = re.compile(rb"zenmesh root key\r?\nnote: ")
 
 _REMEDIES = {
     Role.ROOT: "restore your offline copy",
     Role.NODE: "restore this file from a backup (`zenmesh home restore`)",
     Role.QUEEN: "restore this file from a backup, or run `zenmesh recover --new-term` with the root key",
-    Role.BACKUP: "restore this file from a backup (`zenmesh home restore`), or make another backup",
+    Role.BACKUP: "restore this file from a backup (`zenmesh home restore`), or set up a new backup node",
 }
 
 
@@ -63,7 +63,7 @@ class KeyName:
     term: int | None = None
 
     def __post_init__(self) -> None:
-        assert (self.role is Role.QUEEN) == (self.term is not None), "queen keys, and only they, have a term"
+        assert (self.role is Role.QUEEN) == (self.term is not None), "only queen keys have a term, and they always do"
 
     @property
     def file(self) -> str:
@@ -87,12 +87,14 @@ def write_key(directory: Path, name: KeyName, key: SigningKey) -> None:
     """Save `key` in `directory`.
 
     Raises:
-        ConfigError: there is such a key already.
-        StoreError: the disk refused.
+        ConfigError: the key file already exists.
+        StoreError: a disk operation failed.
     """
     path = directory / name.file
     if path.exists():
-        raise ConfigError(str(path), "present", "a key is never overwritten; move it away first")
+        raise ConfigError(
+            str(path), "present", "the key already exists, and keys are never overwritten; move it elsewhere first"
+        )
     fields = {"note": _NOTES[name.role]}
     if name.term is not None:
         fields["term"] = str(name.term)
@@ -110,8 +112,10 @@ def read_key(directory: Path, name: KeyName) -> SigningKey:
 
 
 def read_key_file(path: Path, name: KeyName) -> SigningKey:
-    """Read the key `name` from any file, such as a root key on a USB stick. Most sticks are read-only or store no
-    permissions. There `chmod` cannot help, so any mode is accepted. Raises like `read_key`."""
+    """Read the key `name` from any file, such as a root key on a USB stick. Raises the same errors as `read_key`.
+
+    Most sticks are read-only or do not store permissions. `chmod` cannot help there, so any mode is accepted.
+    """
     return _read(path, name, private=False)
 
 
@@ -122,25 +126,23 @@ def _read(path: Path, name: KeyName, *, private: bool) -> SigningKey:
         advice = _how_to_close(path) if private else f"make it private: chmod 600 {shlex.quote(str(path))}"
         raise ConfigError(str(path), "readable by others", advice)
     if fields.get("term") != (None if name.term is None else str(name.term)):
-        raise ConfigError(
-            str(path), f"term {fields.get('term')}", f"the key of term {name.term} belongs here; {remedy}"
-        )
+        raise ConfigError(str(path), f"term {fields.get('term')}", f"expected the key for term {name.term}; {remedy}")
     try:
         key = SigningKey(bytes.fromhex(fields["secret"]))
     except (KeyError, ValueError):
-        raise ConfigError(str(path), "damaged", f"it holds no key; {remedy}") from None
+        raise ConfigError(str(path), "damaged", f"it does not contain a key; {remedy}") from None
     if key.public.hex() != fields.get("public"):
-        raise ConfigError(str(path), "damaged", f"its public and secret halves do not match; {remedy}")
+        raise ConfigError(str(path), "damaged", f"its public key does not match its secret key; {remedy}")
     return key
 
 
 def _how_to_close(path: Path) -> str:
-    """Return the advice for a key of a home that others can read."""
+    """Return instructions for fixing the permissions of a key file that other users can read."""
     directory, owner = shlex.quote(str(path.parent)), path.stat().st_uid
     if os.geteuid() not in (0, owner):
-        return f"it belongs to user {owner}, and only that user can make it private: run zenmesh as that user"
+        return f"it is owned by user {owner}, and only the owner can make it private: run zenmesh as that user"
     if not _keeps_rights(path):
-        return f"chmod has no effect in {directory}. To make it private, mount that disk with the mode 0700"
+        return f"chmod has no effect in {directory}. To make it private, mount that disk with mode 0700"
     return f"make it private: chmod -R go= {directory}"
 
 
@@ -164,7 +166,7 @@ def has_key(directory: Path, name: KeyName) -> bool:
 
 
 def holds_root_key(data: bytes) -> bool:
-    """Return True if `data` begins a root key file. An editor or a user may have copied one under any name."""
+    """Return True if `data` is the start of a root key file. An editor or user may have copied one to any name."""
     return _ROOT_KEY.search(data[:MAX_KEY_FILE].replace(b"\0", b"")) is not None  # in UTF-16 every other byte is 0
 
 

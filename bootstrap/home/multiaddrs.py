@@ -1,8 +1,8 @@
-"""The multiaddrs that a person types, checked before anything starts and without the libp2p stack.
+"""Validates user-provided multiaddrs before anything starts, without importing libp2p.
 
     /ip4/192.0.2.1/tcp/4150   /ip6/2001:db8::1/tcp/4150   /dns4/node.example.org/tcp/4150   /dnsaddr/example.org
 
-each with or without `/p2p/<peer id>` at its end. Nodes speak TCP only, so other transports are refused by name.
+Each may end with `/p2p/<peer ID>`. Nodes only support TCP, so other transports are rejected.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _PORT = re.compile(r"0|[1-9][0-9]{0,4}")
 
 @dataclass(frozen=True, slots=True)
 class TypedAddress:
-    """A checked address: `family` is ip4, ip6, dns, dns4, dns6 or dnsaddr (which has no port of its own)."""
+    """A validated multiaddr. `family` is ip4, ip6, dns, dns4, dns6 or dnsaddr (which has no port)."""
 
     family: str
     host: str
@@ -29,7 +29,7 @@ class TypedAddress:
 
     @property
     def address(self) -> str:
-        """The multiaddr without its peer id."""
+        """The multiaddr without its peer ID."""
         return f"/{self.family}/{self.host}" + ("" if self.port is None else f"/tcp/{self.port}")
 
     def __str__(self) -> str:
@@ -37,25 +37,27 @@ class TypedAddress:
 
 
 def parse_typed(text: str) -> TypedAddress:
-    """Parse a multiaddr. Raises ValueError, whose message is the end of a sentence."""
+    """Parse a multiaddr. Raises ValueError, with a message that is meant to follow the address."""
     if not text.startswith("/") or "%" in text:
-        raise ValueError("not a multiaddr such as /ip4/192.0.2.1/tcp/4150")
+        raise ValueError("expected a multiaddr, such as /ip4/192.0.2.1/tcp/4150")
     parts = text[1:].split("/")
     if len(parts) % 2:
-        raise ValueError("a multiaddr is made of pairs such as /ip4/192.0.2.1")
+        raise ValueError("a multiaddr must consist of /protocol/value pairs, such as /ip4/192.0.2.1")
     pairs = list(zip(parts[::2], parts[1::2], strict=True))
     peer = _peer(pairs.pop()[1]) if pairs[-1][0] == "p2p" else None
     if not pairs:
-        raise ValueError("it names a peer but no address")
+        raise ValueError("the multiaddr has a peer ID but no address")
     (family, host), rest = pairs[0], pairs[1:]
     _check_host(family, host)
     if family == "dnsaddr" and not rest:
         return TypedAddress(family, host, None, peer)
     if family == "dnsaddr" or [name for name, _ in rest] != ["tcp"]:
-        raise ValueError("after the host comes /tcp/PORT and nothing else (only TCP is spoken; /dnsaddr has no port)")
+        raise ValueError(
+            "the host must be followed by /tcp/PORT and nothing else (only TCP is supported; /dnsaddr takes no port)"
+        )
     port = rest[0][1]
     if not _PORT.fullmatch(port) or int(port) > 0xFFFF:
-        raise ValueError("the port is a number from 0 to 65535")
+        raise ValueError("the port must be a number from 0 to 65535")
     return TypedAddress(family, host, int(port), peer)
 
 
@@ -64,16 +66,16 @@ def _check_host(family: str, host: str) -> None:
         try:
             IPv4Address(host) if family == "ip4" else IPv6Address(host)
         except ValueError:
-            raise ValueError(f"{host!r} is not an {family} address") from None
+            raise ValueError(f"{host!r} is not a valid {family} address") from None
     elif family in (*_NAMES, "dnsaddr"):
         if not _HOST_NAME.fullmatch(host):
-            raise ValueError(f"{host!r} is not a host name")
+            raise ValueError(f"{host!r} is not a valid host name")
     else:
-        raise ValueError(f"it starts with ip4, ip6, dns, dns4, dns6 or dnsaddr, not {family!r}")
+        raise ValueError(f"expected ip4, ip6, dns, dns4, dns6 or dnsaddr as the first protocol, got {family!r}")
 
 
 def _peer(text: str) -> PeerId:
     peer = read_peer_id(text)
     if node_key_of(peer) is None:
-        raise ValueError("what follows /p2p/ is not a peer id (12D3Koo…)")
+        raise ValueError("/p2p/ must be followed by a valid peer ID (12D3Koo…)")
     return peer

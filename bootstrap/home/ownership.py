@@ -1,10 +1,10 @@
-"""Keeps a home's files with the user of its node, and away from other users.
+"""Ensures that a home's files are owned by the node's user and are inaccessible to other users.
 
-Users run `sudo zenmesh recover` to repair a service, and try `sudo zenmesh run` after a failure. A key or a journal
-that only root can read would then keep the node from starting as its own user.
+Users run `sudo zenmesh recover` to repair a service, or try `sudo zenmesh run` after a failure. A key or journal that
+only root can read would then prevent the node from starting as its own user.
 
-A volume often belongs to root, and the node may write there through its group. Kubernetes gives that group read and
-write rights on every file at each mount (`fsGroup`). The node takes them away again.
+A volume is often owned by root, with the node writing to it through its group. On every mount, Kubernetes grants that
+group read and write permission on all files (`fsGroup`). The node revokes these permissions again.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _OTHERS = stat.S_IRWXG | stat.S_IRWXO
 
 
 def owner_of(home: Path) -> os.stat_result:
-    """Return the status of a file of the node's user: the home, or its keys on a volume that belongs to root."""
+    """Return a stat result that identifies the node's user: that of the home, or of `keys` if root owns the home."""
     found = home.stat()
     if found.st_uid == 0:
         with suppress(FileNotFoundError):
@@ -33,10 +33,10 @@ def owner_of(home: Path) -> os.stat_result:
 
 
 def make_private(home: Path, keys: Path) -> None:
-    """Take the rights of other users from `home`, and from the key files in `keys`. Warn if a key had any.
+    """Remove group and other permissions from `home` and the key files in `keys`. Warn if a key had any.
 
-    If the directory cannot be closed, each of the user's files and directories in it is. That protects all below.
-    Errors are ignored: `read_key` refuses a key that has stayed open.
+    If the directory's mode cannot be changed, each of the user's files and directories in it is made private instead,
+    which protects everything below them. Errors are ignored: `read_key` rejects a key that is still accessible.
     """
     with suppress(OSError):
         user = owner_of(home).st_uid
@@ -44,11 +44,13 @@ def make_private(home: Path, keys: Path) -> None:
         if home.stat().st_mode & _OTHERS:
             _close((path for path in home.iterdir() if not OF_THE_VOLUME.fullmatch(path.name)), user)
         if _close(keys.glob("*.key"), user):
-            sys.stderr.write(f"zenmesh: other users had rights on the keys in {keys}. They are private now\n")
+            sys.stderr.write(
+                f"zenmesh: the keys in {keys} were accessible to other users. They have been made private\n"
+            )
 
 
 def _close(paths: Iterable[Path], user: int) -> list[Path]:
-    """Take the rights of others from those `paths` that belong to `user`. Return the paths that have changed."""
+    """Remove group and other permissions from the `paths` that `user` owns. Return the paths that changed."""
     closed = []
     for path in paths:
         with suppress(OSError):  # a link or a socket, or the disk is read-only
@@ -66,7 +68,7 @@ def _close(paths: Iterable[Path], user: int) -> list[Path]:
 
 
 def hand_to_owner(home: Path) -> None:
-    """Give root's files in `home` to the user of its node. Does nothing unless run as root."""
+    """Change the owner of root's files in `home` to the node's user. Does nothing unless run as root."""
     if os.geteuid() != 0 or not home.exists():  # it may have been moved while its node ran
         return
     owner = owner_of(home)
@@ -75,7 +77,7 @@ def hand_to_owner(home: Path) -> None:
     for directory, directories, files, within in os.fwalk(home):
         _prune(directory, directories)
         for name in (*directories, *files):
-            with suppress(OSError):  # a link, or gone meanwhile
+            with suppress(OSError):  # a symlink, or already deleted
                 handle = os.open(name, _OPEN_FLAGS, dir_fd=within)
                 try:
                     found = os.fstat(handle)
@@ -87,17 +89,17 @@ def hand_to_owner(home: Path) -> None:
 
 
 def _prune(directory: str, directories: list[str]) -> None:
-    """Keep a walk out of the volume's own directories, and out of those that lie too deep."""
+    """Exclude the volume's own directories, and those nested too deeply, from a directory walk."""
     directories[:] = [name for name in directories if not OF_THE_VOLUME.fullmatch(name)]
     if directory.count(os.sep) > _MAX_DEPTH:
         directories.clear()
 
 
 def give_to_neighbours(directory: Path) -> None:
-    """Give the new `directory` to its parent's owner, when root makes a home for that user."""
+    """Give the new `directory` the same owner as its parent, for when root creates a home for another user."""
     owner = directory.parent.stat()
     if os.geteuid() == 0 and owner.st_uid != 0:
-        with suppress(PermissionError):  # root of a container may lack the right
+        with suppress(PermissionError):  # root in a container may lack this capability
             os.chown(directory, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 

@@ -1,9 +1,9 @@
-"""The directory of a relay. It is made at the first start, and keeps the relay's address the same.
+"""A relay's data directory. It is created on the first start, and keeps the relay's address stable.
 
 node.key      its identity, which the address pins
-token         what every node must show; if it is missing, a new one is made
-ID.members    the newest membership that it was shown of the federation with this id
-address       the lines that members give to `zenmesh up --relay`; written at each start
+token         the token that nodes must present; generated if missing
+ID.members    the latest known membership of the federation with this ID
+address       the addresses that members pass to `zenmesh up --relay`; written at each start
 """
 
 from __future__ import annotations
@@ -45,7 +45,11 @@ class RelayDirectory:
                 replace_file(file, [f"{secrets.token_hex(16)}\n".encode()])
             token = file.read_text(errors="replace").strip()
         if not TOKEN.fullmatch(token):
-            raise ConfigError(str(file), "damaged", "a token is 20 to 64 letters and digits; remove it for a new one")
+            raise ConfigError(
+                str(file),
+                "damaged",
+                "a token must be 20 to 64 letters and digits; remove the file to generate a new one",
+            )
         return token
 
     def write_addresses(self, relays: Iterable[RelayAddress]) -> None:
@@ -62,7 +66,7 @@ class RelayDirectory:
                     found.append(LightClient.restored(file.read_bytes()))
             except RemoteError:
                 raise ConfigError(
-                    str(file), "damaged", "remove it, and the next member that connects restores it"
+                    str(file), "damaged", "remove the file; it is recreated when the next member connects"
                 ) from None
         return tuple(found)
 

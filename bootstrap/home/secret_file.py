@@ -1,6 +1,7 @@
-"""The file with a fleet's secret. It lies outside of the home, where the operator's tools put it.
+"""Reads and writes a fleet's secret file. It is outside the home, wherever the operator's tools put it.
 
-Its owner and mode are not checked: Kubernetes mounts a secret as a file of root that all in the pod may read.
+Its owner and mode are not checked, because Kubernetes mounts a secret as a root-owned file that the whole pod can
+read.
 """
 
 from __future__ import annotations
@@ -18,20 +19,20 @@ _MAX_FILE = 4096
 
 
 def read_secret(path: Path) -> Secret:
-    """Read the secret. Raises UsageError, which says how to get one."""
+    """Read the secret. Raises UsageError, with instructions for obtaining one."""
     try:
         with path.open("rb") as file:
             return Secret.parse(saved_text(file.read(_MAX_FILE)))
     except OSError as error:
         problem = (error.strerror or str(error)).lower()
     except UnicodeDecodeError:
-        problem = "it is no text"
+        problem = "it is not a text file"
     except UsageError as error:
         problem = str(error)
     make = shlex.join(["zenmesh", "federation", "secret", str(path), *(["--replace"] if path.is_file() else [])])
     raise UsageError(
-        f"the secret file {path} cannot be used: {problem}. Copy it from another machine of the fleet, or make the"
-        f" first one with `{make}`"
+        f"cannot use the secret file {path}: {problem}. Copy it from another machine in the fleet, or create a new"
+        f" secret with `{make}`"
     )
 
 
@@ -40,7 +41,10 @@ def new_secret() -> Secret:
 
 
 def write_secret(path: Path, secret: Secret) -> None:
-    """Replace the file atomically. A new one is private; an old one keeps owner and mode. Raises StoreError."""
+    """Write the secret atomically. A new file is private; an existing one keeps its owner and mode.
+
+    Raises StoreError.
+    """
     path = path.resolve()
     with disk_errors(path):
         before = path.stat() if path.exists() else None

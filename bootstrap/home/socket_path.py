@@ -1,9 +1,9 @@
-"""The path of the control socket: in the home, or in a short private directory if the home's path is too long.
+"""Locates the control socket: in the home, or in a short private directory if the home's path is too long.
 
-A Unix socket's path has at most 107 bytes. When home/control.sock would be longer than 100, the daemon uses
-`zenmesh-<uid>-<hash of the home's path>/control.sock` under $XDG_RUNTIME_DIR, or else /tmp, and records that in the
-home, for clients whose environment differs. Under /tmp anybody may have made that directory first, so it counts only
-if it is ours alone: a real directory of our user with mode 0700.
+A Unix socket path is limited to 107 bytes. If home/control.sock would exceed 100, the daemon uses
+`zenmesh-<uid>-<hash of the home's path>/control.sock` under $XDG_RUNTIME_DIR or /tmp, and records that path in the
+home for clients with a different environment. Anyone could have created the directory under /tmp first, so it is only
+used if it is a real directory, owned by this user, with mode 0700.
 """
 
 from __future__ import annotations
@@ -30,13 +30,15 @@ def socket_directory(home: Path) -> Path:
 
 
 def prepare_socket(home: Path, place: Path | None = None) -> Path:
-    """Return the socket path for the daemon of `home` (absolute). `place` is the result of `socket_directory` at the
-    daemon's start, because that directory is hidden from its agents. Only its user can enter it.
+    """Prepare and return the socket path for the daemon of `home`, which must be an absolute path.
+
+    `place` is what `socket_directory` returned at the daemon's start, because that is the directory hidden from its
+    agents. Only the node's user can access it.
 
     Raises:
-        ConfigError: the short directory is somebody else's.
-        StoreError: its record cannot be written.
-        OSError: the short directory cannot be made.
+        ConfigError: the short directory belongs to another user.
+        StoreError: the path cannot be recorded in the home.
+        OSError: the short directory cannot be created.
     """
     place = place or socket_directory(home)
     if place == home:
@@ -52,18 +54,22 @@ def find_socket(home: Path) -> Path:
     """Return the socket path for a client of `home` (absolute), without checking for a listener.
 
     Raises:
-        NotRunning: no daemon has recorded where it listens.
-        ConfigError: the record is damaged, or what it names is somebody else's.
+        NotRunning: no daemon has recorded its socket path.
+        ConfigError: the record is damaged, or the recorded directory belongs to another user.
     """
     direct = home / SOCKET
     if _fits(direct):
         return direct
     if not (home / RECORD).exists():
-        raise NotRunning(f"no node serves {home}: start it with `zenmesh up`, or wait if it is starting")
+        raise NotRunning(
+            f"no node is running in {home}: start one with `zenmesh up`, or wait if it is still starting"
+        )
     fields = checksummed_file.read(home / RECORD, _KIND, "restart the node, which rewrites this file")
     path = Path(fields.get("path", ""))
     if not path.parent.exists():
-        raise NotRunning(f"no node serves {home}: start it with `zenmesh up`, or wait if it is starting")
+        raise NotRunning(
+            f"no node is running in {home}: start one with `zenmesh up`, or wait if it is still starting"
+        )
     _check_private(path.parent)
     return path
 
@@ -97,6 +103,6 @@ def _check_private(place: Path) -> None:
         raise ConfigError(
             str(place),
             "not private",
-            "the directory of the control socket must be yours, with mode 0700; remove it, or use a home with a path "
-            f"of less than {MAX_PATH - len(SOCKET)} bytes",
+            "the control socket's directory must be owned by you and have mode 0700; remove it, or use a home whose"
+            f" path is shorter than {MAX_PATH - len(SOCKET)} bytes",
         )

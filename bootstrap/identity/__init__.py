@@ -1,1 +1,1 @@
-"""Keys, certificates and the founding of a federation."""
+"""Keys, certificates and the creation of a federation."""

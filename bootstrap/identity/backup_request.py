@@ -1,4 +1,4 @@
-"""A backup's request, as a file that the user carries to the root key. It holds no secret."""
+"""A backup node's request file, which the user copies to the machine with the root key. It contains no secrets."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ KIND = "backup request"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Request:
-    """A backup's request to be named in its swarm's certificate."""
+    """A backup node's request to be listed in its swarm's certificate."""
 
     federation: bytes
     swarm: SwarmId
@@ -36,7 +36,7 @@ def write_request(path: Path, request: Request) -> None:
 
 
 def read_request(path: Path) -> Request:
-    remedy = "take the file `backup.request` of the backup's home as `zenmesh init --backup-of` made it"
+    remedy = "use the unmodified `backup.request` file that `zenmesh init --backup-of` created in the backup's home"
     fields = checksummed_file.read(path, KIND, remedy)
     try:
         return Request(

@@ -1,8 +1,8 @@
-"""Sets up backup queens: one machine makes a request, and the root key signs it on another.
+"""Sets up backup queens: one machine creates a request, and the root key signs it on another.
 
-| step | where | makes | is done once |
+| step | where | creates | is complete when |
 |---|---|---|---|
-| `found_backup` | the backup | node key, backup key, `backup.request` | `format` is there |
+| `found_backup` | the backup | node key, backup key, `backup.request` | `format` exists |
 | `named`, `without`, `certified` | at the root key | a certificate with or without it | it is on the chain |
 
 `backup.request` marks a home as a backup until it gets a certificate of its own (`zenmesh recover --new-term`).
@@ -33,12 +33,12 @@ Row = Mapping[str, Any]  # one member, as the operation `members` returns it
 def found_backup(
     path: Path, name: str, project: str, profile: str, listen: Sequence[str], ticket: str
 ) -> tuple[Home, Request]:
-    """Make the home of a backup node for the swarm that issued `ticket`.
+    """Create the home of a backup node for the swarm that issued `ticket`.
 
     Raises:
-        ConfigError: a setting is wrong, or there is something at `path` already; nothing was written.
-        UsageError: the ticket cannot be read.
-        StoreError: the disk refused.
+        ConfigError: a setting is invalid, or `path` is not empty; nothing was written.
+        UsageError: the ticket cannot be parsed.
+        StoreError: a disk operation failed.
     """
     check_name("swarm", name)
     parsed = parse_ticket(ticket)
@@ -64,21 +64,21 @@ def _keep(home: Home, request: Request, ticket: Ticket) -> None:
 
 
 def named(row: Row, federation: str, request: Request, rank: int | None, until_ms: int) -> list[Backup]:
-    """Return a member's backups with this one added, or replaced if it is listed. By default it keeps its rank.
+    """Return a member's backups with this one added or updated. By default, an existing backup keeps its rank.
 
     Raises:
-        UsageError: the request is for another swarm or federation, or there are too many.
+        UsageError: the request is for another swarm or federation, or there are too many backups.
     """
     if (request.federation.hex(), request.swarm.hex()) != (federation, row["swarm_id"]):
         raise UsageError(
-            f"the ticket with which this backup was made is not of {row['swarm']}: take one of its own "
-            "(`zenmesh invite` on this node), and make the backup's home again"
+            f"this backup was created with a ticket that {row['swarm']} did not issue: run `zenmesh invite` on this"
+            " node, and recreate the backup's home with the new ticket"
         )
     if request.name != row["swarm"]:
-        raise UsageError(f"the backup was made with `--swarm {request.name}`, this swarm is {row['swarm']}")
+        raise UsageError(f"the backup was created with `--swarm {request.name}`, but this swarm is {row['swarm']}")
     others = [backup for backup in backups_of(row) if backup.peer != request.peer]
     if len(others) >= MAX_BACKUPS:
-        raise UsageError(f"a swarm has at most {MAX_BACKUPS} backups: remove one first (`zenmesh backup rm`)")
+        raise UsageError(f"a swarm can have at most {MAX_BACKUPS} backups: remove one first with `zenmesh backup rm`")
     if rank is None:
         last = max((backup.rank for backup in others), default=-1) + 1
         rank = next((backup.rank for backup in backups_of(row) if backup.peer == request.peer), last)
@@ -86,19 +86,21 @@ def named(row: Row, federation: str, request: Request, rank: int | None, until_m
 
 
 def without(row: Row, peer: str) -> list[Backup]:
-    """Return a member's backups without the one whose peer id starts or ends with `peer`. Raises UsageError."""
+    """Return a member's backups without the one whose peer ID starts or ends with `peer`. Raises UsageError."""
     backups = backups_of(row)
     found = [one for one in backups if one.peer.startswith(peer) or one.peer.endswith(peer)]
     if len(found) != 1:
-        raise UsageError(f"{len(found) or 'no'} backups have a peer id like {peer!r}: see `zenmesh backup list`")
+        raise UsageError(f"{len(found) or 'no'} backups match the peer ID {peer!r}: see `zenmesh backup list`")
     return [one for one in backups if one is not found[0]]
 
 
 def certified(
     row: Row, federation: str, root: SigningKey, backups: Sequence[Backup], wall_ms: int, until_ms: int | None = None
 ) -> bytes:
-    """Return a member's certificate with these backups. It lasts a year or until `until_ms`, and always longer than
-    the old one. Raises UsageError for another swarm's root key."""
+    """Sign a member's certificate with these backups. Raises UsageError if `root` is another swarm's root key.
+
+    It is valid for a year or until `until_ms`, and always expires later than the old certificate.
+    """
     if swarm_id_of(root.public).hex() != row["swarm_id"]:
         raise UsageError(f"this is not the root key of {row['swarm']}")
     return make_member_cert(
@@ -118,7 +120,7 @@ def certified(
 def root_key(home: Home, file: Path | None) -> SigningKey:
     """Read the root key from `file` if given, else from the home. Raises ConfigError."""
     if file is None and not has_key(home.keys, ROOT):
-        rule = "a certificate needs the root key, once: bring it and say `--root-key FILE`"
+        rule = "signing a certificate requires the root key: specify it with `--root-key FILE`"
         raise ConfigError(str(home.keys / ROOT.file), "missing", rule)
     return read_key(home.keys, ROOT) if file is None else read_key_file(file, ROOT)
 

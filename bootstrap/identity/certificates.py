@@ -31,8 +31,8 @@ from wire.errors import ConfigError, RemoteError
 from wire.ids import FederationId, peer_id_of
 from wire.keys import SigningKey
 
-_ONCE = "this needs the root key, once: bring it back from where you keep it, or name it with --root-key FILE"
-JOINING = "joining needs the root key, once, to sign this swarm's certificate: put it back for the join"
+_ONCE = "this operation requires the root key: put it back temporarily, or specify it with --root-key FILE"
+JOINING = "joining requires the root key to sign this swarm's certificate: put it back until the join is complete"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,12 +67,14 @@ def certify(
     member: Member | None = None,
     name: str = "",
 ) -> bytes:
-    """Return this home's certificate for `federation`, or sign a new one with the root key. One that has expired by
-    `known_ms`, or has another name than `name`, is replaced if the root key is here.
-    `member` is this swarm's entry in the chain. If it names another queen, the certificate is for the next term.
+    """Return this home's certificate for `federation`, or sign a new one with the root key.
+
+    If the root key is available, a certificate that has expired by `known_ms` or has a name other than `name` is
+    replaced. `member` is this swarm's entry in the chain. If it lists a different queen, the new certificate is for
+    the next term.
 
     Raises:
-        ConfigError: there is none, and the root key is not here to make one.
+        ConfigError: a new certificate is required, but the root key is missing.
     """
     held = _held(home, federation)
     ends_ms = year_from(wall_ms, known_ms)
@@ -103,7 +105,7 @@ def certify_term(
 def certificate_of(
     home: Home, federation: FederationId | None, root: SigningKey, term: int, claims: Claims, ends_ms: int
 ) -> bytes:
-    """Sign a certificate for this home's node. `federation` is None for one that goes into a genesis."""
+    """Sign a certificate for this home's node. `federation` is None if the certificate is part of a genesis."""
     peer = peer_id_of(read_key(home.keys, NODE).public)
     return make_member_cert(
         federation=federation,

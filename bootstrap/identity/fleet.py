@@ -1,4 +1,4 @@
-"""Signs with a home's root key for a node that founds or joins by the secret of a fleet."""
+"""Provides root key signatures for a node that creates or joins a federation using a fleet secret."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ DEFAULT_NAME = "fleet"
 
 
 def uses_secret(outsider: Outsider, wall_ms: int) -> bool:
-    """Return False for a backup, which its queen admits, and for a home that has a valid ticket."""
+    """Return whether to join using the secret. Backups, which their queen admits, and ticket holders do not."""
     ticket = outsider.intent.ticket if outsider.intent else None
     return not outsider.applicant.backup and (ticket is None or ticket.expires_ms <= wall_ms)
 
 
 def signer_of(home: Home, config: Config, applicant: Applicant, wall_ms: Callable[[], int]) -> Signer:
-    """Raises ConfigError if the root key is not in the home."""
+    """Return the callbacks that sign with the home's root key. Raises ConfigError if the key is missing."""
     root_of(home, rule=JOINING)
 
     def certify_as(name: str, federation: FederationId, known_ms: int, member: Member | None) -> bytes:
@@ -43,7 +43,8 @@ def signer_of(home: Home, config: Config, applicant: Applicant, wall_ms: Callabl
         return replace(applicant, name=name, certify=lambda *known: certify_as(name, *known))
 
     def found() -> bytes:
-        home.certificate_file.unlink(missing_ok=True)  # of an earlier attempt to join; the genesis has ours
+        # Left by an earlier join attempt; the genesis contains the new one.
+        home.certificate_file.unlink(missing_ok=True)
         root, now_ms = root_of(home), wall_ms()
         term = max(queen_terms(home.keys))
         certificate = certificate_of(home, None, root, term, Claims.of(config), year_from(now_ms))

@@ -1,6 +1,6 @@
-"""Starts a swarm, a federation or a term: makes keys, signs certificates, and saves both in the home.
+"""Creates a swarm, a federation or a term: generates keys, signs certificates, and saves both in the home.
 
-| step | makes | is done once this file is there |
+| step | creates | is complete when this file exists |
 |---|---|---|
 | `found_home` | root, node and first queen key | `format` |
 | `found_federation` | this swarm's certificate inside a new genesis | `genesis` |
@@ -44,8 +44,11 @@ INVITES = Params().max_unvouched_per_inviter
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewTerm:
-    """The term that a home uses from its next start. `waiting`: an earlier attempt had prepared it. `ordered`: it has
-    begun. `confirmable`: this home knows another member that may confirm it."""
+    """The term that a home will use from its next start.
+
+    `waiting`: an earlier attempt already prepared it. `ordered`: it has begun. `confirmable`: this home knows of
+    another member that can confirm it.
+    """
 
     swarm: str
     term: int
@@ -57,11 +60,11 @@ class NewTerm:
 def found_home(
     path: Path, swarm: str, project: str, profile: str, listen: Sequence[str], mdns: bool | None = None
 ) -> Home:
-    """Make a home with fresh keys.
+    """Create a home with fresh keys.
 
     Raises:
-        ConfigError: a setting is wrong, or there is something at `path` already; nothing was written.
-        StoreError: the disk refused.
+        ConfigError: a setting is invalid, or `path` is not empty; nothing was written.
+        StoreError: a disk operation failed.
     """
     check_name("swarm", swarm)
     settings: dict[str, object] = {"swarm": swarm, "project": project, "profile": profile}
@@ -80,19 +83,20 @@ def found_federation(
     invites: int = INVITES,
     rules: int = VERSION,
 ) -> Genesis:
-    """Create a federation with this home as its only member, and drop any pending join. Each member may invite
-    `invites` others that vote at once.
+    """Create a federation with this home as its only member, and drop any pending join.
+
+    Each member may invite `invites` others that can vote immediately.
 
     Raises:
-        Rejected: it belongs to a federation already.
+        Rejected: the home already belongs to a federation.
         ConfigError: the name is invalid, or a key is missing.
-        HomeInUse: its node runs.
+        HomeInUse: the node is running.
     """
     check_name("federation", name)
     with home.lock():
         _refuse_member(home)
         if home.restored:
-            raise ConfigError(str(home.path), "restored", "begin a new term first: `zenmesh recover --new-term`")
+            raise ConfigError(str(home.path), "restored", "start a new term first: run `zenmesh recover --new-term`")
         config, root, ends_ms = home.config(), root_of(home), year_from(wall_ms)
         certificate = certificate_of(home, None, root, max(queen_terms(home.keys)), Claims.of(config), ends_ms)
         params = Params(admission=admission, profile=config.profile.value, max_unvouched_per_inviter=invites)
@@ -103,12 +107,12 @@ def found_federation(
 
 
 def check_join(home: Home, operation: Join, wall_ms: int) -> JoinIntent:
-    """Check a join of `home` and return its intent.
+    """Validate a join operation for `home` and return its intent.
 
     Raises:
         Rejected: the ticket has expired.
-        UsageError: the join cannot be read, or leads to a node with the keys of this home.
-        ConfigError: the key of this node cannot be read.
+        UsageError: the operation cannot be parsed, or its target node has the same keys as this home.
+        ConfigError: this node's key cannot be read.
     """
     intent = parse_intent(operation)
     if intent.ticket is not None and intent.ticket.expires_ms <= wall_ms:
@@ -116,19 +120,19 @@ def check_join(home: Home, operation: Join, wall_ms: int) -> JoinIntent:
     me = str(peer_id_of(read_key(home.keys, NODE).public))
     addresses = (*(intent.ticket.addresses if intent.ticket else ()), intent.peer or "")
     if any(address.endswith(f"/p2p/{me}") for address in addresses):
-        rule = "each swarm has keys of its own: run `zenmesh up --join - --home NEW_DIRECTORY`"
-        raise UsageError(f"{home.path} is a copy of the home that it would join, or that home itself; {rule}")
+        rule = "each swarm needs its own keys: run `zenmesh up --join - --home NEW_DIRECTORY`"
+        raise UsageError(f"{home.path} is the home of the node that you are trying to join, or a copy of it; {rule}")
     return intent
 
 
 def keep_join(home: Home, operation: Join, wall_ms: int, implied: bool = False) -> None:
-    """Save a join for the node's next start. It replaces an earlier one.
+    """Save a join for the node's next start, replacing any earlier one.
 
-    An `implied` join follows from `run --bootstrap`. It is marked, so that another address can replace it.
+    An `implied` join comes from `run --bootstrap`. It is marked as such, so that another address can replace it.
 
     Raises:
-        Rejected: this home belongs to a federation already, or the ticket has expired.
-        UsageError: the join cannot be read, or the node runs (HomeInUse).
+        Rejected: this home already belongs to a federation, or the ticket has expired.
+        UsageError: the operation cannot be parsed, or the node is running (HomeInUse).
         ConfigError: the root key, which signs this swarm's certificate, is not in the home.
     """
     intent = check_join(home, operation, wall_ms)
@@ -143,17 +147,18 @@ def keep_join(home: Home, operation: Join, wall_ms: int, implied: bool = False) 
 
 
 def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: bool = False) -> NewTerm:
-    """Give the swarm of this home a fresh queen key, and a certificate of the term after the newest one known here.
+    """Create a fresh queen key for this swarm, and a certificate for the term after the latest known one.
 
-    No acknowledged record is lost: the federation closes a term at the last record that its members hold. A second
-    call changes nothing until the federation has ordered the first. With `alone`, the operator states that no other
-    member votes, and the root key orders the term at once. A new home takes `root_file` as its own root key.
+    No acknowledged record is lost: the federation closes a term at the last record that its members have stored. A
+    second call has no effect until the federation has ordered the first. With `alone`, the operator asserts that
+    there are no other voters, and the root key orders the term immediately. A new home adopts `root_file` as its root
+    key.
 
     Raises:
-        NotMember: this home belongs to no federation, so that no term is over, and there is no `root_file`.
-        Rejected: `alone` is given, but this home knows other voters.
-        ConfigError: the root key is missing or another swarm's.
-        HomeInUse: its node runs.
+        NotMember: this home does not belong to a federation, and `root_file` is not given.
+        Rejected: `alone` is set, but this home knows of other voters.
+        ConfigError: the root key is missing or belongs to another swarm.
+        HomeInUse: the node is running.
     """
     with home.lock():
         genesis = genesis_of(home)
@@ -167,15 +172,15 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
         member, known_ms = chain.member(swarm), max(chain.time_ms, genesis.created_ms)
         if held is not None and held.body.root_key != root.public:
             where = root_file or home.keys / ROOT.file
-            raise ConfigError(str(where), "another swarm's", f"bring the root key of {held.name!r}")
+            raise ConfigError(str(where), "another swarm's key", f"provide the root key of {held.name!r}")
         lone = chain.decides_alone(swarm)
         if alone and not lone:
             names = ", ".join(one.name for one in chain.members() if one.swarm != swarm)
-            raise Rejected(f"this swarm does not decide alone: {names} can confirm the new term; leave out --alone")
+            raise Rejected(f"this swarm is not the only voter: {names} can confirm the new term; omit --alone")
         if alone and home.restored and any(one.no_vote for one in chain.members()):
             raise Rejected(
-                "other members may have newer blocks than this archive: leave out --alone, run the node until they"
-                " are online, and only then use --alone"
+                "other members may have newer blocks than this archive: omit --alone, run the node until they are"
+                " online, and only then use --alone"
             )
         ordered = member.term if member is not None else FIRST_TERM
         prepared = held is not None and held.term > ordered and held.body.not_after_ms > max(wall_ms, known_ms)
@@ -195,9 +200,9 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
 
 
 def _adopt_root_key(home: Home, file: Path) -> NewTerm:
-    """Give a new home the root key of an earlier one, and set its own aside. Its join then begins the next term."""
+    """Install an earlier home's root key in a new home, setting its own aside. Joining then starts the next term."""
     if home.backup_file.exists():
-        raise NotMember("this backup has not joined yet, so there is no term to end and nothing to recover")
+        raise NotMember("this backup has not joined a federation yet, so there is nothing to recover")
     root, own = read_key_file(file, ROOT), home.keys / ROOT.file
     with disk_errors(own):
         home.certificate_file.unlink(missing_ok=True)
@@ -209,12 +214,12 @@ def _adopt_root_key(home: Home, file: Path) -> NewTerm:
 
 
 def rename_swarm(home: Home, name: str) -> None:
-    """Give the swarm of a home without a federation another name.
+    """Rename a swarm that does not belong to a federation yet.
 
     Raises:
-        Rejected: this home belongs to a federation already.
-        ConfigError: the name is invalid, config.toml is read-only and has the old one, or the root key is missing.
-        HomeInUse: its node runs.
+        Rejected: this home already belongs to a federation.
+        ConfigError: the name is invalid, a read-only config.toml sets the old name, or the root key is missing.
+        HomeInUse: the node is running.
     """
     from bootstrap.home.config_edit import editing  # the node loads this module too, and needs no tomlkit
 
@@ -236,8 +241,8 @@ def _claims(home: Home, held: MemberCert | None, member: Member | None, chain: C
         return Claims.of_member(member)
     if held is not None:
         return Claims.of_certificate(held)
-    rule = "nothing here says which term is over: remove this file and `member.cert`, then `zenmesh join`"
-    raise ConfigError(str(home.genesis_file), "of a home without a past", rule)
+    rule = "cannot determine the previous term: remove this file and `member.cert`, then run `zenmesh join`"
+    raise ConfigError(str(home.genesis_file), "in a home with no history", rule)
 
 
 def genesis_of(home: Home) -> Genesis | None:
@@ -246,7 +251,7 @@ def genesis_of(home: Home) -> Genesis | None:
     try:
         return None if raw is None else parse_genesis(raw)
     except RemoteError as error:
-        rule = f"{error}; take the copy of any other member's home"
+        rule = f"{error}; copy it from another member's home"
         raise ConfigError(str(home.genesis_file), "damaged", rule) from error
 
 
@@ -254,8 +259,8 @@ def _fresh_start(home: Home) -> NewTerm:
     """Start over in a home that was archived before it joined: a new key, and no certificate."""
     if not home.restored:
         raise NotMember(
-            "this home belongs to no federation, so there is no term to end and nothing to recover. To return as an"
-            " earlier member, add --root-key FILE with its root key"
+            "this home does not belong to a federation, so there is nothing to recover. To rejoin as a previous"
+            " member, specify its root key with --root-key FILE"
         )
     term = max(queen_terms(home.keys), default=0) + 1
     write_key(home.keys, queen(term), new_key())
@@ -279,8 +284,8 @@ def _held_certificate(home: Home, genesis: Genesis) -> MemberCert | None:
 def _refuse_member(home: Home) -> None:
     genesis = genesis_of(home)
     if genesis is not None:
-        what = f"this home belongs to the federation {genesis.name!r} already"
-        raise Rejected(f"{what}: one swarm, one federation, one home. --switch takes it into another")
+        what = f"this home already belongs to the federation {genesis.name!r}"
+        raise Rejected(f"{what}, and a swarm can only belong to one. Use --switch to move it to another federation")
 
 
 def check_name(field: str, name: str) -> None:

@@ -1,7 +1,7 @@
-"""Loads a home's identity: a member of a federation, or a swarm that wants to join one.
+"""Loads a home's identity, either as a member of a federation or as a swarm that has yet to join one.
 
-Keys, certificate and genesis are separate files. Each may be damaged, swapped or left over from another home. They
-are checked against each other before anything starts. An error names the file that does not fit.
+The keys, certificate and genesis are separate files, and each may be damaged, swapped or left over from another home.
+They are checked against each other before anything starts. Errors identify the mismatched file.
 """
 
 from __future__ import annotations
@@ -47,12 +47,12 @@ class Outsider:
 
 
 def load_membership(home: Home, wall_ms: Callable[[], int]) -> Member | Outsider:
-    """Load the home's identity. Raises ConfigError if a file is missing, damaged, or does not fit the others."""
+    """Load the home's identity. Raises ConfigError if a file is missing, damaged, or inconsistent with the others."""
     if home.restored:
         raise ConfigError(
             str(home.path),
             "restored",
-            "it came out of an archive: run `zenmesh recover --new-term` before you start it",
+            "this home was restored from an archive: run `zenmesh recover --new-term` before starting the node",
         )
     raw = home.genesis()
     if raw is not None:
@@ -67,7 +67,7 @@ def load_member(home: Home, raw: bytes) -> Member:
         genesis = parse_genesis(raw)
     except RemoteError as error:
         raise ConfigError(
-            str(home.genesis_file), "damaged", f"{error}; take the copy of any member's home"
+            str(home.genesis_file), "damaged", f"{error}; copy it from another member's home"
         ) from error
     if home.backup_file.exists() and home.certificate() is None:
         return Member(_backup_identity(home), genesis)
@@ -75,11 +75,11 @@ def load_member(home: Home, raw: bytes) -> Member:
     key = read_key(home.keys, queen(certificate.term))
     node = read_key(home.keys, NODE)
     if key.public != certificate.queen_key:
-        rule = f"not the key that the certificate names for term {certificate.term}; {_RESTORE}"
-        raise ConfigError(str(home.keys / queen(certificate.term).file), "another key", rule)
+        rule = f"it does not match the certificate's key for term {certificate.term}; {_RESTORE}"
+        raise ConfigError(str(home.keys / queen(certificate.term).file), "wrong key", rule)
     peer = peer_id_of(node.public)
     if peer != certificate.peer:
-        rule = f"not the node that the certificate names ({certificate.peer}); {_RESTORE}"
+        rule = f"it does not match the certificate's peer ID ({certificate.peer}); {_RESTORE}"
         raise ConfigError(str(home.keys / NODE.file), peer, rule)
     identity = Identity(
         swarm=certificate.swarm,
@@ -95,12 +95,12 @@ def load_member(home: Home, raw: bytes) -> Member:
 
 
 def _backup_identity(home: Home) -> Identity:
-    """Return a backup's identity. It has term 0 until the chain gives it one."""
+    """Return a backup's identity. Its term is 0 until the chain assigns one."""
     request = read_request(home.backup_file)
     node, key = read_key(home.keys, NODE), read_key(home.keys, BACKUP)
     if (peer_id_of(node.public), key.public) != (request.peer, request.key):
-        rule = f"its keys are not those in keys/; {_RESTORE}"
-        raise ConfigError(str(home.backup_file), "of another home", rule)
+        rule = f"its keys do not match those in keys/; {_RESTORE}"
+        raise ConfigError(str(home.backup_file), "from another home", rule)
     return Identity(
         swarm=request.swarm,
         name=request.name,
@@ -120,10 +120,11 @@ def names_of(member: Member, config: Config) -> tuple[tuple[str, str], list[str]
     return names, [
         Coded(
             Code.BAD_SETTING,
-            f"{field} = {typed!r} in config.toml changes nothing: the certificate of this node says {name!r}",
+            f"{field} = {typed!r} in config.toml is ignored: this node's certificate specifies {name!r}",
         )
         for field, (typed, name) in said.items()
-        if name not in (typed, with_suffix(typed, member.identity.peer))  # a fleet gives that if a name is taken
+        # A fleet adds the suffix if the name is already in use.
+        if name not in (typed, with_suffix(typed, member.identity.peer))
     ]
 
 
@@ -180,7 +181,7 @@ def _applicant(home: Home, peer: PeerId, wall_ms: Callable[[], int]) -> Applican
 
 
 def _swarm(home: Home) -> SwarmId:
-    """Return the home's swarm id. Once there is a certificate, the root key may be kept elsewhere."""
+    """Return the home's swarm ID. Once there is a certificate, the root key may be stored elsewhere."""
     raw = None if has_key(home.keys, ROOT) else home.certificate()
     if raw is None:
         return swarm_id_of(root_of(home, rule=JOINING).public)
@@ -199,7 +200,7 @@ def _certificate(home: Home, genesis: Genesis) -> MemberCert:
                 return parse_member_cert(raw, federation)
             except RemoteError as error:
                 failure = error
-        raise ConfigError(str(home.certificate_file), "not of this federation", f"{failure}; {_RESTORE}")
+        raise ConfigError(str(home.certificate_file), "from another federation", f"{failure}; {_RESTORE}")
     node = peer_id_of(read_key(home.keys, NODE).public)
     for certificate in genesis.members:
         if certificate.peer == node:

@@ -1,9 +1,9 @@
-"""Begins a new term for a swarm that is the federation's only voter, with a block that its root key signs.
+"""Starts a new term for a swarm that is the federation's only voter, using a block signed by its root key.
 
 The old queen key is lost, and no other voter can confirm the new one. So the root key signs the block, which is saved
-before the node starts. It closes the old term at this home's last record. Only the operator can know that no other
-member votes, because an archive may predate them. If one does, its chain continues without this block, and the nodes
-report a fork.
+before the node starts. The block closes the old term at this home's last record. Only the operator can know that
+there are no other voters, because an archive may predate them. If there is one, its chain continues without this
+block, and the nodes report a fork.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from wire.keys import SigningKey
 
 
 def order_alone(home: Home, genesis: Genesis, cert: MemberCert, root: SigningKey, wall_ms: int) -> None:
-    """Begin the term of this home's certificate `cert`. By the stored chain, its swarm must be the only voter."""
+    """Start the term of this home's certificate `cert`. The stored chain must list its swarm as the only voter."""
     store, found = Store.open(home.state, expected=True)
     mark = found.clean_body if found.clean else None
     try:
@@ -40,7 +40,7 @@ def order_alone(home: Home, genesis: Genesis, cert: MemberCert, root: SigningKey
         else:  # the creator orders its own terms until the queens govern, and needs no exception
             block, proof = chain.propose([encode_tx(bump)], wall_ms, read_key(home.keys, queen(cert.term)))
         store.append([Record(RecordKind.BLOCK, cbor.encode_struct(BlockRecord(block=block, certificate=proof)))])
-        # Clear the marker of lost data: nobody can restore that data, and the new queen has signed nothing yet.
+        # Clear the data loss marker: the data is unrecoverable, and the new queen has not signed anything yet.
         store.save_file(FORGOTTEN_FILE, save_doubt(False))
         store.settle()
         mark = b""
@@ -51,7 +51,7 @@ def order_alone(home: Home, genesis: Genesis, cert: MemberCert, root: SigningKey
 def _bump(chain: Chain, recovered: Recovered, cert: MemberCert, key: SigningKey) -> TermBumpTx:
     """Return the transaction that closes the old term at the last record that this home has stored."""
     member = chain.member(cert.swarm)
-    assert member is not None, "who decides alone belongs"
+    assert member is not None, "the only voter must be a member"
     logs = Replica(chain.federation_id, chain, limits_of(chain.genesis))
     load_logs(logs, recovered)
     head = logs.head(Author(member.swarm, member.term))
@@ -62,7 +62,7 @@ def _bump(chain: Chain, recovered: Recovered, cert: MemberCert, key: SigningKey)
 
 
 def note_restore(home: Home) -> None:
-    """Mark the place in the journal where the archive of a restored home ends. Raises StoreError."""
+    """Append a journal record that marks where the restored data ends. Raises StoreError."""
     store, found = Store.open(home.state, expected=True)
     mark = None
     try:

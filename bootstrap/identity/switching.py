@@ -1,10 +1,10 @@
-"""Takes a swarm into another federation, with its keys, pools, tasks and conversations.
+"""Moves a swarm to another federation, along with its keys, pools, tasks and conversations.
 
-The old federation ends only after the new one has admitted the swarm, or its genesis is signed. `keep_switch` then
-saves a pending join that names the federation to leave. `finish_switch` removes that federation from the home, and
-runs at each start. The node then joins as any other does. Every step can be repeated after a kill.
+The swarm only leaves the old federation once the new one has admitted it, or the new genesis is signed. `keep_switch`
+then saves a pending join that identifies the federation to leave. `finish_switch`, which runs at each start, removes
+that federation from the home. The node then joins as usual. Every step is safe to repeat after a crash.
 
-Nobody else is asked, and the old federation's chain does not change. So no quorum is needed, and none is forced.
+No other member is consulted, and the old federation's chain does not change. So no quorum is required or forced.
 """
 
 from __future__ import annotations
@@ -40,51 +40,49 @@ from wire.errors import ConfigError, Rejected
 from wire.ids import FederationId, swarm_id_of
 from wire.keys import SigningKey
 
-# Fields of the pending join. Older nodes know only the first, so they never do half of another switch.
-_LEAVES = "leaves"  # the federation to leave, provided that this swarm is still alone in it
-_ABANDONS = "abandons"  # the federation to leave in any case; the swarm takes its own entries along
+# Fields of the pending join. Older nodes only recognize the first, so they never partially apply other switches.
+_LEAVES = "leaves"  # the federation to leave, provided that this swarm is still its only member
+_ABANDONS = "abandons"  # the federation to leave unconditionally; the swarm keeps its own entries
 _GENESIS, _CERTIFICATE = "genesis", "certificate"
 _NEXT, _FORMER = "state.next", "state.former"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Standing:
-    """A swarm's place in the federation that it would leave."""
+    """A swarm's membership status in the federation that it is about to leave."""
 
     genesis: Genesis
     others: Sequence[str]  # the names of the other members
     is_member: bool
     has_backups: bool
     term: int
-    abandons: bool = False  # its owner goes, whoever else is there
+    abandons: bool = False  # the owner wants to leave even if there are other members
 
     @property
     def is_alone(self) -> bool:
         return self.is_member and not self.others and not self.has_backups and not self.abandons
 
     def refuse_company(self) -> None:
-        """Raise Rejected if other nodes still count on this one."""
-        belongs = f"this home belongs to the federation {self.genesis.name!r} already"
+        """Raise Rejected if other members or backups still depend on this node."""
+        belongs = f"this home already belongs to the federation {self.genesis.name!r}"
         if self.is_member and self.others:
             raise Rejected(
-                f"{belongs}, with {', '.join(self.others)}. Run `zenmesh leave` first, or name a new --home."
-                " If the quorum is lost for good, give --abandon to `zenmesh join` or `zenmesh federation create`"
+                f"{belongs}, with {', '.join(self.others)}. Run `zenmesh leave` first, or specify a new --home. If"
+                " the quorum is permanently lost, pass --abandon to `zenmesh join` or `zenmesh federation create`"
             )
         if self.is_member and self.has_backups:
-            remedy = "run `zenmesh backup rm` for each, or add --abandon"
-            raise Rejected(f"{belongs}, and its backups cannot follow it: {remedy}")
+            remedy = "remove each one with `zenmesh backup rm`, or add --abandon"
+            raise Rejected(f"{belongs}, and its backups cannot be moved with it: {remedy}")
 
 
 def stored_standing(home: Home, genesis: Genesis, *, abandon: bool = False) -> Standing:
-    """Read the swarm's place from the stored chain. The caller holds the home's lock.
+    """Read the swarm's membership status from the stored chain. The caller must hold the home's lock.
 
-    Raises Rejected if the store is damaged, unless it may `abandon` members that it has forgotten.
+    Raises Rejected if the store is damaged, because members may be missing from it, unless `abandon` is set.
     """
     chain, found, me = Chain(genesis), _stored(home), load_member(home, genesis.raw).identity
     if (load_chain(chain, recovered_of(found)) or found.damaged) and not abandon:
-        raise Rejected(
-            f"{home.state} is damaged, so this swarm may have members that it has forgotten: see `zenmesh doctor`"
-        )
+        raise Rejected(f"{home.state} is damaged, so the list of members may be incomplete: run `zenmesh doctor`")
     known = chain.state.membership.everyone.get(me.swarm)  # None until the node has fetched its own admission
     return Standing(
         genesis=genesis,
@@ -96,19 +94,20 @@ def stored_standing(home: Home, genesis: Genesis, *, abandon: bool = False) -> S
 
 
 def root_for_switch(home: Home, leaving: Standing, file: Path | None) -> SigningKey:
-    """Return the swarm's root key. Raises ConfigError if it is missing, or another swarm's."""
+    """Return the swarm's root key. Raises ConfigError if it is missing or belongs to another swarm."""
     root, me = root_of(home, file), load_member(home, leaving.genesis.raw).identity
     if swarm_id_of(root.public) != me.swarm:
-        raise ConfigError(str(file or home.keys), "another swarm's", f"bring the root key of {me.name!r}")
+        raise ConfigError(str(file or home.keys), "another swarm's key", f"provide the root key of {me.name!r}")
     return root
 
 
 def next_certificate(
     home: Home, leaving: Standing, root: SigningKey, federation: FederationId | None, ends_ms: int
 ) -> bytes:
-    """Sign a certificate for the next federation. It is not saved: the home keeps its own until the switch.
+    """Sign a certificate for the next federation, without saving it: the current one is used until the switch.
 
-    A swarm that others know begins a new term. Its votes are deleted, so their key must never sign again.
+    A swarm that is known to other members starts a new term. Its votes are deleted, so their key must never sign
+    again.
     """
     term = max([*queen_terms(home.keys), leaving.term + (not leaving.is_alone)])
     if not has_key(home.keys, queen(term)):
@@ -117,14 +116,17 @@ def next_certificate(
 
 
 def keep_switch(home: Home, leaving: Standing, to: Ticket | Genesis, certificate: bytes) -> None:
-    """Note that this swarm is admitted by a ticket, or founds a federation, and leaves its own. Its node may run."""
+    """Record a pending switch to the federation of a ticket or a new genesis. The node may be running."""
     fields = intent_fields(JoinIntent(ticket=to)) if isinstance(to, Ticket) else {_GENESIS: to.raw.hex()}
     kind = _ABANDONS if carries_entries(leaving, to) else _LEAVES
     home.write_pending_join(fields | {kind: leaving.genesis.federation_id.hex(), _CERTIFICATE: certificate.hex()})
 
 
 def carries_entries(leaving: Standing, to: Ticket | Genesis) -> bool:
-    """Return False for a swarm that joins its first team. It has not written its entries for others to read."""
+    """Return whether the swarm's entries move to the new federation.
+
+    They do not if a lone swarm joins its first team, because they were not written for others to read.
+    """
     return not leaving.is_alone or isinstance(to, Genesis)
 
 
@@ -137,16 +139,16 @@ def federation_to_leave(home: Home) -> Genesis | None:
 
 
 def memory_file(home: Home, genesis: Genesis) -> Path:
-    """Return the file that keeps the entries of a federation that this home has left."""
+    """Return the path of the file that preserves the entries of a federation that this home has left."""
     return home.path / f"memory-{genesis.name}-{genesis.federation_id.hex()[:8]}.json"
 
 
 def finish_switch(home: Home) -> None:
-    """Remove the federation that a pending join leaves, if there is one. The caller holds the home's lock.
+    """Complete a pending switch, if any, by removing the old federation. The caller must hold the home's lock.
 
     Raises:
-        Rejected: the swarm is no longer alone. It stays in its federation, and the pending join is dropped.
-        StoreError: the disk refused.
+        Rejected: the swarm is no longer the only member. It stays in its federation, and the pending join is dropped.
+        StoreError: a disk operation failed.
     """
     following, former = home.path / _NEXT, home.path / _FORMER
     genesis, pending = federation_to_leave(home), home.pending_join() or {}
@@ -167,7 +169,7 @@ def finish_switch(home: Home) -> None:
 
 
 def _replace_identity(home: Home, pending: Mapping[str, str]) -> None:
-    """The genesis goes last, because it shows that the switch is not finished."""
+    """Replace the identity files. The genesis is last, because the old one marks the switch as unfinished."""
     for file in (home.certificate_file, home.anchor_file, home.backup_file):
         file.unlink(missing_ok=True)
     POSIX.sync_directory(home.path)
@@ -181,7 +183,7 @@ def _replace_identity(home: Home, pending: Mapping[str, str]) -> None:
 
 
 def _prepare(home: Home, genesis: Genesis, directory: Path, *, abandon: bool) -> None:
-    """Save the entries in a file, and write all that does not belong to the federation into a new store."""
+    """Export the entries to a file, and copy everything that is not federation-specific to a new store."""
     shutil.rmtree(directory, ignore_errors=True)
     try:
         if not abandon:

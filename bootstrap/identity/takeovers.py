@@ -1,6 +1,6 @@
-"""Takeover files. Users carry them between a node and the machines with the root keys. They hold no secret.
+"""Takeover files. Users copy them between a node and the machines with the root keys. They are not secret.
 
-| file | made by | holds |
+| file | created by | contains |
 |---|---|---|
 | takeover request | any member's node | the block, and the names of the members as that node knows them |
 | signed takeover | a root key, offline | the same, the signing swarm, and its signature |
@@ -27,14 +27,14 @@ from wire.types import ContentType
 
 REQUEST, SIGNED = "takeover request", "signed takeover"
 _REMEDIES = {
-    REQUEST: "take a file that `zenmesh takeover request` made",
-    SIGNED: "take a file that `zenmesh takeover sign` made",
+    REQUEST: "use a file created by `zenmesh takeover request`",
+    SIGNED: "use a file created by `zenmesh takeover sign`",
 }
 
 
 @dataclass(frozen=True)
 class Request:
-    """A block for root keys to sign. `names` maps member ids, in hex, to names."""
+    """A takeover block for root keys to sign. `names` maps hex member IDs to names."""
 
     federation: bytes
     federation_name: str
@@ -47,10 +47,10 @@ class Request:
 
     @cached_property
     def supporters(self) -> list[str]:
-        """The names of the members that govern after the takeover. Raises RemoteError if the block is no takeover."""
+        """The names of the members that govern after the takeover. Raises RemoteError for a non-takeover block."""
         (raw,) = self.block.txs
         tx = decode_tx(raw)
-        assert isinstance(tx, TakeoverTx), "judged when it was read"
+        assert isinstance(tx, TakeoverTx), "validated when the file was read"
         statements = [cbor.decode_as(cose.parse(one).payload, SupportStatement) for one in tx.supports]
         return [self.name_of(SwarmId(statement.swarm)) for statement in statements]
 
@@ -60,7 +60,7 @@ class Request:
 
     @property
     def others(self) -> list[str]:
-        """The names of the members that are not supporters. They have no vote until they prove to be alive."""
+        """The names of the members that are not supporters. They cannot vote until they prove that they are alive."""
         return sorted(name for name in self.names.values() if name not in self.supporters)
 
     def name_of(self, swarm: SwarmId) -> str:
@@ -78,7 +78,7 @@ class Signature:
 
 def request_of(drafted: Mapping[str, object]) -> Request:
     members = drafted["members"]
-    assert isinstance(members, list), "as the API answers"
+    assert isinstance(members, list), "the API returns a list of members"
     return Request(
         bytes.fromhex(str(drafted["federation_id"])),
         str(drafted["federation_name"]),
@@ -97,7 +97,7 @@ def read_request(path: Path) -> Request:
 
 
 def sign(request: Request, root: SigningKey) -> Signature:
-    """Sign with a root key, deterministically. Raises UsageError if it is no member's."""
+    """Sign a request deterministically with a root key. Raises UsageError if the key does not belong to a member."""
     swarm = swarm_id_of(root.public)
     if swarm.hex() not in request.names:
         raise UsageError(f"this is not the root key of a member of {request.federation_name}: nothing was signed")
@@ -123,8 +123,8 @@ def read_signatures(paths: Sequence[Path]) -> list[Signature]:
             raise _damaged(path, SIGNED) from None
         found.append(Signature(request, swarm, signature))
         if request.raw != found[0].request.raw:
-            rule = "all members have to sign one; have one of the two signed by all, and the other one by nobody"
-            raise UsageError(f"{paths[0]} and {path} are signed for two requests: {rule}")
+            rule = "all members must sign the same request; choose one, and do not sign the other"
+            raise UsageError(f"{paths[0]} and {path} contain signatures for different requests: {rule}")
     return found
 
 
@@ -139,7 +139,7 @@ def _fields(request: Request) -> dict[str, str]:
 
 def _write(path: Path, kind: str, fields: Mapping[str, str]) -> None:
     if path.exists():
-        raise UsageError(f"{path} is there already: name another file with --output")
+        raise UsageError(f"{path} already exists: specify a different file with --output")
     checksummed_file.write(path, kind, fields)
 
 

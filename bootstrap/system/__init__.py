@@ -1,1 +1,1 @@
-"""The things that zenmesh installs outside of a home: its service, and coding agents."""
+"""Components that zenmesh installs outside a home: its system service, and coding agents."""

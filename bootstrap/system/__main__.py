@@ -3,7 +3,7 @@
     python -m bootstrap.system refresh|keep|remove [ENVIRONMENT]
 
 After an upgrade, `refresh` restarts the nodes, and `keep` lets them run. `remove` stops them, and removes the
-services. ENVIRONMENT is where the scripts of 0.5 and 0.6 install. Those call this module too, and name none.
+services. ENVIRONMENT is where the scripts of 0.5 and 0.6 install. Those also call this module, without the argument.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from bootstrap.system.upgrade import Installation
 
 
 def main(action: str, *earlier: str) -> int:
-    """Carry out an action, and return the exit code."""
+    """Run an action and return the exit code."""
     installation = Installation([Path(path).resolve() for path in earlier], _say)
     if action == "remove":
         installation.stop_for_good()

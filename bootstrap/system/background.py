@@ -21,7 +21,7 @@ _LOOK_S = 0.05
 
 
 def start(home: Path, variables: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
-    """Start the node in a session of its own. The log of the run before is kept beside the new one."""
+    """Start the node in a new session. The previous run's log is kept next to the new one."""
     from bootstrap.system.service_variables import for_any_directory  # it loads the configuration's modules
 
     with suppress(FileNotFoundError):
@@ -36,9 +36,9 @@ def start(home: Path, variables: Mapping[str, str] | None = None) -> subprocess.
 
 
 def stop(home: Path) -> bool:
-    """End the node as Ctrl-C does, and wait for that. Return False if none ran. Raises ZenmeshError and OSError.
+    """Stop the node gracefully and wait for it to exit. Return False if it was not running.
 
-    It exits with 0, so a service manager does not start it again before the next login.
+    It exits with 0, so a service manager does not restart it before the next login. Raises ZenmeshError or OSError.
     """
     if (pid := _node_of(home)) is None:
         return False
@@ -47,13 +47,13 @@ def stop(home: Path) -> bool:
         os.kill(pid, signal.SIGTERM)
     while _node_of(home) == pid:
         if time.monotonic() > deadline:
-            raise ZenmeshError(f"the node has not stopped within {STOP_S:.0f} s: `kill -9 {pid}` is safe")
+            raise ZenmeshError(f"the node did not stop within {STOP_S:.0f} s: it is safe to run `kill -9 {pid}`")
         time.sleep(_LOOK_S)
     return True
 
 
 def _node_of(home: Path) -> int | None:
-    """Return the process of a home's node. Linux shows it even if the node hangs; elsewhere the node must answer."""
+    """Return the PID of a home's node. On Linux this works even if the node hangs; elsewhere it must respond."""
     if sys.platform != "linux":
         from zenmesh import Client
 

@@ -1,6 +1,6 @@
-"""`git.json` in the home: the variables of the user's shell that tell git where her global ignore rules are.
+"""`git.json` in the home: the environment variables that git uses to locate the user's global ignore rules.
 
-Codex hides them from an MCP server. Without them, git would not ignore those files, and they would be sent.
+Codex does not pass them to an MCP server. Without them, git would not ignore those files, and they would be sent.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ _NAMES = ("XDG_CONFIG_HOME", "GIT_CONFIG_GLOBAL", "GIT_CONFIG_SYSTEM")
 
 
 def save(home: Path, *, from_shell: bool) -> None:
-    """Note this process's values. A service lacks some, so only a start `from_shell` forgets any."""
+    """Save this process's values. A service lacks some of them, so saved values are only dropped if `from_shell`."""
     old = _saved(home)
     new = {name: os.path.abspath(value) for name in _NAMES if (value := os.environ.get(name))}
     if (values := new if from_shell else old | new) != old:
-        with suppress(OSError):  # the node's start names what is wrong with the home
+        with suppress(OSError):  # node startup reports any problem with the home
             (temporary := home / f"{FILE}.new").write_text(json.dumps(values))
             temporary.replace(home / FILE)
 
 
 def restore(home: Path) -> None:
-    """Set the saved variables that this process lacks."""
+    """Set the saved variables that are missing from this process's environment."""
     for name, value in _saved(home).items():
         if os.path.exists(value):
             os.environ.setdefault(name, value)

@@ -1,4 +1,4 @@
-"""A node as an agent of launchd. This follows Apple's manual pages, and has never run on a Mac."""
+"""Runs a node as a launchd agent. This follows Apple's manual pages, but has never been run on a Mac."""
 
 from __future__ import annotations
 
@@ -42,7 +42,10 @@ class LaunchdService(Service):
 
     @property
     def command(self) -> list[str]:
-        """launchd restarts after every exit code but 0. So the node learns that it is launchd's own process."""
+        """The command, with ZENMESH_LAUNCHD_PID set so that the node can tell that launchd started it.
+
+        The node needs to know, because launchd restarts it after any non-zero exit code.
+        """
         shell, option, script, *arguments = super().command
         return [shell, option, f"export ZENMESH_LAUNCHD_PID=$$; {script}", *arguments]
 
@@ -53,7 +56,7 @@ class LaunchdService(Service):
             "RunAtLoad": True,
             "KeepAlive": {"SuccessfulExit": False},
             "ExitTimeOut": STOP_S,
-            "EnvironmentVariables": {"ZENMESH_ROTATE_LOG": str(self._log)},  # launchd never shortens it
+            "EnvironmentVariables": {"ZENMESH_ROTATE_LOG": str(self._log)},  # launchd never rotates the log
             "StandardOutPath": str(self._log),
             "StandardErrorPath": str(self._log),
         }
@@ -61,7 +64,7 @@ class LaunchdService(Service):
 
     def check_manager(self) -> None:
         if manage(["launchctl", "print", self._domain], check=False).returncode:
-            raise UsageError("launchd runs services only for a user who is logged in at the screen")
+            raise UsageError("launchd only runs services for a user who is logged in to the desktop")
 
     def start(self) -> None:
         self._unload()

@@ -1,4 +1,4 @@
-"""Recognise WSL and containers, where the sandbox, the network and services differ from a plain Linux."""
+"""Detects WSL and containers, where the sandbox, networking and services differ from plain Linux."""
 
 from __future__ import annotations
 

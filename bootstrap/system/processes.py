@@ -17,7 +17,7 @@ from bootstrap.system.versions import environment_of
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """A process, and the environment that it runs from. `home` is set if it is a node of this user."""
+    """A process and the Python environment that it runs from. `home` is set if it is one of this user's nodes."""
 
     process: psutil.Process
     environment: Path
@@ -25,7 +25,7 @@ class Running:
     home: Path | None
 
     def is_in_background(self) -> bool:
-        """Return True if `background.start` has started this node: it has its own session, and writes that log."""
+        """Return True if `background.start` started this node: it leads its own session and writes to node.log."""
         with suppress(psutil.Error, OSError):
             if self.home is not None and os.getsid(self.process.pid) == self.process.pid:
                 return any(Path(file.path) == self.home / LOG for file in self.process.open_files())
@@ -33,7 +33,7 @@ class Running:
 
 
 def running_from(environments: Collection[Path]) -> Iterator[Running]:
-    """Yield the processes that one of `environments` has started, except this one."""
+    """Yield the processes that are running from one of `environments`, except the current process."""
     for process in psutil.process_iter():
         with suppress(psutil.Error):
             command = process.cmdline()
@@ -43,13 +43,19 @@ def running_from(environments: Collection[Path]) -> Iterator[Running]:
 
 
 def _runs_from(command: list[str], environment: Path) -> bool:
-    """Some Pythons of macOS replace the first word. The launcher's path then names the environment."""
+    """Return True if `command` runs from `environment`.
+
+    Some Python builds on macOS replace argv[0], so the launcher's path is checked too.
+    """
     paths = [word for word in command[:3] if os.path.isabs(word)]
     return any(environment_of(path).is_relative_to(environment) for path in paths)
 
 
 def _home_of(process: psutil.Process, command: list[str]) -> Path | None:
-    """The command line of every node ends with `node_process` and its options: see `frontends.cli.node_process`."""
+    """Return the home of one of this user's nodes, or None for any other process.
+
+    A node's command line always ends with `node_process` and its options: see `frontends.cli.node_process`.
+    """
     if command[-2:-1] != ["node_process"] or process.uids().real != os.getuid():
         return None
     return Path(process.cwd(), json.loads(command[-1])["home"]).resolve()

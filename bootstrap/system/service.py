@@ -1,7 +1,7 @@
-"""A node as a service of its user: what systemd and launchd have in common.
+"""Runs a node as a user service. This module contains what systemd and launchd have in common.
 
-A service only runs `zenmesh run` on a home. Its settings are those of config.toml, and its variables those of
-`service.env`. So an upgrade can write the service's file anew and lose nothing.
+A service only runs `zenmesh run` on a home. Its settings come from config.toml and its environment from
+`service.env`, so an upgrade can rewrite the service file without losing anything.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Service(ABC):
     @property
     def command(self) -> list[str]:
         """The command that the manager starts: a shell loads `service.env`, then execs the node."""
-        # By the launcher's name: its path has the version of Python, which may change while the service stays.
+        # Refer to the launcher by module name: its path includes the Python version, which may change later.
         zenmesh = [sys.executable, "-P", "-m", "zenmesh_launcher", "frontends.cli"]
         if current := versions.current():
             zenmesh = [str(current / "bin" / "zenmesh")]
@@ -73,14 +73,14 @@ class Service(ABC):
                     yield service
 
     def write(self) -> None:
-        """Write the service's file. Raises UsageError if a foreign file has that name."""
+        """Write the service file. Raises UsageError if an unrelated file has that name."""
         self.check_own()
         self.file.parent.mkdir(parents=True, exist_ok=True)
         replace_file(self.file, [self.content()])
         self.file.chmod(0o644)
 
     def check_own(self) -> None:
-        """Raise UsageError if the file is there, and is not the one that `write` makes for this home."""
+        """Raise UsageError if the service file exists but was not written by zenmesh for this home."""
         if os.path.lexists(self.file) and self.command_in(self.file)[-1:] != [str(self.home)]:
             raise UsageError(f"{self.file} was not written by zenmesh for this home: remove or rename it first")
 
@@ -92,7 +92,7 @@ class Service(ABC):
     @staticmethod
     @abstractmethod
     def command_in(file: Path) -> list[str]:
-        """Return the command in a service file that `write` has made, or an empty list for any other file."""
+        """Return the command in a service file created by `write`, or an empty list for any other file."""
 
     @property
     @abstractmethod
@@ -105,7 +105,7 @@ class Service(ABC):
 
     @abstractmethod
     def check_manager(self) -> None:
-        """Raise UsageError, with what to do, if this user has no service manager."""
+        """Raise UsageError, with instructions, if this user has no service manager."""
 
     @abstractmethod
     def start(self) -> None:
@@ -113,18 +113,18 @@ class Service(ABC):
 
     @abstractmethod
     def rewrite(self) -> None:
-        """Write the file anew, for the next start. A node that runs goes on."""
+        """Rewrite the service file for the next start, without affecting a running node."""
 
     @abstractmethod
     def is_started(self) -> bool:
-        """Return True if the manager keeps the node running now."""
+        """Return True if the service manager is currently supervising the node."""
 
     @abstractmethod
     def restart(self) -> None:
         """Stop the node, and start it again. Raises ZenmeshError."""
 
     def refresh(self) -> bool:
-        """Write the file anew. Restart the node at once if it runs, and return whether it did."""
+        """Rewrite the service file and restart the node if it is running. Return whether it was restarted."""
         self.rewrite()
         if started := self.is_started():
             self.restart()
@@ -160,7 +160,7 @@ def manage(command: Sequence[str], *, check: bool = True) -> subprocess.Complete
     except OSError as error:
         ran = subprocess.CompletedProcess(command, 127, "", error.strerror or "")
     except subprocess.TimeoutExpired:
-        ran = subprocess.CompletedProcess(command, 124, "", f"no answer within {MANAGER_S} s")
+        ran = subprocess.CompletedProcess(command, 124, "", f"timed out after {MANAGER_S} s")
     if check and ran.returncode:
         raise ZenmeshError(f"`{' '.join(command)}` failed: {' '.join(ran.stderr.split())}")
     return ran

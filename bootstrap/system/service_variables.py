@@ -1,7 +1,7 @@
-"""`service.env` in the home: the variables of the user's shell that a node needs as a service, too.
+"""`service.env` in the home: environment variables from the user's shell that the node needs as a service.
 
-A service manager starts programs with a short PATH, and without proxies or API keys. The file is read by `sh`, so it
-serves systemd and launchd alike. Sandboxes hide the home, so no agent reads it.
+A service manager starts programs with a minimal PATH and without proxy settings or API keys. The file is read by
+`sh`, so it works for both systemd and launchd. Sandboxes hide the home, so agents cannot read it.
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ _NETWORK = ("SSL_CERT_FILE", "SSL_CERT_DIR", *_PROXIES, *map(str.lower, _PROXIES
 _IMAGES = ("REGISTRY_AUTH_FILE", "DOCKER_CONFIG", "CONTAINERS_REGISTRIES_CONF")  # skopeo's logins and mirrors
 _WAY_OUT = (*_NETWORK, *own_settings.VARIABLES, *_IMAGES)
 _ALWAYS = ("PATH", "LANG", *_WAY_OUT)
-_HEAD = "# Variables for the service, as NAME='value'. `zenmesh service install` updates those that your shell has."
+_HEAD = (
+    "# Environment for the service, as NAME='value'. `zenmesh service install` updates the variables set in your"
+    " shell."
+)
 
 
 def named_by_pools(config: Config) -> list[str]:
@@ -35,14 +38,14 @@ def saved_names(home: Path) -> list[str]:
 
 
 def other_in_service(home: Path, key_env: str) -> list[str]:
-    """Name the variables by which a gateway of the service reaches its model otherwise than one of this process."""
+    """Return the variables that affect model access and differ between the service and this process."""
     saved = {_name(line): line.partition("=")[2] for line in _lines(home)}
     names = filter(None, (*_NETWORK, key_env) if saved else ())
     return [name for name in names if _unquoted(saved.get(name, "")) != for_any_directory().get(name, "")]
 
 
 def variables_of_service(home: Path) -> dict[str, str]:
-    """Return this process's variables, but with the service's proxy and package settings if the home has those."""
+    """Return this process's environment, with the service's proxy and package settings if the home has any."""
     saved = {_name(line): _unquoted(line.partition("=")[2]) for line in _lines(home)}
     if not saved:
         return dict(os.environ)
@@ -51,7 +54,7 @@ def variables_of_service(home: Path) -> dict[str, str]:
 
 
 def for_any_directory() -> dict[str, str]:
-    """Return this process's variables, with absolute paths of certificates and settings. A node runs in /."""
+    """Return this process's environment with certificate and settings paths made absolute, as nodes run in /."""
     variables = dict(os.environ)
     for name in _WAY_OUT:
         if not name.upper().endswith("PROXY") and os.path.exists(variables.get(name, "")):
@@ -73,7 +76,7 @@ def save_variables(home: Path, config: Config) -> None:
     values["PATH"] = os.pathsep.join(dict.fromkeys(filter(os.path.isabs, os.get_exec_path())))
     for name, value in values.items():
         if "\n" in value:
-            raise UsageError(f"${name} has more than one line, so a service cannot get it: use a file")
+            raise UsageError(f"${name} contains a newline, so it cannot be passed to a service: use a file instead")
     kept = [line for line in _lines(home) or [_HEAD] if _name(line) not in values]
     lines = [*kept, *(f"{name}={shlex.quote(value)}" for name, value in values.items())]
     replace_file(home / FILE, [os.fsencode(f"{line}\n") for line in lines])

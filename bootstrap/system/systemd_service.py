@@ -1,4 +1,4 @@
-"""A node as a user unit of systemd."""
+"""Runs a node as a systemd user unit."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from zenmesh.common.directories import config_directory
 _HEAD = "# Written by `zenmesh service install`, and again at each upgrade."
 _UNIT = """\
 {head}
-# Put your own settings, such as MemoryMax=, into `systemctl --user edit {name}`.
+# Add your own settings, such as MemoryMax=, with `systemctl --user edit {name}`.
 [Unit]
 Description=zenmesh node in {home}/
-# The node comes back with its network or its disk, however long that takes.
+# Keep restarting until the network or disk is available again, however long that takes.
 StartLimitIntervalSec=0
 
 [Service]
@@ -28,14 +28,14 @@ ExecStart={command}
 SyslogIdentifier=zenmesh
 Restart=on-failure
 RestartSec=5
-# A wrong setting stays wrong until somebody mends it.
+# Restarting does not fix a configuration error.
 RestartPreventExitStatus=2
-# The node ends its agents itself, and keeps their work.
+# The node stops its agents itself and saves their work.
 KillMode=mixed
 TimeoutStopSec=20
-# If the kernel kills an agent for lack of memory, the node goes on. systemd-oomd kills all, and the node restarts.
+# If the kernel kills an agent (out of memory), keep the node running. If systemd-oomd kills the unit, it restarts.
 OOMPolicy=continue
-# Protect*=, Private*=, Restrict*= and NoNewPrivileges= can keep the agents' sandbox from starting.
+# Protect*=, Private*=, Restrict*= and NoNewPrivileges= can prevent the agents' sandbox from starting.
 
 [Install]
 WantedBy=default.target
@@ -43,11 +43,15 @@ WantedBy=default.target
 _RUNTIME = "/run/user"
 _STATES = {"active": "running", "reloading": "running", "activating": "starting", "failed": "failed"}
 _NO_MANAGER = {
-    Platform.WSL1: "WSL 1 has no systemd: change to WSL 2 with `wsl --set-version DISTRIBUTION 2` in Windows",
-    Platform.WSL2: "write systemd=true below [boot] in /etc/wsl.conf, and run `wsl --shutdown` in Windows."
-    " If it stands there already, try `sudo systemctl restart user@$UID`",
-    Platform.CONTAINER: "in a container, make `zenmesh up` its command, and give it a restart policy",
-    None: "log in as this user (ssh will do, su and sudo will not), or run `zenmesh up` in a terminal",
+    Platform.WSL1: (
+        "WSL 1 does not support systemd: switch to WSL 2 by running `wsl --set-version DISTRIBUTION 2` in Windows"
+    ),
+    Platform.WSL2: (
+        "add systemd=true under [boot] in /etc/wsl.conf, then run `wsl --shutdown` in Windows. If it is already set,"
+        " try `sudo systemctl restart user@$UID`"
+    ),
+    Platform.CONTAINER: "in a container, use `zenmesh up` as the container's command and set a restart policy",
+    None: "log in as this user (ssh works, but su and sudo do not), or run `zenmesh up` in a terminal",
 }
 
 
@@ -57,7 +61,7 @@ class SystemdService(Service):
     def __init__(self, home: Path) -> None:
         super().__init__(home)
         self._unit = f"{self.name}.service"
-        # cron names no runtime directory, su leaves that of another user, and WSL may name one without systemd.
+        # XDG_RUNTIME_DIR is unset under cron, is another user's under su, and may lack systemd under WSL.
         places = (os.environ.get("XDG_RUNTIME_DIR"), f"{_RUNTIME}/{os.geteuid()}")
         if found := next((place for place in places if place and os.path.exists(f"{place}/systemd/private")), None):
             os.environ["XDG_RUNTIME_DIR"] = found
@@ -89,7 +93,8 @@ class SystemdService(Service):
     def check_manager(self) -> None:
         if not self._has_manager():
             raise UsageError(
-                f"this user has no running systemd, so there is no service: {_NO_MANAGER[platform_of()]}"
+                "cannot manage the service, because systemd is not running for this user:"
+                f" {_NO_MANAGER[platform_of()]}"
             )
 
     def start(self) -> None:

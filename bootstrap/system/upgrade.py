@@ -1,4 +1,4 @@
-"""The last steps of `install.sh`: move running nodes to this version, and remove the versions that nobody uses."""
+"""The last steps of `install.sh`: restart running nodes on this version, and remove unused versions."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from bootstrap.system.processes import Running, running_from
 from wire.errors import ZenmeshError
 from zenmesh import Client
 
-TURNS_S = 600.0  # the longest wait for a node's agents; after it, they are stopped as by `zenmesh down`
+TURNS_S = 600.0  # maximum wait for a node's agents, after which they are stopped as by `zenmesh down`
 START_S = 90.0
 _LOOK_S = 0.5
 
 
 class Installation:
-    """All versions that the script has installed for this user. `earlier` are those outside of its own directory.
+    """All versions that the script has installed for this user. `earlier` lists those outside its own directory.
 
-    A failure at one home does not stop the work on the others. It is added to `failures`.
+    A failure in one home is added to `failures` and does not affect the others.
     """
 
     def __init__(self, earlier: list[Path], say: Callable[[str], None]) -> None:
@@ -37,19 +37,19 @@ class Installation:
         self.failures: list[str] = []
 
     def rewrite_services(self) -> None:
-        """Have each service run this version from its next start."""
+        """Update each service to run this version from its next start."""
         for service in self._services:
             with self._attempt(service.home):
                 service.rewrite()
 
     def restart_nodes(self) -> None:
-        """Restart services and background nodes. A node in a terminal has nobody to start it again, so it goes on."""
+        """Restart services and background nodes. Nodes in a terminal keep running, as nothing would restart them."""
         for service in self._services:
             with self._attempt(service.home):
                 if service.is_started():
                     self._wait_for_agents(service.home)
                     service.restart()
-                    self._say(f"Restarted the service of {service.home}")
+                    self._say(f"Restarted the service for {service.home}")
         for home, node in self._nodes().items():
             if node.is_in_background():
                 with self._attempt(home):
@@ -57,14 +57,17 @@ class Installation:
                     self._restart_in_background(home, node.process)
 
     def remove_unused(self) -> None:
-        """Remove each old version that no process runs from. Name the processes that keep the others."""
+        """Remove the old versions that are no longer in use, and report the processes that still use the others."""
         left = list(running_from(self._old))
         pids = {one.process.pid for one in left}
         for one in left:
             with suppress(psutil.Error):
                 if one.home or pids.isdisjoint(parent.pid for parent in one.process.parents()):
-                    self._say(f"{_name(one)} (process {one.process.pid}) runs the old version until you restart it.")
-        if self.failures:  # a service may still name an old version
+                    self._say(
+                        f"{_name(one)} (process {one.process.pid}) will keep running the old version until you"
+                        " restart it."
+                    )
+        if self.failures:  # a service may still refer to an old version
             return
         used = {one.environment for one in left}
         if current := versions.current():  # another run of the script may have switched the link
@@ -78,11 +81,11 @@ class Installation:
         for service in self._services:
             with self._attempt(service.home):
                 service.remove()
-                self._say(f"Removed the service of {service.home}")
+                self._say(f"Removed the service for {service.home}")
         for home in self._nodes():
             with self._attempt(home):
                 background.stop(home)
-                self._say(f"Stopped the node of {home}")
+                self._say(f"Stopped the node in {home}")
 
     def _nodes(self) -> dict[Path, Running]:
         return {one.home: one for one in running_from(self._all) if one.home}
@@ -92,15 +95,15 @@ class Installation:
         if node is None or node.environment not in self._old:  # an earlier script has replaced the node's files
             return
         if _busy_agents(home):
-            waiting = f"Waiting up to {TURNS_S / 60:.0f} minutes for the agents of {home} to end their turns."
-            self._say(f"{waiting} Ctrl-C leaves that node on the old version.")
+            waiting = f"Waiting up to {TURNS_S / 60:.0f} minutes for the agents in {home} to finish their turns."
+            self._say(f"{waiting} Press Ctrl-C to leave that node on the old version.")
         deadline = time.monotonic() + TURNS_S
         while _busy_agents(home) and time.monotonic() < deadline:
             time.sleep(_LOOK_S)
 
     def _restart_in_background(self, home: Path, process: psutil.Process) -> None:
         try:
-            variables = process.environ()  # its pools may take their keys from them
+            variables = process.environ()  # its pools may read their API keys from the environment
         except psutil.NoSuchProcess:  # its user has stopped it meanwhile
             return
         background.stop(home)
@@ -108,9 +111,9 @@ class Installation:
         deadline = time.monotonic() + START_S
         while _busy_agents(home) is None:
             if started.poll() is not None or time.monotonic() > deadline:
-                raise ZenmeshError(f"the node did not start again: see {home / background.LOG}")
+                raise ZenmeshError(f"the node failed to restart: see {home / background.LOG}")
             time.sleep(_LOOK_S)
-        self._say(f"Restarted the background node of {home}")
+        self._say(f"Restarted the background node in {home}")
 
     @contextmanager
     def _attempt(self, home: Path) -> Iterator[None]:
@@ -121,15 +124,15 @@ class Installation:
 
 
 def _name(running: Running) -> str:
-    """Name a node by its home, and any other process by its command. Further arguments may be secret."""
+    """Describe a node by its home, and any other process by its command, omitting arguments that may be secret."""
     if running.home:
-        return f"The node of {running.home}"
+        return f"The node in {running.home}"
     words = [Path(word).name for word in running.command[1:3] if word.isprintable()]
     return f"`{shlex.join(words)}`"
 
 
 def _busy_agents(home: Path) -> int | None:
-    """Return how many agents of a node are at work, or None if it does not answer."""
+    """Return the number of busy agents on a node, or None if the node does not respond."""
     with suppress(ZenmeshError), Client(home) as node:
         return int(node.call("status").get("work", {}).get("agents_busy", 0))
     return None

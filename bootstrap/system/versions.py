@@ -1,9 +1,9 @@
-"""The directories of `install.sh`: one for each version, and a link to the one that starts from now on.
+"""The directories of `install.sh`: one for each version, and a symlink to the current one.
 
     DATA/versions/NAME/zenmesh    a Python environment, whose files never change
     DATA/current                  a link to versions/NAME
 
-The command in an environment names its Python by the real path. So a process keeps its version.
+The command in an environment refers to its Python by the real path, so a running process keeps its version.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 
 
 def current() -> Path | None:
-    """Return the path through the link to the environment that starts now, or None if this is no such version."""
+    """Return the current environment's path via the `current` symlink, or None if not installed by `install.sh`."""
     versions = _environment().parent.parent
     link = versions.parent / "current"
     return link / "zenmesh" if versions.name == "versions" and link.is_symlink() else None
@@ -29,7 +29,7 @@ def environments() -> list[Path]:
 
 
 def environment_of(program: str) -> Path:
-    """Return the real path of the environment that has `program` in its bin/. A Python itself is a link out of it."""
+    """Return the real path of the environment whose bin/ contains `program`, which itself may be a symlink."""
     return Path(os.path.realpath(os.path.dirname(program))).parent
 
 

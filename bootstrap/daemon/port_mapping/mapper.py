@@ -1,7 +1,7 @@
-"""Keeps one port mapped for as long as the node runs.
+"""Maintains a port mapping on the router while the node is running.
 
-Each minute it looks at the route, the router's outside address and the mapping, and fixes what has changed. That one
-rule renews the lease, and covers a router's restart, a new outside address and a laptop in another network.
+Every minute it checks the route, the router's external address and the mapping, and repairs whatever has changed.
+This single rule renews the lease and handles router restarts, new external addresses and moves to another network.
 """
 
 from __future__ import annotations
@@ -19,15 +19,18 @@ from mesh.runtime.reporting import LOGGER
 from zenmesh.codes import Code, Coded
 
 CHECK_S = 60.0
-SHORTEST_S = 5.0  # the shortest pause between two checks, and the first pause after a failure
-ROUND_S = 30.0  # for one protocol, with all its requests
-START_S = 5.0  # the node waits this long for the first mapping, so that its first ticket names it
+SHORTEST_S = 5.0  # minimum delay between checks, and the initial delay after a failure
+ROUND_S = 30.0  # timeout for all requests of one protocol
+START_S = 5.0  # how long startup waits for the first mapping, so that the first ticket includes it
 UNMAP_S = 2.0
 NOT_MAPPED = "the port is not mapped"
 
 
 class PortMapper:
-    """Keeps the node's port mapped. `listening` returns its multiaddrs; `announce` gets the mapped one, if any."""
+    """Keeps the node's port mapped.
+
+    `listening` returns its multiaddrs; `announce` receives the mapped one, if any.
+    """
 
     def __init__(
         self,
@@ -40,14 +43,14 @@ class PortMapper:
         self._announce = announce
         self._find_route = find_route
         self._protocols = protocols
-        self._router: Router | None = None  # the last one that has mapped the port
+        self._router: Router | None = None  # the client that last mapped the port
         self._outside_port = 0
         self._logged = ""
         self._tried = trio.Event()
         self.warnings: list[str] = []
 
     async def first_try(self) -> None:
-        """Wait a short while until the port is mapped or refused."""
+        """Wait up to START_S for the first mapping attempt to finish."""
         with trio.move_on_after(START_S):
             await self._tried.wait()
 
@@ -69,19 +72,19 @@ class PortMapper:
             await _unmap(self._router)
 
     async def _check(self) -> float:
-        """Make or renew the mapping, and return the seconds until its next renewal. Raises RouterError."""
+        """Create or renew the mapping, and return the seconds until the next renewal. Raises RouterError."""
         route = self._find_route()
         if route is None:
-            raise RouterError("this machine has no IPv4 router")
+            raise RouterError("this machine has no IPv4 default gateway")
         if IPv4Address(route.local).is_global:
-            raise RouterError("this machine has a public address, and needs no mapping")
+            raise RouterError("this machine has a public address and does not need a mapping")
         port = _port_at(route.local, self._listening())
         if self._router is not None and (self._router.route, self._router.port) != (route, port):
             self._announce(())
             await _unmap(self._router)  # works only from the old address; otherwise the mapping expires
             self._router, self._outside_port = None, 0
         routers = [protocol(route, port) for protocol in self._protocols]
-        if last := self._router:  # prefer the last protocol: another one would make a second mapping
+        if last := self._router:  # prefer the previous protocol: another one would create a second mapping
             routers = [last, *sorted(routers, key=lambda router: router.protocol != last.protocol)]
         refusals = []
         for router in routers:
@@ -90,7 +93,7 @@ class PortMapper:
                     return await self._map(router)
             except RouterError as error:
                 refusals.append(str(error))
-        silent = f"the router {route.gateway} answers neither NAT-PMP nor UPnP. Allow one in its settings"
+        silent = f"the router {route.gateway} did not respond to NAT-PMP or UPnP. Enable one of them in its settings"
         raise RouterError(refusals[-1] if refusals else silent)
 
     async def _map(self, router: Router) -> float:
@@ -99,12 +102,14 @@ class PortMapper:
             await _unmap(router)
             if outside.is_unspecified:
                 raise RouterError("the router has no public address: it is offline, or behind a second NAT")
-            raise RouterError(f"the router is behind a second NAT, at {outside}. Use a relay or a VPN")
+            raise RouterError(
+                f"the router is behind a second NAT (its external address is {outside}). Use a relay or a VPN"
+            )
         self._router = self._router or router  # so that a cancellation during `map` still unmaps
         mapping = await router.map(self._outside_port or router.port)
         self._router, self._outside_port, self.warnings = router, mapping.port, []
         self._announce((f"/ip4/{outside}/tcp/{mapping.port}",))
-        self._log(LOGGER.info, f"the router forwards {outside}:{mapping.port} to this node, by {router.protocol}")
+        self._log(LOGGER.info, f"the router is forwarding {outside}:{mapping.port} to this node ({router.protocol})")
         return mapping.renew_s
 
     def _log(self, write: Callable[..., None], text: str) -> None:
@@ -118,7 +123,7 @@ def _port_at(local: str, listening: Iterable[str]) -> int:
         _, _, host, _, port, *_ = address.split("/")
         if host in ("0.0.0.0", local) and int(port):
             return int(port)
-    raise RouterError(f"the node does not listen at {local}, where the router would send connections")
+    raise RouterError(f"the node is not listening on {local}, the address that the router would forward to")
 
 
 async def _unmap(router: Router | None) -> None:

@@ -1,6 +1,6 @@
-"""A client of NAT-PMP (RFC 6886).
+"""A NAT-PMP client (RFC 6886).
 
-It does not listen for the router's announcements of a restart. The node renews the mapping every minute instead.
+It does not listen for the router's restart announcements. The node renews the mapping every minute instead.
 """
 
 from __future__ import annotations
@@ -13,22 +13,23 @@ import trio
 from bootstrap.daemon.port_mapping.router import LEASE_S, Mapping, NoAnswer, Route, Router, RouterError
 
 SERVER_PORT = 5351
-WAITS_S = (0.25, 0.5, 1.0)  # the RFC has nine tries, but most routers never answer, and each try delays UPnP
+# The RFC specifies nine attempts, but most routers never respond, and each attempt delays UPnP.
+WAITS_S = (0.25, 0.5, 1.0)
 _ADDRESS, _MAP_TCP, _ANSWER = 0, 2, 128
 _HEAD = struct.Struct("!BBHI")  # version, opcode, result, seconds since the router's start
-_PORTS = struct.Struct("!HHI")  # inside, outside, lifetime
+_PORTS = struct.Struct("!HHI")  # internal port, external port, lifetime
 _UNSUPPORTED_VERSION, _NETWORK_FAILURE = 1, 3
-_RESULTS = {2: "it is not allowed", 3: "the router is not connected", 4: "the router has no free port"}
+_RESULTS = {2: "port mapping is not allowed", 3: "the router is not connected", 4: "the router has no free port"}
 
 
 class _Refused(RouterError):
     def __init__(self, result: int) -> None:
-        super().__init__(f"NAT-PMP is refused: {_RESULTS.get(result, f'result {result}')}")
+        super().__init__(f"the router rejected the NAT-PMP request: {_RESULTS.get(result, f'result {result}')}")
         self.result = result
 
 
 class NatPmp(Router):
-    """Maps a port by NAT-PMP. The router chooses another port by itself if the wanted one is taken."""
+    """Maps a port using NAT-PMP. If the requested port is in use, the router picks another one."""
 
     protocol = "NAT-PMP"
 
@@ -49,7 +50,7 @@ class NatPmp(Router):
         self._asked = True  # set first: the router may map the port even if its answer is lost
         _, port, lifetime_s = _PORTS.unpack(await self._ask_mapping(wanted, LEASE_S))
         if not port or not lifetime_s:
-            raise RouterError("the answer by NAT-PMP has no port or no lifetime")
+            raise RouterError("the NAT-PMP response has no port or no lifetime")
         return Mapping(port, lifetime_s / 2)
 
     async def unmap(self) -> None:
@@ -84,7 +85,7 @@ def _body_of(packet: bytes, opcode: int) -> bytes:
     if len(packet) < _HEAD.size:
         return b""
     version, answers, result, _ = _HEAD.unpack_from(packet)
-    if result == _UNSUPPORTED_VERSION:  # it speaks only PCP
+    if result == _UNSUPPORTED_VERSION:  # the router only supports PCP
         raise NoAnswer
     if (version, answers) != (0, _ANSWER + opcode):
         return b""

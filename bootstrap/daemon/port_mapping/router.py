@@ -1,4 +1,4 @@
-"""The interface of port mapping protocols. Only the default gateway is asked, and its answers are untrusted."""
+"""The common interface of port mapping protocols. Only the default gateway is queried, and it is not trusted."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from typing import ClassVar
 
 from mesh.runtime.interfaces import way_to
 
-LEASE_S = 3600  # after `kill -9`, the port stays open for so long
+LEASE_S = 3600  # how long the port remains open after `kill -9`
 _UP_WITH_GATEWAY = 0x3  # RTF_UP | RTF_GATEWAY
 
 
@@ -37,7 +37,7 @@ class Route:
 
 @dataclass(frozen=True, slots=True)
 class Mapping:
-    """A mapped port on the router's outside address, and the seconds until the mapping must be renewed."""
+    """A port mapped on the router's external address, and the seconds until the mapping must be renewed."""
 
     port: int
     renew_s: float
@@ -54,15 +54,15 @@ class Router(ABC):
 
     @abstractmethod
     async def outside_address(self) -> IPv4Address:
-        """Return the router's outside address, or 0.0.0.0 if it reports none."""
+        """Return the router's external address, or 0.0.0.0 if it reports none."""
 
     @abstractmethod
     async def map(self, wanted: int) -> Mapping:
-        """Make or renew the mapping, at the port `wanted` if that is free."""
+        """Create or renew the mapping, using the external port `wanted` if it is free."""
 
     @abstractmethod
     async def unmap(self) -> None:
-        """Remove the mapping that `map` has made, if any."""
+        """Remove the mapping that `map` created, if any."""
 
 
 def default_route() -> Route | None:

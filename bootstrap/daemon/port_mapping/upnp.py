@@ -1,7 +1,8 @@
-"""A client of UPnP's Internet Gateway Device, versions 1 and 2: SSDP, a description, and SOAP.
+"""A client for UPnP Internet Gateway Device versions 1 and 2: SSDP discovery, device description and SOAP.
 
-Anybody on a LAN can answer a search, and an answer names URLs. So only the gateway's answers count, and only URLs at
-its address are fetched, without proxies or redirects. Libraries for UPnP block, or need asyncio.
+Any host on the LAN can respond to a search, and responses contain URLs. So only the gateway's responses are accepted,
+and only URLs at its address are fetched, without proxies or redirects. Existing UPnP libraries block or require
+asyncio.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ SEARCH_S = (1.2, 1.2)  # a device waits up to MX seconds before it answers
 REQUEST_S = 5.0
 MAX_BYTES = 256 * 1024
 MAX_DESCRIPTIONS = 4
-MAX_LISTED = 64  # services of a description that are read
+MAX_LISTED = 64  # maximum number of services read from a description
 MAX_SERVICES = 4
 OTHER_PORTS = 8  # the number of other ports to try if the wanted one is taken
 _DEVICES = [f"urn:schemas-upnp-org:device:InternetGatewayDevice:{version}" for version in (1, 2)]
@@ -37,13 +38,18 @@ _ENVELOPE = (
     '<u:{action} xmlns:u="{service}">{arguments}</u:{action}></s:Body></s:Envelope>'
 )
 _ONLY_PERMANENT = (402, 725)  # UPnP errors of routers that accept only permanent mappings
-_TRY_ANOTHER = (501, 606, 718, 729)  # failed, not allowed, taken by UPnP, taken otherwise
-_FAULTS = {606: "it is not allowed", 718: "the ports are taken", 728: "the router has no free port"}
+# Action failed, not authorized, conflicts with a UPnP mapping, conflicts with another mechanism.
+_TRY_ANOTHER = (501, 606, 718, 729)
+_FAULTS = {
+    606: "port mapping is not allowed",
+    718: "the ports are already in use",
+    728: "the router has no free port",
+}
 
 
 class _Fault(RouterError):
     def __init__(self, code: int) -> None:
-        super().__init__(f"UPnP is refused: {_FAULTS.get(code, f'error {code}')}")
+        super().__init__(f"the router rejected the UPnP request: {_FAULTS.get(code, f'error {code}')}")
         self.code = code
 
 
@@ -60,7 +66,7 @@ class Upnp(Router):
         self._renew_at = 0.0
 
     async def outside_address(self) -> IPv4Address:
-        """Return the router's outside address. If it lists several connections, prefer a public one."""
+        """Return the router's external address. If it has several connections, prefer a public address."""
         self._services = self._services or await self._discover()
         addresses: list[IPv4Address] = []
         failures: list[RouterError] = []
@@ -94,7 +100,7 @@ class Upnp(Router):
                     if fault.code not in _TRY_ANOTHER:
                         raise
                     refusal = fault
-                    if not ours:  # some routers refuse a renewal; our mapping is made again after it expires
+                    if not ours:  # some routers reject renewals; the mapping is recreated after it expires
                         continue
             self._held = port
             return Mapping(port, LEASE_S / 2)
@@ -141,10 +147,10 @@ class Upnp(Router):
             return _parsed(answer)
         if status == 500 and re.fullmatch("[0-9]{3}", code := _text(_parsed(answer), "errorCode")):
             raise _Fault(int(code))
-        raise RouterError(f"the answer by UPnP is HTTP status {status}")
+        raise RouterError(f"the UPnP request failed with HTTP status {status}")
 
     async def _discover(self) -> list[tuple[str, str]]:
-        """Find the router's WAN services by multicast and unicast, as a firewall admits only answers to unicast."""
+        """Discover the router's WAN services by multicast and unicast. Firewalls only let replies to unicast in."""
         seen: set[str] = set()
         failure: RouterError = NoAnswer()
         with suppress(OSError), trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as channel:
@@ -179,7 +185,7 @@ class Upnp(Router):
     async def _describe(self, url: str) -> list[tuple[str, str]]:
         status, answer = await self._fetch(url, [], b"")
         if status != 200:
-            raise RouterError(f"the answer by UPnP is HTTP status {status}")
+            raise RouterError(f"the UPnP request failed with HTTP status {status}")
         root = _parsed(answer)
         services = islice(_named(root, "service"), MAX_LISTED)
         listed = [(_text(one, "serviceType"), _text(one, "controlURL")) for one in services]
@@ -187,14 +193,14 @@ class Upnp(Router):
         try:
             return [(kind, urljoin(_text(root, "URLBase") or url, path)) for kind, path in usable]
         except ValueError:
-            raise RouterError("the answer by UPnP has a malformed URL") from None
+            raise RouterError("the UPnP response contains a malformed URL") from None
 
     async def _fetch(self, url: str, headers: list[tuple[str, str]], body: bytes) -> tuple[int, bytes]:
         """Send one HTTP request to the gateway, with limits on time and size. Return the status and the body."""
         try:
             parts = urlsplit(url)
             if (parts.scheme, parts.hostname) != ("http", self.route.gateway):
-                raise RouterError("the answer by UPnP names another host than the router")
+                raise RouterError("the UPnP response points to a host other than the router")
             port, target = parts.port or 80, (parts.path or "/") + f"?{parts.query}" * bool(parts.query)
             headers = [("Host", f"{self.route.gateway}:{port}"), ("Connection", "close"), *headers]
             headers += [("Content-Length", str(len(body)))] if body else []
@@ -205,7 +211,7 @@ class Upnp(Router):
                 ) as tcp:
                     return await _exchange(tcp, request, body)
         except (ValueError, h11.ProtocolError):
-            raise RouterError("the answer by UPnP is malformed") from None
+            raise RouterError("the UPnP response is malformed") from None
         except (OSError, trio.BrokenResourceError, trio.TooSlowError):
             raise NoAnswer from None
 
@@ -217,7 +223,7 @@ async def _exchange(tcp: trio.SocketStream, request: h11.Request, body: bytes) -
         if event is h11.NEED_DATA:
             piece = await tcp.receive_some()
             if (received := received + len(piece)) > MAX_BYTES:
-                raise RouterError("the answer by UPnP is too long")
+                raise RouterError("the UPnP response is too large")
             http.receive_data(piece)
         elif isinstance(event, h11.Response):
             status = event.status_code
@@ -236,12 +242,12 @@ def _key(port: int) -> dict[str, object]:
 
 
 def _parsed(answer: bytes) -> ElementTree.Element:
-    """Parse XML, and refuse a DOCTYPE: its entities could make a small document huge, and UPnP never has one."""
+    """Parse XML, rejecting any DOCTYPE. UPnP never uses one, and entity expansion could exhaust memory."""
     text = answer.decode("utf-8-sig", "replace").strip("\0 \t\r\n")
     if "<!DOCTYPE" not in text and "\0" not in text:
         with suppress(ElementTree.ParseError, ValueError):
             return ElementTree.fromstring(text)
-    raise RouterError("the answer by UPnP is malformed")
+    raise RouterError("the UPnP response is malformed")
 
 
 def _named(root: ElementTree.Element, name: str) -> Iterator[ElementTree.Element]:
