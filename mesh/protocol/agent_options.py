@@ -1,9 +1,9 @@
-"""The options that a task gives its coding agent. They travel as one value, which the nodes only pass on.
+"""The options that a task passes to its coding agent. Nodes forward them as a single opaque value.
 
     task/submit ──► Task.options ──► TaskOrder.options ──► RunTask.options ──► Borrower.options, in the adapter
 
 The choices by which a node selects a lender, such as the model, are `mesh.protocol.work.messages.Choices`.
-The adapter imports this module inside its sandbox, which does not show `wire`.
+The adapter imports this module inside its sandbox, where `wire` is not available.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Features: what a node can do beyond the first version of the protocol.
+"""Optional protocol features, added after the first version of the protocol.
 
-A node ignores fields that it does not know, so an old lender would drop a token limit in silence. Each node names its
-features in HELLO. Work that needs a feature goes only to nodes that named it.
+A node ignores unknown fields, so an old lender would silently drop a token limit, for example. Each node therefore
+lists its features in HELLO, and work that requires a feature is sent only to nodes that listed it.
 """
 
 from __future__ import annotations
@@ -55,13 +55,13 @@ class Feature(StrEnum):
     BUILDS_ON = "builds-on", "0.5", "steps that build on accepted changes"
     BOOKINGS = "bookings", "0.5", "bookings"
     DELETION = "deletion", "0.5", "deleting a lender's copies"
-    ALLOWANCES = "allowances", "0.5", "spending limits in parts"
+    ALLOWANCES = "allowances", "0.5", "spending limits granted in increments"
     PERSONAL = "personal", "0.5", "personal files"
     SERVICES = "services", "0.5", "services"
-    MEMORY_TOOLS = "memory-tools", "0.5", "tools for the memory"
+    MEMORY_TOOLS = "memory-tools", "0.5", "shared memory tools"
     ROOT_IMAGES = "root-images", "0.5", "images"
     TAKEOVERS = "takeovers", "0.5", "work that outlives a takeover"
-    EXTRAS = "extras", "0.6", "the tasks of a queen who returns"
+    EXTRAS = "extras", "0.6", "the tasks of a returning queen"
     PROJECT_NEEDS = "project-needs", "0.6", "a project's `env`, and `project check` at a lender"
     CHATS = "chats", "0.6", "questions without a check, `/check`, a chat's directory"
     REVOCATIONS = "revocations", "0.7", "revoked tickets"
@@ -70,9 +70,9 @@ class Feature(StrEnum):
     STANDBY = "standby", "0.7", "an agent that starts while you type"
 
 
-FEATURES = tuple(feature.value for feature in Feature)  # of this node
+FEATURES = tuple(feature.value for feature in Feature)  # the features that this node supports
 
-NEEDS = {  # messages that a node sends unasked, and the feature that their receiver must have
+NEEDS = {  # unsolicited messages, and the feature that the receiver must support
     MessageType.TASK_OUTPUT: Feature.LIVE_OUTPUT,
     MessageType.TASK_CALL: Feature.CALLS,
     MessageType.TASK_STEER: Feature.STEERING,
@@ -91,7 +91,7 @@ OPTION_NEEDS: dict[str, Feature] = {}
 
 
 def release_number(version: str) -> tuple[int, ...]:
-    """Return a version's first two numbers, to compare it. Text without them comes before every release."""
+    """Return a version's first two numbers, for comparison. An unparsable version sorts before every release."""
     found = re.match(r"(\d{1,9})\.(\d{1,9})", version)
     return tuple(map(int, found.groups())) if found else ()
 
@@ -102,12 +102,12 @@ def first_release_with(features: Iterable[Feature]) -> str:
 
 
 def needed_for(*features: Feature) -> str:
-    """Name the versions that have these features, for a message to a user."""
+    """Describe the versions that support these features, for use in a message."""
     return f"zenmesh {first_release_with(features)} or newer"
 
 
 def release_of(software: str, features: Container[str]) -> str:
-    """Return the version of a node from its HELLO. Another implementation keeps the name that it gives."""
+    """Return a node's version from its HELLO. For another implementation, return the name that it reports."""
     if software != _UNNUMBERED:
         return software.removeprefix("zenmesh/")
     known = [one for one in Feature if one in features]

@@ -6,11 +6,11 @@ The node computes its state after every event. The first row that describes the 
 |---|---|
 | INIT | its swarm belongs to no federation any more |
 | RECOVERING | was its swarm's queen, and another one took over |
-| OPERATIONAL | in step with the federation, and linked to more than half of the voters (or there is nobody else) |
+| OPERATIONAL | in sync with the federation, and connected to more than half of the voters (or there is nobody else) |
 | OPERATIONAL | is the only voter, and either was operational or has no link to a member |
 | RECOVERING | was operational, and is not now |
-| SYNCING | linked to a member, not in step yet |
-| CONNECTING | knows where a member may be, not linked |
+| SYNCING | connected to a member, but not in sync yet |
+| CONNECTING | has an address for a member, but is not connected |
 | DISCOVERING | knows no address of any member |
 | INIT | belongs to no federation |
 """
@@ -33,17 +33,17 @@ class Lifecycle(StrEnum):
 
 
 class LifecycleInputs(NamedTuple):
-    """The inputs of the lifecycle."""
+    """The facts from which the lifecycle state is computed."""
 
-    members: int  # of the federation, this one included
+    members: int  # number of members, including this one
     linked: int  # other members with an established link
-    addresses_known: bool  # of any other member
-    in_step: bool  # the chain reaches us, the first anti-entropy after (re)connecting is done, our log is confirmed
+    addresses_known: bool  # an address is known for at least one other member
+    in_step: bool  # the chain includes us, the first sync since connecting is done, and our log is confirmed
     was_operational: bool
     fenced: bool = False  # this node was its swarm's queen, and is a backup now
-    gone: str = ""  # why its swarm does not belong any more, for people
-    voters: int | None = None  # those of the members that have a vote, or had one; None: all
-    sole_voter: bool = False  # it has the only vote, may sign, and has given the others time to link
+    gone: str = ""  # why this swarm is no longer a member, for display
+    voters: int | None = None  # number of members that have or had a vote; None means all
+    sole_voter: bool = False  # this node is the only voter, may sign, and has waited for others to connect
 
     @property
     def missing(self) -> int:
@@ -68,26 +68,26 @@ def lifecycle_of(seen: LifecycleInputs) -> Lifecycle:
 
 
 def lifecycle_reason(state: Lifecycle, seen: LifecycleInputs) -> str:
-    """Return the sentence for `status` that explains `state`."""
+    """Return the explanation of `state` that `status` shows."""
     others = max(seen.members - 1, 0)
     match state:
         case Lifecycle.INIT:
             return seen.gone or "no federation yet: create one or join one"
         case Lifecycle.DISCOVERING:
-            return "no address of any member is known: looking on the LAN and at the bootstrap addresses"
+            return "no member address is known: searching the LAN and the bootstrap addresses"
         case Lifecycle.CONNECTING:
-            return f"dialling {others} other member(s)"
+            return f"connecting to {others} other member(s)"
         case Lifecycle.SYNCING:
-            return f"linked to {seen.linked} of {others} other member(s), fetching the shared state"
+            return f"connected to {seen.linked} of {others} other member(s), fetching the shared state"
         case Lifecycle.OPERATIONAL:
             if others and not seen.linked:
-                return f"the only voter, and {others} other member(s) are offline"
+                return f"this node is the only voter; {others} other member(s) are offline"
             if others and not seen.in_step:
-                return f"the only voter, syncing with {seen.linked} of {others} other member(s)"
-            return f"in step with {seen.linked} of {others} other member(s)" if others else "the only member so far"
+                return f"this node is the only voter; syncing with {seen.linked} of {others} other member(s)"
+            return f"in sync with {seen.linked} of {others} other member(s)" if others else "the only member so far"
         case Lifecycle.RECOVERING:
             if seen.fenced:
-                return "another queen took over for this swarm meanwhile: `read-only` says what can be done"
+                return "another node has taken over as this swarm's queen: see `read-only` for what to do"
             if seen.missing:
-                return f"only {seen.linked} of {others} other member(s) are linked: waiting for {seen.missing} more"
+                return f"connected to only {seen.linked} of {others} other member(s): waiting for {seen.missing} more"
             return "catching up with the other members"

@@ -11,7 +11,7 @@ from wire.time import Instant
 
 
 class Machine(Protocol):
-    """Takes events, returns effects, and says when it must be woken."""
+    """A state machine that handles events, returns effects, and reports its next deadline."""
 
     def handle(self, event: InEvent, now: Instant) -> list[Effect]:
         """Return the effects of `event`."""

@@ -1,4 +1,4 @@
-"""The reachable weight of the federation, and what it allows.
+"""Computes how much voting weight is reachable, and which actions that allows.
 
 A member is in reach if it answered a probe that we sent within the profile's window. This node always is. A member in
 reach that cannot vote, or abstains, adds no weight (`_why_no_vote`). The quorum rule depends on the epoch,
@@ -242,8 +242,8 @@ def await_creator(context: Context) -> str:
     """Return the remedy for an unreachable creator that governs alone."""
     members = roots(context.chain)
     needed = members.rule.needed(members.total)
-    keys = f"{needed} of {members.total} root keys" if needed < members.total else "all root keys, including its own,"
-    return f"start its node; if it is permanently lost, run `zenmesh takeover request` ({keys.rstrip(',')} must sign)"
+    keys = f"{needed} of {members.total} root keys" if needed < members.total else "all root keys, including its own"
+    return f"start its node; if it is permanently lost, run `zenmesh takeover request` (requires {keys})"
 
 
 def _state(voters: ValidatorSet, heard: list[SwarmId]) -> QuorumState:

@@ -1,6 +1,6 @@
 """Services: the parts of a node. Each is a state machine with one job.
 
-A service says what it answers and what it keeps; `Node` is a loop over them and knows none by name. To add a message,
+A service declares what it handles and stores, and `Node` dispatches to services generically. To add a message,
 a command or a durable record to a service takes three places: its code (`MessageType` with its row in `REGISTRY`, or
 `RecordKind`, or an `@operation` class), its typed body, and its handler in the table of the service.
 

@@ -1,14 +1,14 @@
-"""From a secured connection to a member's link: HELLO, strangers, chain catch-up, probes.
+"""Turns a secure connection into a member link: HELLO, non-member handling, chain catch-up and probes.
 
-    PeerUp ── known peer id ──► HELLO both ways ──► established: announcements, anti-entropy, probes
+    PeerUp ── known peer ID ──► HELLO both ways ──► established: announcements, anti-entropy, probes
        └───── unknown ──► we dialled: HELLO; they did: wait ≤ 10 s for a HELLO or a join request
                              HELLO of another protocol version ──► a refusal that names the supported version
                              HELLO of another federation ──► a polite refusal, and no more dials
-                             HELLO of our federation, longer chain ──► fetch the blocks: they may admit the stranger
+                             HELLO of our federation, longer chain ──► fetch the blocks: they may admit the peer
                              HELLO of a member's next term ──► wait for its certificate: see `Admission`
-                             still no member ──► refusal
+                             still not a member ──► refusal
 
-The transport has proven the peer id, so HELLO proves nothing: it reports each side's chain and state.
+The transport has authenticated the peer ID, so HELLO only reports each side's chain and state.
 """
 
 from __future__ import annotations

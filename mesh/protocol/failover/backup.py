@@ -3,7 +3,7 @@
     backup ──more than half accuse the queen (FAILED)──► waits for its turn by rank, and for the queen's log
     FAILOVER submitted ──ordered──► queen of the next term, TAKING_OVER ──guard over, synced───► PROMOTE ──► ACTIVE
 
-The chain alone decides the role. A node is a backup if the chain lists its key and peer id among its swarm's backups,
+The chain alone decides the role. A node is a backup if the chain lists its key and peer ID among its swarm's backups,
 and it is queen if the chain says so. A restart at any point therefore resumes from the chain. By the same rule, a
 replaced queen that comes back is a backup.
 

@@ -1,8 +1,8 @@
-"""Which links a node probes in a large federation, so that its idle cost does not grow with the members.
+"""Chooses which links to probe in a large federation, so that idle cost does not grow with the member count.
 
 All other links *rest*: they stay open, and carry no pings of this node. Every period a node probes
 
-- its neighbour on each side, in the order of peer ids, and the next one too if that is silent. So two others watch
+- its neighbour on each side, in the order of peer IDs, and the next one too if that is silent. So two others watch
   each member all the time;
 - the links on which something depends now (`_needed`).
 

@@ -1,1 +1,1 @@
-"""How a node takes part in blocks, proposals and votes."""
+"""The node's part in consensus, proposals and voting."""

@@ -1,4 +1,4 @@
-"""Reads the ballots on a proposal from the blocks. The state has only their choices, and only while it is open."""
+"""Reads a proposal's ballots from blocks, because the state keeps only the choices, and only while it is open."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from wire import cbor
 
 
 class Cast(NamedTuple):
-    """Ballots in the chain's order, and the height that opened their proposal.
+    """A proposal's ballots in chain order, and the height at which it was opened.
 
     `opened` is None if the node skipped that block by state sync. Earlier ballots may then be missing.
     """
@@ -21,7 +21,7 @@ class Cast(NamedTuple):
 
 
 def cast_on(chain: Chain, proposal: ProposalId, until: int) -> Cast:
-    """Return the ballots on a proposal up to the height `until`. Only blocks that contain its id are decoded."""
+    """Return the ballots on a proposal up to the height `until`. Only blocks that contain its ID are decoded."""
     found: list[BallotBody] = []
     for height, block in chain.backwards(until):
         txs = cbor.decode_as(block, Block, MAX_BLOCK).txs if proposal in block else ()

@@ -1,4 +1,4 @@
-"""Answers programs that follow the decisions from a height. They get each decision, in order, or an error."""
+"""Serves clients that follow decisions from a given height. They receive every decision in order, or an error."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from wire.time import Instant, seconds
 from zenmesh import results
 
 MAX_FOLLOWERS = 1024
-PAGE = 64  # an answer ends with the block in which it reaches this many decisions
+PAGE = 64  # a page ends with the block in which it reaches this many decisions
 
 
 class DecisionFeed(Service):
-    """Holds a request until there is a decision at its height or above."""
+    """Long-polls for decisions: a request waits until there is one at or above its height."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -43,7 +43,9 @@ class DecisionFeed(Service):
         if not command.wait_s or command.since <= self._newest() or self._end():
             out.reply(request_id, self._page(command.since))
         elif len(self._waiting) >= MAX_FOLLOWERS:
-            out.reply(request_id, not_now("cannot wait", "too many programs follow the decisions", FailureKind.BUSY))
+            out.reply(
+                request_id, not_now("cannot wait", "too many clients are following decisions", FailureKind.BUSY)
+            )
         else:
             self._waiting[request_id] = command.since
             deadline = now + seconds(command.wait_s)
@@ -57,16 +59,18 @@ class DecisionFeed(Service):
         return max((outcome.height for outcome in self._context.chain.standing.outcomes.values()), default=-1)
 
     def _end(self) -> str:
-        """Return why this node learns of no further decision; empty if it does."""
+        """Return why this node will receive no further decisions, or "" if it will."""
         return "its swarm is no longer a member" if self._context.is_out() else outdated(self._context)
 
     def _page(self, since: int) -> Outcome:
-        """Return the decisions of whole blocks from `since` on, and the height to ask for next."""
+        """Return a page of decisions from height `since`, in whole blocks, and the next height to request."""
         standing = self._context.chain.standing
         outcomes = list(standing.outcomes.values())
         if standing.forgotten != ZERO_DIGEST and since <= outcomes[0].height:  # a part of that block may be gone
             first = outcomes[0].height + 1
-            message = f"the federation keeps its last {len(outcomes)} decisions: follow from height {first} or later"
+            message = (
+                f"the federation only keeps its last {len(outcomes)} decisions: follow from height {first} or later"
+            )
             return Failure(kind=FailureKind.REJECTED, message=message)
         rows: list[results.FollowedDecision] = []
         for height, decided in groupby(outcomes, lambda outcome: outcome.height):
@@ -77,5 +81,7 @@ class DecisionFeed(Service):
                 ]
                 since = height + 1
         if not rows and (why := self._end()):
-            return Failure(kind=FailureKind.REJECTED, message=f"this node gets no further decisions: {why}")
+            return Failure(
+                kind=FailureKind.REJECTED, message=f"this node will not receive any further decisions: {why}"
+            )
         return Success(result=results.FollowedDecisions(decisions=rows, next=since))

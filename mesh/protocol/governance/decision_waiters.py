@@ -55,7 +55,7 @@ class DecisionWaiters(Service):
                 out.reply(request_id, waiter.answer())
 
     def promise(self, request_id: int, opened: ProposalId, command: Propose, now: Instant) -> None:
-        """Answer `command` once its proposal is ordered or, with `wait`, once it is decided."""
+        """Reply to `command` once its proposal is on the chain or, with `wait`, once it is decided."""
         context = self._context
         answer = partial(decisions.outcome_of, context, opened) if command.wait else partial(self._ordered, opened)
         patience_s = context.config.decision_patience_s + (command.deadline_s if command.wait else 0)
@@ -80,7 +80,10 @@ class DecisionWaiters(Service):
         if not command.wait_s or len(opened) != 1:
             out.reply(request_id, answer())
         elif len(self._waiters) >= MAX_WAITERS:
-            out.reply(request_id, not_now("cannot wait", "too many commands wait for decisions", FailureKind.BUSY))
+            out.reply(
+                request_id,
+                not_now("cannot wait", "too many commands are already waiting for decisions", FailureKind.BUSY),
+            )
         else:
             self._wait(request_id, _Waiter(opened[0], True, answer), now + seconds(command.wait_s))
 
@@ -93,6 +96,6 @@ class DecisionWaiters(Service):
         entry = self._context.chain.standing.open.get(waiter.proposal)
         early = entry is not None and entry.proposal.body.deadline_ms > self._context.chain_ms(now)
         what = "decided" if waiter.until_decided else "on the chain yet"
-        why = "too few members have voted so far" if early else "too few members could be reached in time"
+        why = "too few members have voted so far" if early else "too few members were reachable before the timeout"
         message = f"proposal {waiter.proposal.hex()} is not {what}: {why}"
         out.reply(request_id, Failure(kind=FailureKind.NO_QUORUM, message=message))

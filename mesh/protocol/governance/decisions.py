@@ -17,12 +17,12 @@ from zenmesh import results
 
 
 def open_proposals(context: Context, now: Instant) -> list[results.OpenProposal]:
-    """Every open proposal with its ballots so far, the oldest first."""
+    """Return every open proposal with its ballots so far, oldest first."""
     return [_open_row(context, entry, now) for entry in context.chain.standing.open.values()]
 
 
 def with_votes(context: Context, now: Instant) -> list[results.OpenProposal]:
-    """Like `open_proposals`, with the reason of each ballot. It reads blocks, so `status` does without it."""
+    """Like `open_proposals`, but with each ballot's reason. This reads blocks, so `status` does not use it."""
     rows = open_proposals(context, now)
     for row, entry in zip(rows, context.chain.standing.open.values(), strict=True):
         row["votes"] = _open_votes(context, entry)
@@ -40,28 +40,28 @@ def outcome_of(context: Context, proposal: ProposalId) -> Success:
 
 
 def find(context: Context, beginning: str) -> Outcome:
-    """Find one decision by a prefix of its id. The result has a proof that anyone with the genesis can verify."""
+    """Find a decision by ID prefix. The result includes a proof that anyone with the genesis can verify."""
     standing = context.chain.standing
     found = [proposal for proposal in standing.outcomes if proposal.hex().startswith(beginning)]
     if len(found) == 1 and standing.outcomes[found[0]].height < context.chain.first:
         message = (
-            f"this node caught up by a checkpoint, and holds no block before height {context.chain.first} that would"
-            " prove it: ask on the node of another member"
+            "cannot prove this decision: this node synced from a checkpoint and has no blocks before height"
+            f" {context.chain.first}. Run the command on another member's node"
         )
         return Failure(kind=FailureKind.REJECTED, message=message)
     if len(found) == 1:
         return Success(result=proofs.document(context.chain, found[0]))
     if found:
-        message = f"{len(found)} decisions begin with {beginning!r}: give more of the id"
+        message = f"the ID prefix {beginning!r} matches {len(found)} decisions: specify a longer prefix"
     elif any(proposal.hex().startswith(beginning) for proposal in standing.open):
-        message = f"proposal {beginning!r} is not decided yet: see `zenmesh proposals`"
+        message = f"proposal {beginning!r} has not been decided yet: see `zenmesh proposals`"
     else:
-        message = f"no decision that is remembered here begins with {beginning!r}: `zenmesh decisions` lists them"
+        message = f"no stored decision has an ID starting with {beginning!r}: run `zenmesh decisions` to list them"
     return Failure(kind=FailureKind.USAGE, message=message)
 
 
 def question(context: Context, proposal: Proposal) -> dict[str, object]:
-    """Format a proposal for whoever decides this queen's vote."""
+    """Format a proposal for the hook or operator that decides this queen's vote."""
     return {
         "federation_id": context.federation.hex(),
         "swarm": context.me.name,
@@ -71,7 +71,7 @@ def question(context: Context, proposal: Proposal) -> dict[str, object]:
 
 
 def yet_to_vote(context: Context, entry: OpenProposal) -> list[str]:
-    """Return the names of the voters whose ballots an open proposal lacks."""
+    """Return the names of the voters that have not voted on an open proposal."""
     done = {*entry.ballots, left_out(entry.proposal.body)}
     return sorted(
         context.name_of(one.swarm) for one in context.chain.validators().validators if one.swarm not in done

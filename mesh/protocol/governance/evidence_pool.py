@@ -17,7 +17,7 @@ MOST = 64
 
 
 def culprit(tx: bytes) -> bytes | None:
-    """The key that `tx` is evidence against; None when it is no evidence."""
+    """Return the key that `tx` is evidence against, or None if it is not an evidence transaction."""
     body = decode_tx(tx)
     return cose.parse(body.first).kid if isinstance(body, QuarantineTx) else None
 

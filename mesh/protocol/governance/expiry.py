@@ -33,7 +33,7 @@ WARNING_MS = 30 * DAY_MS
 
 
 class Expiry(Service):
-    """Submits EXPIRE for the voters whose certificates have ended."""
+    """Submits EXPIRE for voters whose certificates have expired."""
 
     def __init__(self, context: Context, driver: ReplicaDriver) -> None:
         self._context = context
@@ -75,7 +75,9 @@ class Expiry(Service):
         self._set_timer(now)
 
     def _dispensable(self, now: Instant) -> list[SwarmId]:
-        """Return voters with ended certificates that the quorum can lose together. The oldest come first."""
+        """Return the voters with expired certificates that can all be removed without losing the quorum, oldest
+        first.
+        """
         context = self._context
         ended = [m for m in context.chain.members() if m.state in VOTING and m.not_after_ms <= context.chain_ms(now)]
         found: list[SwarmId] = []
@@ -86,7 +88,7 @@ class Expiry(Service):
 
 
 def warnings(context: Context, now: Instant) -> list[str]:
-    """Return warnings about certificates that end within 30 days or have ended, this swarm's first."""
+    """Return warnings about certificates that have expired or will within 30 days, this swarm's first."""
     wall_ms = context.chain_ms(now)
     mine: list[str] = []
     others: list[str] = []
@@ -94,18 +96,18 @@ def warnings(context: Context, now: Instant) -> list[str]:
         own = member.swarm == context.me.swarm
         said = mine if own else others
         if (when := _when(member.not_after_ms, wall_ms)) is not None:
-            command = "`zenmesh renew` with the root key"
+            command = "run `zenmesh renew` with the root key"
             who = "this swarm" if own else member.name
-            said.append(f"the certificate of {who} {when}: {command if own else f'its operator runs {command}'}")
+            said.append(f"the certificate of {who} {when}: {command if own else f'its operator must {command}'}")
         for backup in member.backups if own else ():
             if (when := _when(backup.not_after_ms, wall_ms)) is not None:
-                mine.append(f"the backup {backup.peer} {when}: `zenmesh backup add` names it again")
+                mine.append(f"the backup {backup.peer} {when}: run `zenmesh backup add` to renew it")
     return [Coded(Code.CERTIFICATE_EXPIRES, text) for text in mine + others]
 
 
 def _when(not_after_ms: int, wall_ms: int) -> str | None:
-    """Describe when a certificate ends, or return None if no warning is due yet."""
+    """Describe when a certificate expires, or return None if no warning is due yet."""
     left_ms = not_after_ms - wall_ms
     if left_ms > WARNING_MS:
         return None
-    return "has ended" if left_ms <= 0 else f"ends in {-(-left_ms // DAY_MS)} day(s)"
+    return "has expired" if left_ms <= 0 else f"expires in {-(-left_ms // DAY_MS)} day(s)"

@@ -1,4 +1,4 @@
-"""Warns while one more loss would stop all decisions. Every remedy takes a decision, so later is too late."""
+"""Warns when losing one more voter would lose the quorum. Every fix requires a quorum, so it must come first."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from wire.ids import SwarmId
 from wire.time import Instant
 from zenmesh.codes import Code, Coded
 
-_STOPS = "one more loss would stop all decisions"
+_STOPS = "losing one more voter would block all decisions"
 _RELAX = (
     "zenmesh propose FEDERATION_POLICY --action set_parameter"
     """ --details '{"name": "quorum", "value": "auto"}'"""
@@ -22,7 +22,7 @@ _RELAX = (
 
 
 class Margin(Service):
-    """Adds the warning to `status`."""
+    """Adds the low quorum margin warning to `status`."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -37,7 +37,7 @@ def warnings(context: Context, now: Instant) -> Iterator[str]:
     seen = common_reach(context, now)
     if seen.refusal or seen.total < SMALL_FEDERATION:
         return
-    takes = f"{_STOPS}: a decision takes {seen.needed} of {seen.total} weight"
+    takes = f"{_STOPS}: a decision requires {seen.needed} of {seen.total} voting weight"
     could_relax = membership.electorate == SMALL_FEDERATION and membership.setting is QuorumSetting.AUTO
     if _survives_a_loss(voters, seen.able):
         soon_ms = context.chain_ms(now) + WARNING_MS
@@ -45,20 +45,23 @@ def warnings(context: Context, now: Instant) -> Iterator[str]:
         if not _survives_a_loss(voters, (swarm for swarm in seen.able if swarm not in ending)):
             yield Coded(
                 Code.NO_MARGIN,
-                f"{_STOPS} once the votes of {', '.join(sorted(ending.values()))} expire: `zenmesh renew` there",
+                f"{_STOPS} once the certificates of {', '.join(sorted(ending.values()))} expire: run `zenmesh renew`"
+                " on those nodes",
             )
     elif seen.away:
         yield Coded(
             Code.NO_MARGIN,
-            f"{takes}, and these are missing: {', '.join(seen.away)}. Bring them back, or add a member that votes",
+            f"{takes}, and these voters are unavailable: {', '.join(seen.away)}. Bring them back online, or add a"
+            " voting member",
         )
     elif could_relax and voters.rule.name is QuorumName.TWO_THIRDS:
         yield Coded(
             Code.NO_MARGIN,
-            f"{takes}, by the rule from when there were more members. To let two decide, all vote for `{_RELAX}`",
+            f"{takes}, under the rule from when the federation was larger. To let two voters decide, run `{_RELAX}`"
+            " and have all voters approve it",
         )
     else:
-        yield Coded(Code.NO_MARGIN, f"{takes}. Add a member that votes")
+        yield Coded(Code.NO_MARGIN, f"{takes}. Add a voting member")
 
 
 def _survives_a_loss(voters: ValidatorSet, swarms: Iterable[SwarmId]) -> bool:

@@ -2,10 +2,10 @@
 
 The document holds the certified blocks up to the decision, or a certified state in place of earlier blocks. A
 verifier replays them from the genesis and must get the identical document, so no field can be altered. Swarms appear
-by id, because their names may change later. It has all blocks since the proposal, so it proves the ballots too.
+by ID, because their names may change later. It has all blocks since the proposal, so it proves the ballots too.
 
     chain = replay(genesis, proof)         # raises RemoteError where a block does not follow, or is not certified
-    document(chain, proposal, proof) == what was handed over
+    document(chain, proposal, proof) == the document being verified
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """Drives this node's consensus replica, and resubmits the node's transactions until they are ordered.
 
     a transaction of ours ──TX_SUBMIT──► the leader and the next one; after a while, not ordered: everyone
-    PRE_PREPARE, PREPARE, COMMIT, VIEW_CHANGE, NEW_VIEW ──► `consensus.bft.replica` ──► effects, carried out here
+    PRE_PREPARE, PREPARE, COMMIT, VIEW_CHANGE, NEW_VIEW ──► `consensus.bft.replica` ──► effects, executed here
 
 Any member may submit, but only voters take part in consensus. A transaction is resent until it is on the chain or can
-no longer be ordered. Votes use the priority lane, so other traffic on a link does not delay them.
+no longer be ordered. Votes use the priority channel, so other traffic on a link does not delay them.
 
 A replica abstains if its disk may have lost votes through damage or a rollback. It may have voted at the height after
 the others' last block, or asked for a higher view than it remembers. It votes again once that height is decided
@@ -130,7 +130,7 @@ class ReplicaDriver(Service):
         return epoch is None or self._context.chain.epoch <= epoch
 
     def _forgotten_epoch(self) -> int | None:
-        """Return the epoch of the first block that was surely decided without this node, if any. It is cached."""
+        """Return the epoch of the first block known to be decided without this node, if any. The result is cached."""
         until, chain = self._abstains_until, self._context.chain
         if self._abstained is None and until is not None and chain.height >= until:
             held, _ = chain.blocks(max(until, chain.first), 0)[0]
@@ -183,7 +183,8 @@ class ReplicaDriver(Service):
     # submitting
 
     def submit(self, tx: bytes, now: Instant, out: Outbox, reach: Reach = Reach.LEADERS) -> None:
-        """Submit `tx` for ordering. `Reach.ALL` sends it to all validators at once.
+        """Submit `tx` for ordering. `Reach.ALL` sends it to all validators immediately.
+
         Raises RemoteError if no later block can include it.
         """
         if sha256(tx) in self._submitted:
@@ -329,13 +330,14 @@ class ReplicaDriver(Service):
 
     def _tick(self, now: Instant, out: Outbox) -> None:
         if self.voting:
-            self.replica.discard(partial(is_revoked_join, self._context))  # no leader that knows would order these
+            # A leader with the revocation would not order these.
+            self.replica.discard(partial(is_revoked_join, self._context))
             self._stepped(self.replica.tick(now, self._context.wall_ms(now)), now, out)
 
     # effects
 
     def _stepped(self, effects: list[Effect], now: Instant, out: Outbox) -> None:
-        """Carry out the effects of a step of the replica, and set its timer."""
+        """Execute the effects of one replica step, and set the replica's timer."""
         self._carry_out(effects, now, out)
         self._context.timers.set("replica", self.replica.next_deadline(now, self._context.wall_ms(now)), self._tick)
 

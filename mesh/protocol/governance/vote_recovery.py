@@ -1,10 +1,10 @@
-"""Reminds a reconnecting queen of its own votes and ballots on open matters, in case its disk lost them.
+"""Sends a reconnecting queen its own undecided votes and ballots, in case its disk lost them.
 
     a link is up  ──HEARD, before HELLO──► the queen knows every statement: it continues
                                            an unknown vote: its disk was rolled back, and it abstains
                                            an unknown ballot: it adopts that ballot, and casts no other
 
-HEARD precedes HELLO on the same lane, because a queen starts to sign once it has HELLO from a majority.
+HEARD precedes HELLO on the same channel, because a queen starts to sign once it has HELLO from a majority.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
-"""Makes this queen's proposals, and casts its ballots.
+"""Creates this queen's proposals and casts its ballots.
 
-A proposal goes to every validator at once, so that each can decide its vote while the proposal is being ordered. A
-queen votes at once by its policy (`VotingPolicy`), or asks its operator (`Deliberate`; `zenmesh vote`) until the
-proposal is decided (`Conclude`).
+A proposal is sent to every validator immediately, so that each can decide its vote while the proposal is being
+ordered. A queen either votes automatically according to its `VotingPolicy`, or asks its operator (`Deliberate`,
+`zenmesh vote`) until the proposal is decided (`Conclude`).
+
 A ballot is persisted before it is sent. There is only one per proposal and term: a retry sends the same bytes, even
-after a restart. A queen that may not vote now decides once it may. It votes only on proposals that are open or valid
-for the next block. Any other may be closed already, with the record of this queen's vote gone.
+after a restart. A queen that cannot vote now votes once it can. It votes only on proposals that are open or valid for
+the next block, because any other may already be closed, with no remaining record of this queen's vote.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ Mark = Callable[[ProposalBody], ProposalId]
 
 MAX_HEARD = 1024  # proposals that are not on the chain yet
 MAX_SHOWN = 8  # open proposals in `status`
-NOTIFY_AFTER = seconds(40)  # a hook has had its time by then, and no member can cause more notifications
+NOTIFY_AFTER = seconds(40)  # long enough for a hook to vote, and limits how many notifications a member can cause
 
 
 class Voting(Service):
@@ -96,7 +97,7 @@ class Voting(Service):
         self._heard: dict[ProposalId, Proposal] = {}  # not on the chain yet
         self._ballots: dict[ProposalId, bytes] = {}  # ours, as transactions
         self._left: dict[ProposalId, None] = {}  # proposals left to the operator
-        self._untold: set[ProposalId] = set()  # those of which the operator has not been notified
+        self._untold: set[ProposalId] = set()  # proposals that the operator has not been notified of
         self._will_tell = False
         self._seen: tuple[int, bool] = (-1, False)  # the chain's height, and whether we could vote there
 
@@ -170,25 +171,25 @@ class Voting(Service):
         return None
 
     def propose(self, request_id: int, command: Propose, now: Instant, out: Outbox) -> None:
-        """Make a proposal. The reply comes once it is on the chain or, with `wait`, once it is decided."""
-        if refusal := self.refusal("nothing was proposed", now):
+        """Create a proposal. The reply is sent once it is on the chain or, with `wait`, once it is decided."""
+        if refusal := self.refusal("cannot create the proposal", now):
             out.reply(request_id, refusal)
             return
         reason = self._no_vote()
         if not reason and command.action == "admit":
             reason = quorum_loss(self._context, now)
         if not reason and command.subject == Subject.CUSTOM:
-            reason = needs_rules(self._context, "an action of your own", CUSTOM_ACTIONS)
+            reason = needs_rules(self._context, "a custom action", CUSTOM_ACTIONS)
         if reason:
-            self._fail(request_id, FailureKind.REJECTED, f"nothing was proposed: {reason}", out)
+            self._fail(request_id, FailureKind.REJECTED, f"cannot create the proposal: {reason}", out)
             return
         try:
             subject = Subject(command.subject)
             opened = self.open(subject, command.action, command.details, command.deadline_s, now, out)
         except (UsageError, ValueError) as error:
-            self._fail(request_id, FailureKind.USAGE, f"nothing was proposed: {error}", out)
+            self._fail(request_id, FailureKind.USAGE, f"cannot create the proposal: {error}", out)
         except (RemoteError, Overloaded) as error:
-            self._fail(request_id, FailureKind.REJECTED, f"nothing was proposed: {error}", out)
+            self._fail(request_id, FailureKind.REJECTED, f"cannot create the proposal: {error}", out)
         else:
             self._waiters.promise(request_id, opened, command, now)
 
@@ -202,12 +203,10 @@ class Voting(Service):
         out: Outbox,
         mark: Mark | None = None,
     ) -> ProposalId:
-        """Submit a new proposal, and return its id. That is random, unless `mark` gives it.
+        """Submit a new proposal and return its ID, which is random unless `mark` derives it.
 
-        Raises:
-            UsageError: the details do not fit the action.
-            RemoteError: no later block can include it.
-            Overloaded: too many transactions wait.
+        Raises UsageError if the details are invalid for the action, RemoteError if no later block can include the
+        proposal, or Overloaded if too many transactions are pending.
         """
         context = self._context
         created_ms = context.chain_ms(now)
@@ -239,12 +238,12 @@ class Voting(Service):
     def vote(self, command: Vote, now: Instant, out: Outbox) -> Outcome:
         """Cast the operator's vote on an open proposal. Repeating the same vote resends the ballot."""
         if (size := len(command.reason.encode())) > MAX_REASONING:
-            message = f"reason has {size} bytes, and the limit is {MAX_REASONING}"
+            message = f"the reason is {size} bytes, which exceeds the limit of {MAX_REASONING}"
             return Failure(kind=FailureKind.USAGE, message=message)
         if obstacle := self._obstacle(now):
             return not_now("no vote was cast", obstacle)
         if (no_quorum := reach(self._context, now).refusal) and not command.keep:
-            why = f"{no_quorum}. `zenmesh vote --keep` stores it until there is a quorum"
+            why = f"{no_quorum}. Use `zenmesh vote --keep` to store the vote until there is a quorum"
             return not_now("no vote was cast", why, FailureKind.NO_QUORUM)
         try:
             choice = choice_named(command.choice)
@@ -258,9 +257,9 @@ class Voting(Service):
         if not reason and self._driver.abstaining:
             reason = FORGOTTEN
         if said not in (None, choice):
-            reason = f"this queen has voted {said.name} on it already: a vote is final"
+            reason = f"this swarm has already voted {said.name} on this proposal, and votes cannot be changed"
         if proposal.body.deadline_ms <= self._context.chain_ms(now):
-            reason = "the deadline of this proposal has passed"
+            reason = "the proposal's deadline has passed"
         if left_out(proposal.body) == self._context.me.swarm:
             reason = "a swarm cannot vote on its own expulsion"
         try:
@@ -280,8 +279,8 @@ class Voting(Service):
         return Success(result=result)
 
     def give_vote(self, member: Member, now: Instant, out: Outbox) -> Outcome:
-        """Propose to give a member its vote, and approve that proposal."""
-        context, what = self._context, "no vote was given"
+        """Propose granting a member a vote, and approve that proposal."""
+        context, what = self._context, "cannot grant a vote"
         if reason := self._no_vote() or quorum_loss(context, now):
             return Failure(kind=FailureKind.REJECTED, message=f"{what}: {reason}")
         if failure := self.sponsor(what, "set_weight", {"swarm": member.swarm.hex(), "weight": 1}, now, out):
@@ -296,7 +295,10 @@ class Voting(Service):
     def sponsor(
         self, what: str, action: str, details: Mapping[str, object], now: Instant, out: Outbox
     ) -> Failure | None:
-        """Propose a change of policy, and approve it. The only voter has then decided it. `what` begins a failure."""
+        """Create a policy proposal and approve it, which decides it if this is the only voter.
+
+        `what` is the prefix for a failure message.
+        """
         deadline_s = self._context.config.admission_deadline_s
         try:
             opened = self.open(Subject.FEDERATION_POLICY, action, details, deadline_s, now, out)
@@ -306,18 +308,21 @@ class Voting(Service):
         return outcome if isinstance(outcome, Failure) else None
 
     def allow_non_voters(self, what: str, now: Instant, out: Outbox) -> Failure | None:
-        """Make sure that the rules allow members without a vote. The only voter raises them if no node stops."""
+        """Ensure that the rules allow non-voting members. A sole voter upgrades them if all nodes support that."""
         context = self._context
         if context.chain.standing.protocol_version >= NON_VOTERS:
             return None
         if old := too_old_for(context, NON_VOTERS):
             why = (
-                f"a member without a vote needs zenmesh {RULES_SINCE[NON_VOTERS]} or newer on all nodes. Upgrade and"
-                f" start these first: {', '.join(old)}. `zenmesh federation upgrade` goes on without them"
+                f"non-voting members require zenmesh {RULES_SINCE[NON_VOTERS]} or newer on all nodes. First upgrade"
+                f" and start these nodes: {', '.join(old)}. To proceed without them, run `zenmesh federation upgrade`"
             )
             return Failure(kind=FailureKind.REJECTED, message=f"{what}: {why}")
         if not context.chain.decides_alone(context.me.swarm):
-            why = "a member without a vote takes newer rules: the voters run `zenmesh federation upgrade` once"
+            why = (
+                "non-voting members require a newer rules version: each voter must run `zenmesh federation upgrade`"
+                " once"
+            )
             return Failure(kind=FailureKind.REJECTED, message=f"{what}: {why}")
         details = {"version": NON_VOTERS}
         return self.refusal(what, now) or self.sponsor(what, "set_protocol_version", details, now, out)
@@ -369,7 +374,7 @@ class Voting(Service):
             )
 
     def _known(self) -> list[Proposal]:
-        """Proposals that are open, or on their way onto the chain."""
+        """Return the proposals that are open or waiting to be ordered."""
         ordered = [entry.proposal for entry in self._context.chain.standing.open.values()]
         return [*ordered, *self._heard.values()]
 
@@ -382,19 +387,21 @@ class Voting(Service):
         self._untold.discard(proposal)
 
     def _find_open(self, beginning: str) -> Proposal:
-        """Return the open proposal with this id prefix. Raises UsageError."""
+        """Return the open proposal with this ID prefix. Raises UsageError."""
         found = [proposal for proposal in self._known() if beginning and proposal.id.hex().startswith(beginning)]
         if not found:
             outcomes = self._context.chain.standing.outcomes
             decided = [o.status.value for key, o in outcomes.items() if beginning and key.hex().startswith(beginning)]
             also = f" (it is {decided[0]})" if len(decided) == 1 else ""
-            raise UsageError(f"no proposal that is open begins with {beginning!r}{also}: see `zenmesh proposals`")
+            raise UsageError(f"no open proposal has an ID starting with {beginning!r}{also}: see `zenmesh proposals`")
         if len(found) > 1:
-            raise UsageError(f"{len(found)} open proposals begin with {beginning!r}: give more of the id")
+            raise UsageError(
+                f"the ID prefix {beginning!r} matches {len(found)} open proposals: specify a longer prefix"
+            )
         return found[0]
 
     def _decided_so(self, beginning: str, choice: Choice) -> ProposalId | None:
-        """Return the proposal with this id prefix if it is already decided, and its outcome matches `choice`."""
+        """Return the proposal with this ID prefix if it is already decided and its outcome matches `choice`."""
         wanted = {Choice.APPROVE: Status.APPROVED, Choice.REJECT: Status.REJECTED}.get(choice)
         outcomes = self._context.chain.standing.outcomes
         found = [key for key in outcomes if beginning and key.hex().startswith(beginning)]
@@ -410,7 +417,7 @@ class Voting(Service):
         return peek_ballot(body.ballot).choice if isinstance(body, BallotTx) else None
 
     def _ends_quorum(self, body: ProposalBody, now: Instant) -> str:
-        """Return why a vote must not be removed now: the quorum that runs needs it. Empty for all other proposals."""
+        """Return an error if the proposal removes a vote that the reachable quorum needs, otherwise ""."""
         context, seen = self._context, reach(self._context, now)
         details = read_details(body.subject, body.action, body.details)
         if not isinstance(details, SetWeight) or details.weight or seen.refusal or not seen.away:
@@ -419,11 +426,12 @@ class Voting(Service):
         if swarm not in seen.able or remain_a_quorum(context, {swarm: MemberState.LEFT}, now):
             return ""
         return (
-            f"nothing could be decided then without {', '.join(seen.away)}: start their nodes, or demote them first"
+            f"the remaining voters would have no quorum without {', '.join(seen.away)}: start their nodes, or demote"
+            " them first"
         )
 
     def _own_part(self, proposal: ProposalId) -> Literal["due", "kept", "counted", "none"]:
-        """Return the state of this queen's vote on a proposal, as `status` names it."""
+        """Return the state of this queen's vote on a proposal, as shown in `status`."""
         context = self._context
         entry = context.chain.standing.open.get(proposal)
         if entry is None or not context.queen or self._no_vote() or left_out(entry.proposal.body) == context.me.swarm:
@@ -440,15 +448,18 @@ class Voting(Service):
             out.notify(VotesWait(rows))
 
     def _no_vote(self) -> str:
-        """Why this swarm has no vote; empty when it has one."""
+        """Return why this swarm cannot vote, or "" if it can."""
         if self._driver.replica.validators.validator(self._context.me.swarm) is not None:
             return ""
         member = self._context.chain.member(self._context.me.swarm)
         if reason := self._context.chain.against_vote(self._context.me.swarm):
             name = self._context.me.name
-            return f"{name} has no vote yet: {reason}. `zenmesh federation admit {name}` on other nodes gives it one"
-        state = "no member" if member is None else member.state.name
-        return f"{self._context.me.name} has no vote: it is {state}, and only ACTIVE members vote"
+            return (
+                f"{name} has no vote yet: {reason}. To grant it one, run `zenmesh federation admit {name}` on the"
+                " voters' nodes"
+            )
+        state = "not a member" if member is None else member.state.name
+        return f"{self._context.me.name} cannot vote: it is {state}, and only ACTIVE members can vote"
 
     def _consider(self, proposal: Proposal, now: Instant, out: Outbox) -> None:
         """Vote on a proposal by this queen's policy, or ask the operator if the policy does not decide it."""

@@ -26,6 +26,6 @@ def with_positions(context: Context, details: Details) -> Details:
         swarm for swarm in sorted(context.chain.state.membership.everyone) if details.swarm in (None, swarm.hex())
     ]
     if len(swarms) > MAX_POSITIONS:
-        raise UsageError(f"one policy takes `write` from at most {MAX_POSITIONS} swarms: name a swarm")
+        raise UsageError(f"a policy can revoke `write` from at most {MAX_POSITIONS} swarms: specify a swarm")
     positions = [(swarm.hex(), *(standing.write_limit(swarm) or ends.get(swarm, (0, 0)))) for swarm in swarms]
     return replace(details, positions=tuple(positions))

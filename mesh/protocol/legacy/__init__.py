@@ -1,1 +1,1 @@
-"""The creator's rule: federations in which one swarm signs all blocks."""
+"""Legacy governance, for federations in which the creator signs all blocks."""

@@ -1,6 +1,6 @@
-"""The creator as the `Authority`: it alone orders blocks, until it hands over to the queens.
+"""The creator as the `Authority`: it alone orders blocks, until it transfers governance to the queens.
 
-stranger ──JOIN_REQUEST──► member ──JOIN_FORWARD──► creator: checks, orders a block, tells everyone
+joiner   ──JOIN_REQUEST──► member ──JOIN_FORWARD──► creator: checks, orders a block, broadcasts it
          ◄─JOIN_RESPONSE──        ◄─JOIN_OUTCOME───
 """
 
@@ -35,14 +35,14 @@ _MAX_FORWARDED = 64
 
 
 class CreatorRule(Service):
-    """The `Authority` while the creator governs. After the handover it delegates every call to `queens`."""
+    """The `Authority` while the creator governs. After the governance transfer it delegates to `queens`."""
 
     def __init__(self, context: Context, queens: Authority, log_confirmed: Callable[[], bool]) -> None:
         self._context = context
         self._queens = queens
         self._log_confirmed = log_confirmed
         self._forwarded: dict[bytes, PeerId] = {}  # applicants whose requests went to the creator
-        self._waiting: dict[str, JoinRequest] = {}  # for the creator's operator, by the name of the swarm
+        self._waiting: dict[str, JoinRequest] = {}  # requests awaiting the creator's operator, by swarm name
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {
@@ -66,11 +66,11 @@ class CreatorRule(Service):
         if not isinstance(decode_tx(transaction), LeaveTx):
             return None
         if self._governs():
-            reason = "it governs this federation alone, which would end with it"
+            reason = "this swarm governs the federation alone, so the federation would end without it"
             return Failure(kind=FailureKind.REJECTED, message=f"{what}: {reason}")
         if self._creator() is None:
             name = self._context.chain.creator.name
-            reason = f"{name}, which governs this federation, is out of reach: start its node"
+            reason = f"{name}, which governs this federation, is unreachable: start its node"
             return not_now(what, reason, FailureKind.NO_QUORUM)
         return None
 
@@ -100,15 +100,15 @@ class CreatorRule(Service):
         elif self._governs() and self._context.signing:
             match decode_tx(transaction):
                 case JoinTx():
-                    raise ProtocolViolation("a join request belongs on the join channel")
+                    raise ProtocolViolation("join requests must be sent on the join channel")
                 case GovernTx():
-                    raise ProtocolViolation("only the creator decides when to hand over")
+                    raise ProtocolViolation("only the creator can transfer governance")
             try:
                 order(self._context, transaction, now, out)
             except Stale:  # a member resends its transaction until its own chain has it
                 self._context.counters["transactions_overtaken"] += 1
 
-    # strangers
+    # join requests
 
     def bounds_tickets(self) -> bool:
         return self._queens.bounds_tickets() and not self._governs()
@@ -124,15 +124,16 @@ class CreatorRule(Service):
             return self._queens.admit(swarm, now, out, no_vote)
         if no_vote:
             message = (
-                "while the creator governs alone, only a ticket admits without a vote: `zenmesh invite --no-vote`"
+                "while the creator governs alone, non-voting members can only join with a ticket: run `zenmesh invite"
+                " --no-vote`"
             )
             return Failure(kind=FailureKind.REJECTED, message=message)
         request = self._waiting.pop(swarm, None)
         if request is None:
             names = ", ".join(sorted(self._waiting)) or "none"
-            message = f"no request of {swarm!r} is waiting here; waiting: {names}"
+            message = f"no join request from {swarm!r} is pending on this node; pending requests: {names}"
             return Failure(kind=FailureKind.USAGE, message=message)
-        assert request.certificate is not None, "a waiting request carries its certificate"
+        assert request.certificate is not None, "a pending request must have a certificate"
         transaction = join_tx(request.grant, request.certificate, request.join, approved=True)
         try:
             order(self._context, transaction, now, out)
@@ -147,7 +148,7 @@ class CreatorRule(Service):
         elif self._governs():
             respond(context, peer, *self._decide(request, now, out), out)
         elif creator is None or len(self._forwarded) >= _MAX_FORWARDED:
-            respond(context, peer, JoinStatus.PENDING, "the creator of the federation is out of reach", out)
+            respond(context, peer, JoinStatus.PENDING, "the federation's creator is unreachable", out)
         else:
             raw = cbor.encode_struct(request)
             correlation = sha256(raw, context.me.boot_nonce)[:16]
@@ -157,7 +158,7 @@ class CreatorRule(Service):
             out.send(creator.peer, Channel.MESH, MessageType.JOIN_FORWARD, JoinForward(correlation, raw))
 
     def _unanswered(self, correlation: bytes, now: Instant, out: Outbox) -> None:
-        reason = "the creator of the federation did not answer in time"
+        reason = "timed out waiting for the federation's creator"
         respond(self._context, self._forwarded.pop(correlation), JoinStatus.PENDING, reason, out)
 
     def _on_forward(self, link: Link, forward: JoinForward, now: Instant, out: Outbox) -> None:
@@ -168,7 +169,7 @@ class CreatorRule(Service):
 
     def _on_outcome(self, link: Link, outcome: JoinOutcome, now: Instant, out: Outbox) -> None:
         if not link.queen or link.swarm != self._context.chain.creator.swarm:
-            raise ProtocolViolation("only the creator decides about a join")
+            raise ProtocolViolation("received a join outcome from a node that is not the creator")
         stranger = self._forwarded.pop(outcome.correlation, None)
         if stranger is not None:
             self._context.timers.cancel(("forward", outcome.correlation))
@@ -176,14 +177,14 @@ class CreatorRule(Service):
 
     def _decide(self, request: JoinRequest, now: Instant, out: Outbox) -> tuple[JoinStatus, str]:
         context = self._context
-        assert request.certificate is not None, "a request that needs a decision carries a certificate"
+        assert request.certificate is not None, "a request that needs a decision must have a certificate"
         certificate = parse_member_cert(request.certificate, context.federation, context.verify)
         if refusal := too_heavy(context, certificate):
             return JoinStatus.REJECTED, refusal
-        if not self._governs():  # the member that passed it on has not seen the handover yet
-            return JoinStatus.PENDING, "this node does not admit alone: ask again"
+        if not self._governs():  # the forwarding member has not seen the governance transfer yet
+            return JoinStatus.PENDING, "this node no longer admits members on its own: try again"
         if not context.signing:
-            return JoinStatus.PENDING, "the creator is not ready to sign: see its status"
+            return JoinStatus.PENDING, "the creator is not ready to sign: check `zenmesh status` on its node"
         try:
             order(context, join_tx(request.grant, request.certificate, request.join), now, out)
         except RemoteError as error:
@@ -195,7 +196,7 @@ class CreatorRule(Service):
         context = self._context
         if context.chain.params.admission == "vote" and len(self._waiting) < context.config.max_pending_joins:
             if name not in self._waiting:
-                out.trace(TraceKind.JOIN, outcome="waiting", swarm=name, reason="the operator has to admit it")
+                out.trace(TraceKind.JOIN, outcome="waiting", swarm=name, reason="waiting for the operator's approval")
             self._waiting[name] = request
             return JoinStatus.PENDING, "waiting for the creator's operator to admit you"
         out.trace(TraceKind.JOIN, outcome="refused", reason=reason)

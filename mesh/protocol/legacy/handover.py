@@ -1,13 +1,13 @@
-"""The handover from the creator to the queens. Members declare their support, and the creator orders GOVERN.
+"""Governance transfer from the creator to the queens. Members declare support, and the creator orders GOVERN.
 
     member, ACTIVE: SUPPORT, sealed by its queen ──► creator: GOVERN on the chain, once every active member is ready,
                                                      or after a while a quorum of them
                                                  ──► others: for a TAKEOVER, where the creator is lost
 
-A new federation hands over at once, while it has one member, so most never wait for this. It serves federations that
-were founded before queen governance, or that still have older nodes. A member that was not ready becomes a learner,
-and regains its weight once it proves that it is alive. A node with `govern = false` gives no support and does not
-hand over, so that operators can update all nodes first.
+A new federation transfers governance immediately, while it has one member, so most never wait for this. It is for
+federations that were founded before queen governance, or that still have older nodes. A member that was not ready
+becomes a learner, and regains its weight once it proves liveness. A node with `govern = false` neither supports nor
+orders the transfer, so that operators can upgrade all nodes first.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _LIMIT = 1 * KIB
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Why the creator still governs, and the remedy, as text for the operator."""
+    """The reason why the creator still governs, and what the operator can do about it."""
 
     reason: str
     remedy: str
@@ -52,15 +52,16 @@ class _Support:
 
 
 _HELD_BACK = Wait(
-    "this node holds the handover back", "once all nodes are updated, set `govern = true` in config.toml and restart"
+    "the governance transfer is disabled on this node",
+    "once all nodes are upgraded, set `govern = true` in config.toml and restart",
 )
-_SOON = Wait("this node is about to hand over", "if `zenmesh status` shows `read-only`, fix that first")
-_BEHIND = Wait("as far as the blocks here show", "the members have newer ones")
-_READY = "start their nodes, updated and without `govern = false`"
+_SOON = Wait("this node is about to transfer governance", "if `zenmesh status` shows `read-only`, fix that first")
+_BEHIND = Wait("according to this node's copy of the chain", "other members have newer blocks")
+_READY = "upgrade and start their nodes, without `govern = false`"
 
 
 class Handover(Service):
-    """Sends this queen's support, collects that of others, and hands over if this node is the creator."""
+    """Exchanges support statements, and orders the governance transfer if this node is the creator."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -79,7 +80,7 @@ class Handover(Service):
         return {"consensus": {"governed_by": "creator" if wait else "queens", "handover": handover}}
 
     def obstacle(self) -> str:
-        """Why the queens decide nothing yet; empty once they govern."""
+        """Return why the queens do not govern yet, or "" once they do."""
         wait = self.wait()
         return f"the creator still governs; {wait.reason}: {wait.remedy}" if wait else ""
 
@@ -88,12 +89,14 @@ class Handover(Service):
         self._hand_over(now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Send this queen's support for the handover on a new link."""
+        """Send this queen's support for the governance transfer on a new link."""
         if self._context.signing and self._ready() and link.queen:
             out.send(link.peer, Channel.MESH, MessageType.SUPPORT, self._own())
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Try the handover again. This swarm may have got its weight, or the last unready member may have left."""
+        """Retry the transfer, since this swarm may have gained its weight or the last unready member may have
+        left.
+        """
         if not self._context.chain.governed:
             for link in self._context.links.members():
                 self.linked(link, now, out)
@@ -115,9 +118,9 @@ class Handover(Service):
         said = cbor.decode_as(envelope.payload, SupportStatement)
         member = context.chain.member(link.swarm) if link.swarm else None
         if member is None or (said.federation, said.swarm) != (context.federation, member.swarm):
-            raise ProtocolViolation("a support from a swarm other than the sender, or from another federation")
+            raise ProtocolViolation("support statement is not from its sender's swarm, or is for another federation")
         if said.term == member.term and envelope.kid != member.queen_key:
-            raise BadSignature("a support that the sender's queen did not sign")
+            raise BadSignature("support statement is not signed by the sender's queen")
         self._supports[member.swarm] = _Support(said.term, envelope.kid, raw)
         self._hand_over(now, out)
 
@@ -143,7 +146,7 @@ class Handover(Service):
         order(context, encode_tx(GovernTx(tuple(self._supports[swarm].raw for swarm in ready))), now, out)
 
     def wait(self) -> Wait | None:
-        """Return the reason why the handover waits, as far as this node knows; None once the queens govern."""
+        """Return what the governance transfer is waiting for, or None once the queens govern."""
         context = self._context
         chain, creator = context.chain, context.chain.creator
         if chain.governed:
@@ -156,8 +159,13 @@ class Handover(Service):
             late = ", ".join(sorted(context.name_of(one) for one in self._others() if not self._supported(one)))
             return Wait(f"waiting for {late} to be ready", _READY) if late else _SOON
         if context.links.of_swarm(creator.swarm) is None:
-            return Wait(f"waiting for {creator.name} to hand over, which is out of reach", await_creator(context))
-        return Wait(f"waiting for {creator.name} to hand over", "`zenmesh status` there says what it waits for")
+            return Wait(
+                f"waiting for {creator.name} to transfer governance, but it is unreachable", await_creator(context)
+            )
+        return Wait(
+            f"waiting for {creator.name} to transfer governance",
+            "run `zenmesh status` on its node to see what it is waiting for",
+        )
 
     def _others(self) -> list[SwarmId]:
         """Return the other active members."""

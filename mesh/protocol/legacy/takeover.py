@@ -1,4 +1,4 @@
-"""Takes over from a creator that was lost before its handover. Root keys sign the block offline.
+"""Takes over from a creator that was lost before the governance transfer. Root keys sign the block offline.
 
     `zenmesh takeover request` ── draft ──► the next block, with the queens' signed support for governing
     root keys, offline         ── sign ───► detached signatures of that block
@@ -30,8 +30,8 @@ from wire.ids import SwarmId
 from wire.time import Instant
 from zenmesh import results
 
-_SIGNED = 16 + 64  # bytes: the swarm id and the signature
-_ANEW = "make a new request (`zenmesh takeover request`), and have nobody sign the old one"
+_SIGNED = 16 + 64  # bytes: the swarm ID and the signature
+_ANEW = "create a new request with `zenmesh takeover request`, and make sure that nobody signs the old one"
 
 
 class Takeover(Service):
@@ -47,17 +47,19 @@ class Takeover(Service):
 
     def draft(self, operation: DraftTakeover, now: Instant, out: Outbox) -> Outcome:
         """Draft the block for the root keys to sign, with a summary of its effect."""
-        what = "no request was made"
+        what = "cannot create a takeover request"
         if reason := self._read_only_reason(now):
             return not_now(what, reason)
         if refusal := self._refusal(what):
             return refusal
         context, chain = self._context, self._context.chain
         if later := self._names(link.swarm for link in ahead(context, now)):
-            return _rejected(f"{what}: {later[0]} has a later block than this node: ask again once it is here")
+            return _rejected(
+                f"{what}: {later[0]} has newer blocks than this node; try again once this node has caught up"
+            )
         supports = self._handover.supports()
         if not supports:
-            remedy = "have the members' nodes run, updated and without `govern = false`"
+            remedy = "upgrade and start the members' nodes, without `govern = false`"
             return _rejected(f"{what}: no queen is ready to govern; {remedy}")
         try:
             block = draft_takeover(chain, supports)
@@ -85,7 +87,7 @@ class Takeover(Service):
 
     def submit(self, operation: TakeOver, now: Instant, out: Outbox) -> Outcome:
         """Append the takeover block if a quorum of root keys has signed it."""
-        what = "nobody took over"
+        what = "takeover failed"
         if refusal := self._refusal(what):
             return refusal
         context, chain = self._context, self._context.chain
@@ -93,7 +95,7 @@ class Takeover(Service):
             block = bytes.fromhex(operation.block)
             rows = [bytes.fromhex(row) for row in operation.signatures]
         except ValueError:
-            return Failure(kind=FailureKind.USAGE, message=f"{what}: it is not hexadecimal")
+            return Failure(kind=FailureKind.USAGE, message=f"{what}: the block and signatures must be hexadecimal")
         try:
             chain.check_block(block)
         except RemoteError as error:
@@ -104,8 +106,11 @@ class Takeover(Service):
             return signed
         if not voters.is_quorum(signed):
             rest = ", ".join(self._names(v.swarm for v in voters.validators if v.swarm not in signed))
-            count = f"{len(signed)} of {voters.total} members have signed, and it takes"
-            missing = f"{count} {voters.rule.needed(voters.total)}: have others sign the same request, of {rest}"
+            count = f"{len(signed)} of {voters.total} members have signed, but a takeover requires"
+            missing = (
+                f"{count} {voters.rule.needed(voters.total)}: ask more of these members to sign the same request:"
+                f" {rest}"
+            )
             return Failure(kind=FailureKind.NO_QUORUM, message=f"{what}: {missing}")
         try:
             append(context, block, voters.certify(core, signed), out)
@@ -127,10 +132,10 @@ class Takeover(Service):
             swarm, signature = SwarmId(row[:16]), row[16:]
             voter = voters.validator(swarm)
             if voter is None:
-                reason = "is not a member of this federation, so it cannot sign: leave it out"
+                reason = "cannot sign because it is not a member of this federation: remove its signature"
                 return _rejected(f"{what}: {swarm.hex()} {reason}")
             if len(row) != _SIGNED or not is_signed(core, voter.key, signature, self._context.verify):
-                reason = "is not by its root key, or for another request: have it signed again"
+                reason = "was not made with its root key, or is for a different request: ask it to sign again"
                 return _rejected(f"{what}: the signature of {self._context.name_of(swarm)} {reason}")
             signed[swarm] = signature
         return signed
@@ -140,11 +145,13 @@ class Takeover(Service):
         context, chain = self._context, self._context.chain
         creator = chain.creator
         if chain.governed:
-            return _rejected(f"{what}: the queens of this federation govern already")
+            return _rejected(f"{what}: the queens already govern this federation")
         if creator.swarm == context.me.swarm:
-            return _rejected(f"{what}: this is the creator's node, which hands over by itself: see `zenmesh status`")
+            return _rejected(
+                f"{what}: this is the creator's node, which transfers governance automatically; see `zenmesh status`"
+            )
         if context.links.of_swarm(creator.swarm) is not None:
-            reason = "is in reach: it can hand over itself, or has to be stopped for good"
+            reason = "is reachable: let it transfer governance itself, or stop it permanently"
             return _rejected(f"{what}: {creator.name}, which governs this federation, {reason}")
         return None
 

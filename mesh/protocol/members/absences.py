@@ -1,7 +1,8 @@
-"""Remembers since when each voter is away, and suggests an expulsion after a long time. Only people remove a vote.
+"""Tracks how long each voter has been absent, and eventually suggests expelling it. Votes are never removed
+automatically.
 
-The time is on disk, because a laptop restarts more often than a teammate returns from a holiday. The node looks only
-rarely, so a short absence costs no record.
+The start of an absence is stored on disk, because a laptop restarts more often than a teammate returns from a
+holiday. The node checks rarely, so a short absence writes no record.
 """
 
 from __future__ import annotations
@@ -58,16 +59,16 @@ class Absences(Service):
     def warnings(self, now: Instant) -> Iterator[str]:
         context, wall_ms = self._context, self._context.wall_ms(now)
         if not self._since_ms or not context.chain.governed or reach(context, now).refusal:
-            return  # an expulsion takes a quorum
+            return  # an expulsion requires a quorum
         for swarm in self._away():
             name, days = context.name_of(swarm), (wall_ms - self._since_ms.get(swarm, wall_ms)) // DAY_MS
             if days >= context.config.long_absence_days:
                 yield (
                     Coded(
                         Code.MEMBER_ABSENT,
-                        f"this node has not reached {name} for {days} days. If it is gone for good, remove its vote:"
-                        f" `zenmesh federation expel {name} --reason gone`, and then all vote. If it is only away"
-                        f" often: `zenmesh federation demote {name}`",
+                        f"this node has not been able to reach {name} for {days} days. If it is permanently gone,"
+                        f" run `zenmesh federation expel {name} --reason gone` and have all voters approve it. If it"
+                        f" is just frequently offline, run `zenmesh federation demote {name}`",
                     )
                 )
 

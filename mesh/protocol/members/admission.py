@@ -1,7 +1,8 @@
-"""Admits new members: tickets and join requests.
+"""Admits new members by issuing tickets and handling join requests.
 
-Any member makes tickets and takes a stranger's request. What needs a decision goes to the `Authority`. While that
-cannot decide, the answer is PENDING and the joiner asks again. That is harmless: a member is ACCEPTED again.
+Any member can issue tickets and accept join requests. Requests that need a decision go to the `Authority`. Until it
+can decide, the response is PENDING and the joiner retries. Retries are idempotent: an existing member is ACCEPTED
+again.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from wire.types import MessageType
 from zenmesh import results
 from zenmesh.codes import Code, Coded
 
-GIVE_VOTE = "`zenmesh federation admit NAME` on the nodes of the members that vote gives it one"
+GIVE_VOTE = "To grant it a vote, run `zenmesh federation admit NAME` on the voters' nodes"
 
 
 class Admission(Service):
@@ -82,32 +83,36 @@ class Admission(Service):
         if context.own_backups() and context.chain.against_vote(context.me.swarm):
             yield Coded(
                 Code.BACKUP_NOT_READY,
-                "a backup takes over only for a swarm with a vote: get one, or run `zenmesh backup rm`",
+                "a backup can only take over for a voting swarm: get a vote for this swarm, or run `zenmesh backup"
+                " rm`",
             )
 
     def _admit(self, command: Admit, now: Instant, out: Outbox) -> Outcome:
         if reason := self._signing.read_only_reason(now):
-            return not_now("nobody was admitted", reason)
+            return not_now("cannot admit the swarm", reason)
         return self._authority.admit(command.swarm, now, out, command.no_vote)
 
     def _join(self, command: Join, now: Instant, out: Outbox) -> Outcome:
         name = self._context.chain.genesis.name
-        message = f"this node is a member of {name!r} already; `zenmesh join` says how it gets into another"
+        message = f"this node is already a member of {name!r}; run `zenmesh join` to see how to switch federations"
         return Failure(kind=FailureKind.REJECTED, message=message)
 
     # tickets
 
     def invite(self, command: Invite, now: Instant, out: Outbox) -> Outcome:
         if reason := self._signing.read_only_reason(now):
-            return not_now("no ticket was made", reason)
+            return not_now("cannot create a ticket", reason)
         context = self._context
         no_vote = command.no_vote or context.chain.state.membership.everyone[context.me.swarm].no_vote
         addresses = [f"{address}/p2p/{context.me.peer}" for address in context.addresses]
         if not addresses:
-            message = "this node has no address that others could dial: give one with --listen or `announce`"
+            message = (
+                "this node has no address that others can connect to: specify one with --listen or the `announce`"
+                " setting"
+            )
             return Failure(kind=FailureKind.FAILED, message=message)
         rules = context.chain.standing.protocol_version
-        if command.no_vote and (failure := self._authority.allow_non_voters("no ticket was made", now, out)):
+        if command.no_vote and (failure := self._authority.allow_non_voters("cannot create a ticket", now, out)):
             return failure
         expires_ms = context.chain_ms(now) + command.expires_s * 1000
         chain, name = context.chain, context.chain.genesis.name
@@ -131,7 +136,7 @@ class Admission(Service):
         self._tickets.add(Issued(ticket_id, context.me.term, context.chain_ms(now), expires_ms, no_vote), out)
         bound = self._guest_note(no_vote)
         if chain.standing.protocol_version > rules:
-            bound += f". From now on, all nodes and relays need zenmesh {RULES_SINCE[NON_VOTERS]} or newer"
+            bound += f". From now on, all nodes and relays require zenmesh {RULES_SINCE[NON_VOTERS]} or newer"
         reach, reach_note = self._reach(addresses, bool(relays))
         result: results.Invitation = {
             "ticket": ticket,
@@ -148,16 +153,19 @@ class Admission(Service):
 
     def _wait_note(self, now: Instant) -> str | None:
         seen = reach(self._context, now)
-        why = f"the newcomer must wait until a quorum runs, and the ticket must still be valid then: {seen.reason}"
+        why = (
+            "the new swarm cannot join until a quorum is online, and the ticket must still be valid by then:"
+            f" {seen.reason}"
+        )
         return why if seen.refusal else None
 
     def _reach(self, addresses: list[str], has_relays: bool) -> tuple[Reach, str]:
-        """Return from which networks a guest can use the ticket now, and a note about that."""
+        """Return the networks from which the ticket can currently be used, and an explanatory note."""
         connected = [relay.address for relay in self._relays.connected()]
         farthest = widest(addresses, connected)
         note = ticket_note(farthest)
         if note and has_relays and not connected:
-            note = f"no relay is connected now (`zenmesh doctor` says why). Until one is, {note}"
+            note = f"no relay is currently connected (run `zenmesh doctor` to see why). Until one is, {note}"
         return farthest, note
 
     def _relayed_members(self) -> list[str]:
@@ -166,7 +174,7 @@ class Admission(Service):
         return [f"{link.address}/p2p/{link.peer}" for link in carried][:2]
 
     def _direct_members(self) -> list[str]:
-        """Return two other members' addresses: this node may be offline when its guest comes, or behind a router."""
+        """Return two other members' addresses, in case this node is offline or behind NAT when the ticket is used."""
         direct = [link for link in self._context.links.members() if link.queen and carrier_of(link.address) is None]
         return [f"{link.address}/p2p/{link.peer}" for link in direct if not link.inbound][:2]
 
@@ -177,25 +185,28 @@ class Admission(Service):
         if not (no_vote or self._authority.bounds_tickets()):
             return ""
         if invitations.without_vote(membership, me, creator) >= invitations.MAX_WITHOUT_VOTE:
-            many = f"{invitations.MAX_WITHOUT_VOTE} members without a vote, as many as one may"
-            return f"the members vote on whether the next one is admitted: {self._context.me.name} brought in {many}"
+            many = f"the limit of {invitations.MAX_WITHOUT_VOTE} non-voting members"
+            return (
+                f"the members must vote on admitting the next swarm: {self._context.me.name} has already invited"
+                f" {many}"
+            )
         if no_vote:
-            return "the new swarm borrows, lends and shares memory, without a vote"
+            return "the new swarm can borrow, lend and use shared memory, but cannot vote"
         most = chain.params.max_unvouched_per_inviter
         reason = invitations.against_vote(membership, me, creator, most)
-        return f"the new swarm takes part at once, without a vote: {reason}. {GIVE_VOTE}" if reason else ""
+        return f"the new swarm can take part immediately, but cannot vote: {reason}. {GIVE_VOTE}" if reason else ""
 
     # requests
 
     def on_request(self, link: Link, request: JoinRequest, now: Instant, out: Outbox) -> None:
-        """Answer a join request from a stranger, or from a member that missed the earlier answer."""
+        """Respond to a join request from a non-member, or from a member that missed the earlier response."""
         context, peer = self._context, link.peer
         link.greeted_early = link.hello is None  # a joiner ignores any HELLO that we have sent so far
         if self._returns(peer, request):
             respond(context, peer, JoinStatus.ACCEPTED, "", out)
             out.grew = True  # makes the services treat this link as a member's
         elif request.federation == context.federation and context.swarm_of(peer) is not None:
-            respond(context, peer, JoinStatus.ACCEPTED, "", out)  # a backup: the chain lists its peer id
+            respond(context, peer, JoinStatus.ACCEPTED, "", out)  # a backup, whose peer ID is on the chain
         elif self._outdated(request):
             reason = unknown_rules(context.chain.standing.protocol_version, request.rules)
             respond(context, peer, JoinStatus.REJECTED, reason, out)

@@ -37,7 +37,7 @@ class Applicant:
     peer: PeerId
     certify: Callable[[FederationId, int, Member | None], bytes]
     backup: bool = False
-    home_option: str = ""  # what an advised command needs to find this home
+    home_option: str = ""  # the option that suggested commands need in order to use this home
 
     def belongs(self, chain: Chain) -> bool:
         """Return True if the chain names this node's swarm or, for a backup, this node itself."""
@@ -52,8 +52,8 @@ class Target:
     """A peer that may admit this node."""
 
     places: KnownAddresses
-    named: bool = False  # by the ticket or the user
-    dialled: tuple[str, ...] = ()  # in the present attempt
+    named: bool = False  # specified by the ticket or the user
+    dialled: tuple[str, ...] = ()  # addresses in the current attempt
     linked: bool = False
     dialing: bool = False
     next_try: Instant = 0
@@ -69,7 +69,7 @@ class Target:
 
     @property
     def idle(self) -> bool:
-        """Return True if this peer is neither linked nor being dialled."""
+        """Whether this peer is neither connected nor being dialled."""
         return not (self.linked or self.dialing)
 
 
@@ -80,10 +80,10 @@ class Progress:
     state: results.JoinState | Literal["none"] = "none"
     reason: str = "no federation yet: create one (`zenmesh federation create`) or join one (`zenmesh join`)"
     counters: Counter[str] = field(default_factory=Counter)
-    code: str = ""  # of the pairing that waits for a member's operator
+    code: str = ""  # the pairing code that a member's operator must confirm
 
     def row(self, reason: str) -> results.Joining:
-        assert self.state != "none", "the join has begun"
+        assert self.state != "none", "the join must have started"
         return {"state": self.state, "reason": reason}
 
 
@@ -99,7 +99,7 @@ def status(
     relays: tuple[RelayState, ...] = (),
 ) -> dict[str, object]:
     """Return the `status` of a node without a federation, with the same fields as a member's."""
-    reason = for_home(progress.reason, applicant.home_option) or "asking to be admitted"
+    reason = for_home(progress.reason, applicant.home_option) or "requesting to join"
     if progress.state != "rejected" and not progress.code:
         reason = unreached(targets, relays) or reason
     state = Lifecycle.INIT
@@ -161,15 +161,15 @@ def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...], *, 
         if recognise("relay", cause) == Code.RELAY_NOT_LINKED:
             cause = "the member is not connected to it"
         tried[f"the relay {state.relay.name}"] = cause
-    advice = "Is the member's node running? `zenmesh doctor` there checks whether it can be reached"
+    advice = "Is the member's node running? Run `zenmesh doctor` on it to check whether it is reachable"
     if not relays and widest(addresses) is Reach.MACHINE:
-        advice = "These addresses work on the member's own machine alone. Is its node running there?"
+        advice = "These addresses only work on the member's own machine. Is its node running on this machine?"
     elif not relays and widest(addresses) is Reach.PRIVATE:
-        private = "These addresses work in the member's own network or VPN alone"
+        private = "These addresses only work inside the member's own network or VPN"
         advice = f"Is the member's node running? {private}. From elsewhere, {REMEDIES}"
     attempts = "; ".join(f"{place} ({cause})" for place, cause in tried.items())
-    outlook = "; the node keeps trying" if keeps_trying else ""
-    return f"no member can be reached{outlook}. Tried: {attempts}. {advice}"
+    outlook = "; the node will keep trying" if keeps_trying else ""
+    return f"no member is reachable{outlook}. Tried: {attempts}. {advice}"
 
 
 def peers(targets: dict[PeerId, Target]) -> list[results.Peer]:

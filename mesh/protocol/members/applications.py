@@ -1,8 +1,8 @@
-"""The open applications for membership on which this queen has not voted.
+"""Finds the open membership applications that this queen has not voted on.
 
-`status` lists them, and `zenmesh federation admit` approves them. A node that may not admit a stranger by rule
-proposes `admit` (`mesh.protocol.members.admission`). A member without a vote gets one by `set_weight`, which the
-first approving operator proposes.
+`status` lists them, and `zenmesh federation admit` approves them. When the rules do not admit a joiner automatically,
+the node proposes `admit` (`mesh.protocol.members.admission`). A non-voting member gets a vote through `set_weight`,
+which the first approving operator proposes.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def open_admissions(context: Context, certificate: str) -> dict[ProposalId, Admi
 
 
 def without_vote(context: Context, member: Member) -> str:
-    """Say why a member has no vote although its node is online; empty for all other members."""
+    """Return why a member has no vote even though its node is online, or "" for all other members."""
     return context.chain.against_vote(member.swarm)
 
 

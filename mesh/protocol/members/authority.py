@@ -1,7 +1,8 @@
 """The interface through which a swarm gets its transactions ordered.
 
 Normally the queens order them (`mesh.protocol.members.queens_rule`). In an old federation the creator orders them
-until it hands over (`mesh.protocol.legacy.creator_rule`). The code for joining and terms uses only this interface.
+until it transfers governance (`mesh.protocol.legacy.creator_rule`). The code for joins and terms uses only this
+interface.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ class Authority(Protocol):
     """The interface for ordering transactions and deciding join requests."""
 
     def refusal(self, what: str, transaction: bytes, now: Instant) -> Failure | None:
-        """Say why this transaction of our swarm cannot be ordered now. `what` begins the message."""
+        """Return why this swarm's transaction cannot be ordered now, or None. `what` prefixes the message."""
 
     def allows_new_term(self, now: Instant) -> bool:
         """Return True if this swarm may submit its new term now."""
@@ -35,13 +36,13 @@ class Authority(Protocol):
         """Return True if the limits on invitations apply to this swarm."""
 
     def apply(self, peer: PeerId, request: JoinRequest, now: Instant, out: Outbox) -> None:
-        """Start the decision on a stranger's join request, and answer the stranger. Raises RemoteError."""
+        """Start deciding a join request, and respond to the requester. Raises RemoteError."""
 
     def waiting(self) -> list[str]:
-        """The swarms whose requests wait for this node's operator."""
+        """Return the swarms whose join requests are waiting for this node's operator."""
 
     def allow_non_voters(self, what: str, now: Instant, out: Outbox) -> Failure | None:
-        """Make sure that the rules allow members without a vote, or say why not. `what` begins the message."""
+        """Ensure that the rules allow non-voting members, or return a failure. `what` prefixes the message."""
 
     def admit(self, swarm: str, now: Instant, out: Outbox, no_vote: bool = False) -> Outcome:
         """Approve a swarm on behalf of the operator."""

@@ -1,7 +1,7 @@
-"""Remembers the members of the federations that this home was in before.
+"""Remembers the members of the federations that this home belonged to before.
 
-Their names go on meaning them (`mesh.protocol.core.names`), and work that needs one waits until it has followed.
-A switch of federation writes the records.
+Their names still resolve to them (`mesh.protocol.core.names`), and work that needs one of them waits until it has
+joined the new federation. The records are written when the home switches federations.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ class EarlierMember(Struct, frozen=True, array_like=True):
 
     swarm: Bytes16
     name: str
-    peer: str | None  # None: it had gone before the switch
+    peer: str | None  # None if it had left before the switch
 
 
 class EarlierMembers(Service):
-    """Keeps `Chain.earlier_names` and `Context.may_follow` current. It must come before the services of work."""
+    """Maintains `Chain.earlier_names` and `Context.may_follow`. It must be listed before the work services."""
 
     name = "earlier-members"
 

@@ -1,9 +1,10 @@
-"""Tells the services once that a swarm has left or was expelled, so that they keep nothing for it.
+"""Notifies the services, once, that a swarm has left or was expelled, so that they delete its data.
 
-The notice follows from the chain, so a node that was down hears it when it has caught up. The DEPARTED record is
-written after all other services have handled the notice: a crash before that repeats the notice.
+The notice is derived from the chain, so a node that was down receives it after catching up. The DEPARTED record is
+written after all other services have handled the notice, so a crash before that repeats the notice.
 
-When this swarm goes, every other swarm departs from its point of view. Nobody could ask it for a deletion afterwards.
+When this swarm leaves, every other swarm departs from its point of view, because none of them could ask it to delete
+their data afterwards.
 """
 
 from __future__ import annotations

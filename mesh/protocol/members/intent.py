@@ -11,8 +11,8 @@ from wire.errors import UsageError
 from wire.ids import FederationId, read_peer_id
 
 EXPIRED = (
-    "this ticket has expired, by the clock of this machine: ask for a new one (`zenmesh invite` on any member), or"
-    " set the clock"
+    "this ticket has expired according to this machine's clock: ask any member for a new one (`zenmesh invite`), or"
+    " correct the clock"
 )
 P2P = "/p2p/"
 _ADDRESS = re.compile(r"[!-~]+")  # one line of visible characters
@@ -26,20 +26,23 @@ class JoinIntent:
     federation: FederationId | None = None
     peer: str | None = None  # a member's multiaddr with its /p2p/ part
     lan: bool = False
-    ask: tuple[str, ...] = ()  # addresses like `peer`. The node pairs with one of them, if it needs a ticket
+    ask: tuple[str, ...] = ()  # addresses like `peer`; the node pairs with one of them if it needs a ticket
 
     @property
     def addresses(self) -> list[str]:
-        """The members' addresses that the ticket or the user names."""
+        """The member addresses specified by the ticket or the user."""
         return [*(self.ticket.addresses if self.ticket else ()), *([self.peer] if self.peer else ()), *self.ask]
 
 
 def parse_intent(operation: Join) -> JoinIntent:
     """Parse a `Join` command. Raises UsageError if it names nothing to join, or an invalid ticket or address."""
     if not (operation.ticket or operation.peer or operation.lan or operation.ask):
-        raise UsageError("give a ticket, --peer MULTIADDR, or --lan")
+        raise UsageError("specify a ticket, --peer MULTIADDR, or --lan")
     if operation.ask and (operation.ticket or operation.peer or operation.lan or operation.federation):
-        raise UsageError("`ask` gets a ticket from a member: leave out `ticket`, `peer`, `lan` and `federation`")
+        raise UsageError(
+            "`ask` cannot be used with `ticket`, `peer`, `lan` or `federation`, because it gets a ticket from a"
+            " member"
+        )
     return JoinIntent(
         ticket=parse_ticket(operation.ticket) if operation.ticket else None,
         federation=FederationId(bytes.fromhex(operation.federation)) if operation.federation else None,
@@ -52,5 +55,5 @@ def parse_intent(operation: Join) -> JoinIntent:
 def _address(text: str) -> str:
     host, _, peer = text.rpartition(P2P)
     if not (host and peer and _ADDRESS.fullmatch(text)):
-        raise UsageError(f"{text!r}: an address ends with /p2p/PEER_ID: take one from `zenmesh status`")
+        raise UsageError(f"invalid address {text!r}: it must end with /p2p/PEER_ID; copy one from `zenmesh status`")
     return f"{host}{P2P}{read_peer_id(peer)}"

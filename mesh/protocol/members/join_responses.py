@@ -1,4 +1,4 @@
-"""The answers to a join request, under any `Authority`."""
+"""Builds the responses to join requests, for any `Authority`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def without_decision(context: Context, request: JoinRequest, now: Instant = 0) -
     if request.federation not in (None, context.federation):
         return JoinStatus.WRONG_FEDERATION, "this node belongs to another federation"
     if request.certificate is None:
-        return JoinStatus.PENDING, "the join request needs a certificate"
+        return JoinStatus.PENDING, "the join request requires a certificate"
     certificate = parse_member_cert(request.certificate, context.federation, context.verify)
     member = context.chain.member(certificate.swarm)
     if member is not None and member.term >= certificate.term:
@@ -36,7 +36,10 @@ def too_heavy(context: Context, certificate: MemberCert) -> str:
     """
     if context.chain.standing.bounds_invitations or certificate.body.weight == 1:
         return ""
-    return f"a new member weighs 1, and this certificate claims {certificate.body.weight}: make another one"
+    return (
+        f"a new member's voting weight must be 1, but this certificate claims {certificate.body.weight}: create a new"
+        " certificate"
+    )
 
 
 def join_response(context: Context, status: JoinStatus, reason: str) -> JoinResponse:

@@ -1,13 +1,14 @@
-"""The joiner: the state machine of a node that is not a member yet, and asks to be admitted.
+"""The joiner: the state machine of a node that is not a member yet and is requesting admission.
 
-The joiner dials the peers that the ticket or the user names, also through the ticket's relays, or the peers that mDNS
-finds. It sends JOIN_REQUEST, and again after each PENDING, until it is accepted or rejected. A peer that cannot be
-reached is dialled for ever, with backoff. If the user has named members to `ask` and their federation needs a ticket,
-the joiner orders a pairing, and a new one after each that fails.
+The joiner dials the peers specified by the ticket or the user, also through the ticket's relays, or the peers that
+mDNS finds. It sends JOIN_REQUEST, and repeats it after each PENDING, until it is accepted or rejected. An unreachable
+peer is redialled indefinitely, with backoff. If the user specified members to `ask` and their federation requires a
+ticket, the joiner starts a pairing, and starts a new one after each failure.
 
-A peer that answers ACCEPTED must show the chain from the genesis, whose hash must be the federation's id. Only a
-certified block that admits this swarm ends the join. Then the joiner emits `Joined`, and the interpreter replaces it
-by the node. Without a federation to join, it waits for a `Join` command and refuses those that need a federation.
+A peer that responds with ACCEPTED must provide the chain from the genesis, whose hash must be the federation ID. Only
+a certified block that admits this swarm completes the join. The joiner then emits `Joined`, and the interpreter
+replaces it with the node. With no federation to join, it waits for a `Join` command and rejects commands that require
+a federation.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ from zenmesh import results
 _REQUEST_PATIENCE = 10 * SECOND
 _LONG_WAIT = 60 * SECOND
 _MAX_TARGETS = 64
-_UNNAMED = "waiting for `zenmesh backup add` with this node's request file, on the node of its queen"
+_UNNAMED = "waiting for `zenmesh backup add` to be run on the queen's node with this node's request file"
 
 
 class Joiner:
@@ -82,7 +83,7 @@ class Joiner:
         self._federation = intent.federation if intent else None
         self._founded_ms = 0  # set when the federation was not known in advance
         self._links: dict[PeerId, None] = {}
-        self._named: set[PeerId] = set()  # by the ticket or the user: their refusal is final
+        self._named: set[PeerId] = set()  # specified by the ticket or the user, so their rejection is final
         self._pairing: PeerId | None = None  # the member that is asked for a ticket now
         self._configured = config.relays
         self._used: tuple[tuple[RelayAddress, ...], Ticket | None] = (), None
@@ -162,11 +163,11 @@ class Joiner:
                     target.failures = 0
                     target.tried.clear()
                 elif inbound:
-                    out.disconnect(peer, "this node belongs to no federation yet")
+                    out.disconnect(peer, "this node is not in a federation yet")
                 out.effects += self.tick(now)
             case PeerDown(peer=peer):
                 self._links.pop(peer, None)
-                self._retry(peer, "the link closed before an answer came", now)
+                self._retry(peer, "the connection closed before a response arrived", now)
             case DialFailed(peer=peer, address=address, cause=cause, final=final):
                 out.trace(TraceKind.DIAL_FAILED, peer=peer, address=address, cause=cause)
                 self._note_failure(peer, address, cause)
@@ -220,7 +221,9 @@ class Joiner:
         return tuple(through(state.relay.peer) for state in self._relays if state.connected)
 
     def _relays_changed(self, states: tuple[RelayState, ...], out: Outbox) -> None:
-        """Dial the targets through each newly connected relay at once: private addresses may take seconds to fail."""
+        """Immediately dial the targets through each newly connected relay, since private addresses can be slow to
+        fail.
+        """
         before, self._relays = self._relay_routes(), states
         if self._progress.state != "rejected" and (
             routes := tuple(route for route in self._relay_routes() if route not in before)
@@ -257,7 +260,7 @@ class Joiner:
             target.next_try = min(target.next_try, now)
 
     def _make_room(self) -> bool:
-        """Forget one target that only the LAN named: a failed one, else the oldest. Return False if there is none."""
+        """Evict one target found on the LAN: a failed one, else the oldest. Return False if there is none."""
         idle = [peer for peer, target in self._targets.items() if target.idle and not target.named]
         failed = [peer for peer in idle if self._targets[peer].error]
         for peer in (failed or idle)[:1]:
@@ -291,7 +294,7 @@ class Joiner:
         code, payload = unpack_message(message)
         target = self._targets.get(peer)
         if code != MessageType.JOIN_RESPONSE or target is None:
-            raise DecodeError("not an answer to our JOIN_REQUEST")
+            raise DecodeError("expected a response to this node's JOIN_REQUEST")
         response = cbor.decode_as(payload, JoinResponse)
         target.next_try = now + min(max(response.retry_after_ms, 200), 30_000) * 1000
         out.trace(TraceKind.JOIN, outcome=JoinStatus(response.status).name, reason=response.reason, peer=peer)
@@ -309,7 +312,7 @@ class Joiner:
             case JoinStatus.PENDING if introduced:
                 pass  # this only answers our query for its federation
             case JoinStatus.PENDING if self._progress.state == "rejected":
-                pass  # a late answer of a member that knows less
+                pass  # a late response from a member that is out of date
             case JoinStatus.PENDING:
                 self._progress.state, self._progress.reason = "pending", self._why_pending(response, now)
             case JoinStatus.REJECTED if peer not in self._named and self._named:
@@ -321,17 +324,17 @@ class Joiner:
         out.effects += self.tick(now)
 
     def _why_pending(self, response: JoinResponse, now: Instant) -> str:
-        """Return why the join waits. An older member knows of no revocation, so it lets the holder wait for ever."""
+        """Return why the join is pending. An older member is unaware of revocations, so it stays pending forever."""
         if self._applicant.backup:
             return _UNNAMED
         if self._intent and self._intent.ticket and now > self._started + _LONG_WAIT:
-            return f"{response.reason}. If this lasts, the ticket may have been revoked"
+            return f"{response.reason}. If this persists, the ticket may have been revoked"
         return response.reason
 
     def _accepted(self, peer: PeerId, target: Target, genesis: bytes | None, out: Outbox) -> None:
         """Ask a peer that has accepted us for the chain that proves it."""
         if genesis is None or self._federation is None or FederationId(sha256(genesis)) != self._federation:
-            raise DecodeError("the genesis in the answer is not that of the federation we asked for")
+            raise DecodeError("the response contains the genesis of a different federation")
         if target.told is None:
             target.told = Chain.from_genesis(genesis, anchor=self._anchor())
         self._ask_chain(peer, target.told, out)
@@ -359,8 +362,10 @@ class Joiner:
         elif grew and news.height > chain.height:
             self._ask_chain(peer, chain, out)
         else:
-            target.error = "it says that this swarm is a member; " + (
-                "its chain does not" if chain.anchored else "its chain does not reach the block that the ticket names"
+            target.error = "it reports that this swarm is a member, but " + (
+                "its chain does not include this swarm"
+                if chain.anchored
+                else "its chain does not reach the ticket's anchor block"
             )
             self._progress.reason = f"{peer}: {target.error}"
 
@@ -393,7 +398,7 @@ class Joiner:
         return parse_genesis(response.genesis).params.admission == "ticket"
 
     def _pair(self, peer: PeerId, target: Target, out: Outbox) -> None:
-        """Order a pairing, unless one runs. The link is closed, because a member has few places for strangers."""
+        """Start a pairing unless one is running. The link is closed, because members limit non-member links."""
         target.linked = False
         out.disconnect(peer, "this node needs a ticket first")
         if self._pairing is None:
@@ -404,13 +409,13 @@ class Joiner:
     def _await_admission(self, member: str, code: str) -> None:
         command = f"zenmesh federation admit {self._applicant.name} --code {code}"
         self._progress.state = "pending"
-        self._progress.reason = f"waiting until {member} has compared the code {code}, and has run `{command}`"
+        self._progress.reason = f"waiting for {member} to compare the code {code} and run `{command}`"
         self._progress.code = code
 
     def _pair_later(self, target: Target, reason: str, now: Instant) -> None:
         self._pairing = None
         self._progress.state = "asking"
-        self._progress.reason = f"no ticket yet, and the node keeps asking: {reason}"
+        self._progress.reason = f"no ticket yet (the node will keep trying): {reason}"
         self._progress.code = ""
         target.next_try = now + self._config.refused_cap
 
@@ -419,7 +424,7 @@ class Joiner:
     def _begin(self, intent: JoinIntent) -> None:
         self._intent = intent
         self._federation = intent.federation or (intent.ticket.federation if intent.ticket else None)
-        self._progress.state, self._progress.reason = "asking", "asking to be admitted"
+        self._progress.state, self._progress.reason = "asking", "requesting to join"
         self._progress.code = ""
         self._pairing = None
         known = intent.addresses
@@ -459,7 +464,7 @@ class Joiner:
             case Join():
                 return self._join(operation)
             case _:
-                message = f"this node belongs to no federation: {self._progress.reason}"
+                message = f"this node is not in a federation: {self._progress.reason}"
                 return Failure(kind=FailureKind.NOT_MEMBER, message=message)
 
     def _join(self, operation: Join) -> Outcome:

@@ -1,7 +1,7 @@
-"""The queens as the `Authority`: consensus orders transactions, and the members vote on joins that need it.
+"""The queens as the `Authority`: consensus orders transactions, and the members vote on joins that require it.
 
-A join by ticket is a transaction, and normally needs no vote. Any other join becomes a proposal. The stranger gets
-its answer once the chain names it.
+A join by ticket is a transaction, and normally needs no vote. Any other join becomes a proposal. The applicant gets
+its response once it is on the chain.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ from zenmesh import results
 from zenmesh.codes import Code, Coded
 
 _MAX_APPLICANTS = 64
-MOST_OPEN = 4  # the most open admissions that this queen proposes with a ticket, and again without one
+MOST_OPEN = 4  # limit on this queen's open admission proposals, counted separately with and without a ticket
 _LATE = 60 * SECOND  # a proposal cannot be decided this long after its deadline, even with clock skew
-_REMEMBERED = 256  # swarms whose admission was decided against
+_REMEMBERED = 256  # number of rejected swarms to remember
 
 
 @dataclass(frozen=True, slots=True)
 class _Asked:
-    """An admission that this queen has proposed. `ticket` is the id of the applicant's ticket, if it has one."""
+    """An admission that this queen has proposed. `ticket` is the applicant's ticket ID, if it has one."""
 
     proposal: ProposalId
     ticket: bytes | None
@@ -54,7 +54,7 @@ class _Asked:
 
 @dataclass(frozen=True, slots=True)
 class _Applicant:
-    """A stranger that waits for an answer."""
+    """A non-member that is waiting for the response to its join request."""
 
     peer: PeerId
     name: str
@@ -76,7 +76,7 @@ class QueensRule(Service):
         if self._applicants and (seen := reach(self._context, now)).refusal:
             names = ", ".join(sorted(applicant.name for applicant in self._applicants.values()))
             yield Coded(
-                Code.JOINS_WAIT, f"{names} cannot join until a quorum runs: waiting for {', '.join(seen.away)}"
+                Code.JOINS_WAIT, f"{names} cannot join until a quorum is online: waiting for {', '.join(seen.away)}"
             )
 
     # transactions
@@ -88,14 +88,14 @@ class QueensRule(Service):
         return True
 
     def submit(self, transaction: bytes, now: Instant, out: Outbox) -> None:
-        with suppress(RemoteError, Overloaded):  # the chain refuses it, or too much waits
+        with suppress(RemoteError, Overloaded):  # the chain rejects it, or the pool is full
             self._driver.submit(transaction, now, out)
 
     def on_transaction(self, link: Link, transaction: bytes, now: Instant, out: Outbox) -> None:
         if self._driver.on_transaction(transaction, now, out):
             self._voting.heard(transaction, now, out)
 
-    # strangers
+    # join requests
 
     def bounds_tickets(self) -> bool:
         return self._context.chain.standing.bounds_invitations
@@ -112,16 +112,19 @@ class QueensRule(Service):
         waiting = applications(context)
         member = context.chain.member_by_name(swarm)
         if member is not None and no_vote:
-            message = f"{swarm} is a member already. `zenmesh federation demote {swarm}` removes a member's vote"
+            message = f"{swarm} is already a member. To remove its vote, run `zenmesh federation demote {swarm}`"
             return Failure(kind=FailureKind.REJECTED, message=message)
         if swarm not in waiting and member is not None and without_vote(context, member):
-            if refusal := self._voting.refusal("no vote was given", now):
+            if refusal := self._voting.refusal("cannot grant a vote", now):
                 return refusal
             return self._voting.give_vote(member, now, out)
         if swarm not in waiting:
-            message = f"no request of {swarm!r} waits for this queen's vote; waiting: {', '.join(waiting) or 'none'}"
+            message = (
+                f"no request from {swarm!r} is waiting for this swarm's vote; pending requests:"
+                f" {', '.join(waiting) or 'none'}"
+            )
             return Failure(kind=FailureKind.USAGE, message=message)
-        if refusal := self._voting.refusal("nobody was admitted", now):
+        if refusal := self._voting.refusal("cannot admit the swarm", now):
             return refusal
         approve = self._approve_without_vote if no_vote else self._approve
         for proposal in waiting[swarm]:
@@ -140,9 +143,9 @@ class QueensRule(Service):
         return self._vote(proposal, Choice.APPROVE, now, out)
 
     def _approve_without_vote(self, proposal: Proposal, now: Instant, out: Outbox) -> Failure | None:
-        """Approve an admission without a vote. Reject one with a vote, and propose the other kind if nobody has."""
-        asked, what = admission_of(proposal), "nobody was admitted"
-        assert asked is not None, "a swarm that is no member waits only for its admission"
+        """Approve a non-voting admission. Reject a voting one, and propose a non-voting one if there is none yet."""
+        asked, what = admission_of(proposal), "cannot admit the swarm"
+        assert asked is not None, "a non-member can only be waiting for admission"
         if asked.no_vote:
             return self._approve(proposal, now, out)
         is_proposed = any(one.no_vote for one in open_admissions(self._context, asked.certificate).values())
@@ -166,21 +169,21 @@ class QueensRule(Service):
         return outcome if isinstance(outcome, Failure) else None
 
     def apply(self, peer: PeerId, request: JoinRequest, now: Instant, out: Outbox) -> None:
-        """Submit a stranger's join request, or propose its admission if it needs a vote."""
+        """Submit a join request, or propose the admission if it requires a vote."""
         context = self._context
-        assert request.certificate is not None, "a request that needs a decision carries a certificate"
+        assert request.certificate is not None, "a request that needs a decision must have a certificate"
         certificate = parse_member_cert(request.certificate, context.federation, context.verify)
         if refusal := too_heavy(context, certificate):
             respond(self._context, peer, JoinStatus.REJECTED, refusal, out)
             return
-        wait = "" if context.signing else "this node is not ready to sign: see its status"
+        wait = "" if context.signing else "the member's node is not ready to sign: check `zenmesh status` on it"
         if not context.chain.standing.bounds_invitations:  # else one more member changes no quorum
             wait = wait or quorum_loss(context, now)
         if wait:
             respond(self._context, peer, JoinStatus.PENDING, wait, out)
             return
         transaction = join_tx(request.grant, request.certificate, request.join)
-        # A proposed block cannot be taken back. So a ticket waits for a quorum, and can be revoked until then.
+        # A proposed block cannot be withdrawn. So a ticket waits for a quorum, and can be revoked until then.
         waits = request.grant is not None and bool(reach(context, now).refusal)
         try:
             if waits or context.chain.against_vote(context.me.swarm):  # no pool checks it
@@ -199,15 +202,17 @@ class QueensRule(Service):
     def _ask_for_votes(
         self, peer: PeerId, request: JoinRequest, cert: MemberCert, reason: str, now: Instant, out: Outbox
     ) -> None:
-        """Propose the admission once; a rejection is final for this swarm. Strangers must not use up the queen's
-        proposals, so few admissions are open at a time, and a ticket opens only one.
+        """Propose the admission once. A rejection is final for this swarm.
+
+        Non-members must not exhaust the queen's proposal limit, so only a few admissions are open at a time, and each
+        ticket opens at most one.
         """
         self._conclude(now)
         if why := self._declined.get(cert.swarm):
             respond(self._context, peer, JoinStatus.REJECTED, why, out)
             return
         if self._context.chain.against_vote(self._context.me.swarm):
-            respond(self._context, peer, JoinStatus.PENDING, f"{reason}; ask a member that has a vote", out)
+            respond(self._context, peer, JoinStatus.PENDING, f"{reason}; send the request to a voting member", out)
             return
         if cert.swarm not in self._proposed:
             ticket = None if request.grant is None else peek_grant(request.grant).ticket_id
@@ -217,7 +222,10 @@ class QueensRule(Service):
                 respond(self._context, peer, JoinStatus.REJECTED, why, out)
                 return
             if sum((one is None) == (ticket is None) for one in asked) >= MOST_OPEN:
-                why = f"{reason}; they vote on {MOST_OPEN} others first, or ask through another member"
+                why = (
+                    f"{reason}; {MOST_OPEN} other requests must be decided first: wait, or apply through another"
+                    " member"
+                )
                 respond(self._context, peer, JoinStatus.PENDING, why, out)
                 return
             no_vote = withholds_vote(self._context.chain.state.membership, request.grant)
@@ -227,7 +235,7 @@ class QueensRule(Service):
             opened = self._voting.open(Subject.FEDERATION_POLICY, "admit", details, deadline_s, now, out, mark)
             self._proposed[cert.swarm] = _Asked(opened, ticket, now + deadline_s * SECOND)
         self._await(peer, cert, now, out)
-        why = self._why_undecided(cert.swarm, now) or "they vote on it now"
+        why = self._why_undecided(cert.swarm, now) or "the members are voting on it now"
         respond(self._context, peer, JoinStatus.PENDING, f"{reason}; {why}", out)
 
     def _conclude(self, now: Instant) -> None:
@@ -244,13 +252,13 @@ class QueensRule(Service):
             if outcome is None or outcome.status is Status.APPROVED:
                 continue
             rejected = admission_of(outcome.proposal)
-            assert rejected is not None, "this queen has proposed an admission"
+            assert rejected is not None, "the proposal must be an admission"
             if others := open_admissions(self._context, rejected.certificate):
                 self._proposed[swarm] = replace(asked, proposal=next(iter(others)))
                 continue
             while len(self._declined) >= _REMEMBERED:
                 del self._declined[next(iter(self._declined))]
-            self._declined[swarm] = f"the members decided: {outcome.status.value}"
+            self._declined[swarm] = f"the members did not approve the admission: {outcome.status.value}"
 
     def _await(self, peer: PeerId, cert: MemberCert, now: Instant, out: Outbox) -> None:
         """Register `peer` to get its answer once the chain names its swarm."""
@@ -264,12 +272,14 @@ class QueensRule(Service):
             respond(context, peer, JoinStatus.PENDING, self._why_undecided(swarm, now), out)
 
     def _why_undecided(self, swarm: SwarmId, now: Instant) -> str:
-        """Say for whom an applicant waits; empty if that is not known."""
+        """Describe what an applicant is waiting for, or return "" if that is unknown."""
         context, asked = self._context, self._proposed.get(swarm)
         if refusal := reach(context, now).refusal:
             return f"the members cannot decide now: {refusal}"
         entry = asked and context.chain.standing.open.get(asked.proposal)
-        return f"they vote on it now: waiting for {', '.join(yet_to_vote(context, entry))}" if entry else ""
+        return (
+            f"the members are voting on it now: waiting for {', '.join(yet_to_vote(context, entry))}" if entry else ""
+        )
 
     def _undecided(self, swarm: SwarmId, now: Instant, out: Outbox) -> None:
         why = self._why_undecided(swarm, now) or "the members have not decided yet"

@@ -1,9 +1,9 @@
-"""A member's answers to the machines of its fleet that have no federation.
+"""Admits the machines of a member's fleet that have no federation yet.
 
-A voter gives a ticket without a vote to each that proves the secret. Other members only name the voters. So a secret
-is replaced as soon as the voters have the new one.
+A voter issues a non-voting ticket to each machine that proves the secret. Other members only point to the voters. So
+a secret is rotated as soon as the voters have the new one.
 
-The secret gives nobody the name of a member. A machine whose name is taken gets it with a suffix.
+The secret does not let a machine take a member's name. If a machine's name is taken, a suffix is added.
 """
 
 from __future__ import annotations
@@ -36,8 +36,8 @@ from wire.types import Channel, MessageType
 from zenmesh import results
 from zenmesh.codes import Code, Coded
 
-TICKET_S = 120  # so long a replaced secret can still admit a machine
-MAX_GIVEN = 256  # in half of that time
+TICKET_S = 120  # a replaced secret can still admit a machine for this long
+MAX_GIVEN = 256  # maximum tickets issued per TICKET_S / 2
 _SUFFIX = 4
 _MAX_NAME = 64
 
@@ -73,7 +73,7 @@ class FleetAdmission(Service):
         return {"fleet": results.Fleet(expect=self._context.config.expect, admits=self._holder.votes)}
 
     def warnings(self, now: Instant) -> Iterator[str]:
-        """Name each member that is offline while another machine of the same name is online."""
+        """Warn about each member that is offline while another machine with the same name is online."""
         if self._holder.secret is None:
             return
         members = self._context.chain.members()
@@ -85,8 +85,9 @@ class FleetAdmission(Service):
                 yield (
                     Coded(
                         Code.MEMBER_ABSENT,
-                        f"{member.name} is offline, and another machine of that name has joined as {other}. If it was"
-                        f" reinstalled, one voter runs `{command}`. With several voters, each then votes on that",
+                        f"{member.name} is offline, and another machine with that name has joined as {other}. If it"
+                        f" was reinstalled, run `{command}` on one voter. Any other voters must then vote on the"
+                        " proposal",
                     )
                 )
 
@@ -121,7 +122,7 @@ class FleetAdmission(Service):
 
     def _name_for(self, peer: PeerId, name: str) -> str:
         chain = self._context.chain
-        if (admitted := chain.member_by_peer(peer)) is not None:  # it crashed before it heard of its admission
+        if (admitted := chain.member_by_peer(peer)) is not None:  # it crashed before learning that it was admitted
             return admitted.name
         return name if chain.member_by_name(name) is None else with_suffix(name, peer)
 

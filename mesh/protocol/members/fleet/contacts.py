@@ -1,4 +1,4 @@
-"""The machines that a node without a federation knows, and its links to them. Each is dialled again with back-off."""
+"""Tracks the fleet peers of a node without a federation, and reconnects to each of them with backoff."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ from wire.time import Instant, seconds
 
 FIRST_PAUSE = seconds(0.1)
 LONGEST_PAUSE = seconds(10)
-SILENCE = seconds(10)  # the other end speaks every second, so such a link is dead
-MAX_FAILURES = 10  # in a row; then a peer is forgotten until discovery names it again
+SILENCE = seconds(10)  # peers send a message every second, so a link this silent is dead
+MAX_FAILURES = 10  # consecutive failures before a peer is forgotten until it is rediscovered
 MAX_KNOWN = 256
 
 
 @dataclass(slots=True)
 class Known:
-    """One peer. `host` is set while it is linked, and `said` once it has proven the secret on that link."""
+    """One fleet peer. `host` is set while it is connected, and `said` once it has proven the secret on that link."""
 
     places: KnownAddresses
     host: str | None = None
     said: FleetRequest | FleetAnswer | None = None
     heard_at: Instant = 0
-    is_seed: bool = False  # the node's line names it
+    is_seed: bool = False  # it was specified as a bootstrap peer
     inbound: bool = False
     dialing: bool = False
     next_dial: Instant = 0
@@ -43,7 +43,7 @@ class Known:
 
 
 class Contacts:
-    """The known peers, by their ids."""
+    """The known fleet peers, by peer ID."""
 
     def __init__(self, config: NodeConfig, me: PeerId) -> None:
         self._config = config
@@ -58,7 +58,7 @@ class Contacts:
             known.next_dial = 0
 
     def up(self, peer: PeerId, address: str, inbound: bool, now: Instant) -> bool:
-        """Note a new link. Return False if there is no room for it."""
+        """Record a new link. Return False if the peer limit has been reached."""
         if (known := self._entry(peer)) is None:
             return False
         known.host = "/".join(address.split("/")[:3])
@@ -68,7 +68,7 @@ class Contacts:
         return True
 
     def down(self, peer: PeerId, cause: str, now: Instant) -> None:
-        """Note that a link has ended or a dial has failed."""
+        """Record that a link has closed or a dial has failed."""
         if (known := self.known.get(peer)) is None:
             return
         known.has_other_secret &= known.linked
@@ -80,7 +80,7 @@ class Contacts:
             del self.known[peer]
 
     def hear(self, peer: PeerId, said: FleetRequest | FleetAnswer, now: Instant) -> None:
-        """Take a message with the right proof."""
+        """Record a message whose proof of the secret is valid."""
         known = self.known[peer]
         known.said, known.heard_at = said, now
         known.failures, known.error, known.has_other_secret = 0, "", False
@@ -92,7 +92,7 @@ class Contacts:
         return {peer: Heard(one.said, one.host or "") for peer, one in self.known.items() if one.said is not None}
 
     def to_share(self) -> tuple[Contact, ...]:
-        """Return the members and the founders. Those with the lowest ids come first: one of them will found."""
+        """Return the members and potential founders, lowest peer ID first, since one of those will be the founder."""
         shared = [
             Contact(peer, tuple(one.places.addresses[:ADDRESSES_OF_ONE]))
             for peer, one in sorted(self.known.items())
@@ -109,7 +109,7 @@ class Contacts:
         for peer, one in self.known.items():
             if one.linked and now >= one.heard_at + SILENCE:
                 one.said, one.heard_at = None, now
-                out.disconnect(peer, "it does not answer")
+                out.disconnect(peer, "the peer is not responding")
             elif self._is_idle(one) and now >= one.next_dial:
                 one.dialing = True
                 out.add(Dial(peer=peer, addresses=tuple(one.places.addresses)))
@@ -121,7 +121,7 @@ class Contacts:
         return bool(one.places.addresses) and not one.linked and not one.dialing
 
     def _entry(self, peer: PeerId) -> Known | None:
-        """Return the entry of a peer. A new one replaces the oldest that is not linked, if there is no room."""
+        """Return a peer's entry, creating it if needed. When full, the oldest disconnected entry is evicted."""
         if peer not in self.known:
             if len(self.known) >= MAX_KNOWN:
                 oldest = next((other for other, one in self.known.items() if not one.linked), None)

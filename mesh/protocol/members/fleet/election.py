@@ -1,18 +1,21 @@
-"""Chooses the one machine of a fleet that founds its federation.
+"""Elects the one machine in a fleet that founds its federation.
 
-1. A node that sees as many machines as it expects, and no candidate, stands as a candidate.
-2. A node that has made no choice pledges itself to the candidate with the lowest peer id.
-3. A candidate that sees a lower one gives up, and pledges itself to that one.
-4. A candidate founds once it has enough pledges, and every machine that it sees has given it one.
+1. A node that sees the expected number of machines, and no candidate, becomes a candidate.
 
-Each choice is on the disk before it is sent. A pledge holds until its candidate is heard with a later serial, and so
-has given up. No timeout ends it, because a silent candidate may have founded. So each machine supports one founding,
-and two foundings take twice as many machines as are expected.
+2. A node that has not chosen yet pledges itself to the candidate with the lowest peer ID.
 
-A node that meets a member pledges itself to that member, which never gives up. So it never founds again.
+3. A candidate that sees a lower one withdraws, and pledges itself to that one.
 
-A wiped machine cannot give up, because it has lost its key. It counts as gone once a machine with its name answers
-from its host. A new secret also frees all pledges.
+4. A candidate founds the federation once it has enough pledges, including one from every machine that it sees.
+
+Each choice is persisted before it is sent. A pledge is binding until its candidate sends a later serial, which means
+that it has withdrawn. Pledges never time out, because a silent candidate may have founded the federation. So each
+machine supports one founder, and two federations would require twice the expected number of machines.
+
+A node that meets a member pledges itself to that member, which never withdraws, so the node can no longer found.
+
+A wiped machine cannot withdraw, because it has lost its key. It counts as gone once a machine with the same name
+responds from the same host. A new secret also releases all pledges.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from wire.ids import PeerId
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """The last message of a linked machine that has proven the secret, and the IP address of that machine."""
+    """The last message from a connected machine that has proven the secret, and that machine's IP address."""
 
     said: FleetRequest | FleetAnswer
     host: str
@@ -43,12 +46,12 @@ class Heard:
 
 
 class Chosen(Struct, frozen=True, array_like=True):
-    """The record of a node's latest choice, under the secret with this id."""
+    """The stored record of a node's latest choice of founder. `secret` is the ID of the secret in use."""
 
     secret: bytes = b""
     serial: int = 0
     pledge: Pledge | None = None
-    machine: tuple[str, str] = ("", "")  # of the chosen peer
+    machine: tuple[str, str] = ("", "")  # name and host of the chosen peer
     is_member: bool = False
 
 
@@ -59,7 +62,7 @@ def last_choice(records: Iterable[tuple[int, bytes]]) -> Chosen:
 
 
 class Election:
-    """One node's part in the choice of the founder."""
+    """One node's state in the election of the fleet's founder."""
 
     def __init__(self, me: PeerId, expect: int, secret: bytes, saved: Chosen) -> None:
         self._me = me
@@ -71,9 +74,10 @@ class Election:
         return self.chosen.pledge == Pledge(self._me, self.chosen.serial)
 
     def step(self, heard: Mapping[PeerId, Heard], has_looked: bool, out: Outbox) -> bool:
-        """Make the choice that is due, and return True if this node must found now.
+        """Advance the election, and return True if this node must found the federation now.
 
-        `has_looked` says that this node has had time to find a federation that exists, and waits for no answer.
+        `has_looked` means that this node has had time to discover an existing federation and is not waiting for a
+        response.
         """
         if self.is_released(heard):
             self._choose(None, None, out)
@@ -96,7 +100,7 @@ class Election:
         return not self.missing(heard) and not self.undecided(heard)
 
     def missing(self, heard: Mapping[PeerId, Heard]) -> int:
-        """Return how many machines are still missing. If their lines differ, the highest number counts."""
+        """Return how many machines are still missing. If their `--expect` values differ, the highest applies."""
         others = _founders(heard)
         expected = max([self._expect, *(said.expect for said in others.values())])
         machines = {heard[peer].machine for peer in others}  # the link of a wiped machine may linger
@@ -127,5 +131,5 @@ class Election:
 
 
 def _founders(heard: Mapping[PeerId, Heard]) -> dict[PeerId, FleetRequest]:
-    """Return the machines that take part: they have no federation, and their lines say how many vote."""
+    """Return the machines in the election: those that have no federation and were started with `--expect`."""
     return {peer: one.said for peer, one in heard.items() if isinstance(one.said, FleetRequest) and one.said.expect}

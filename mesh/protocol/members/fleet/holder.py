@@ -1,4 +1,4 @@
-"""The state that a member's services share about its fleet: the secret, and the tickets that it has earned."""
+"""Fleet state shared by a member's services: the secret, and the tickets issued to machines that proved it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from wire.time import Instant
 
 
 class Given(NamedTuple):
-    """A ticket that a machine got for the secret. The same machine gets it again until `until`."""
+    """A ticket issued to a machine that proved the secret. It is reissued to the same machine until `until`."""
 
     text: str
     id: bytes
@@ -21,7 +21,7 @@ class Given(NamedTuple):
 
 
 class Holder:
-    """A member's secret, if it has one."""
+    """Holds a member's fleet secret, if any, and the tickets issued for it."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -37,8 +37,8 @@ class Holder:
         return self.secret is not None and self.secret.proves(proof, link.peer, self._context.me.peer)
 
     def answer_to(self, peer: PeerId) -> FleetAnswer:
-        """Return this member's state with its proof. Any stranger can learn the rest by a join request."""
-        assert self.secret is not None, "only a member with a secret speaks of it"
+        """Return this member's state with its proof. Apart from the proof, a join request reveals the same data."""
+        assert self.secret is not None, "this requires a fleet secret"
         context = self._context
         return FleetAnswer(
             proof=self.secret.proof(context.me.peer, peer),
@@ -52,7 +52,7 @@ class Holder:
         )
 
     def mark_for(self, ticket: bytes | None) -> Mark | None:
-        """Return the function that marks the proposal to admit a ticket's holder, if the secret earned the ticket."""
+        """Return the function that marks an admission proposal, if `ticket` was issued for the fleet secret."""
         if self.secret is not None and any(one.id == ticket for one in self.given.values()):
             return self.secret.proposal_id
         return None

@@ -1,7 +1,7 @@
-"""What members with a secret tell each other: who would vote, and whether the secret has founded two federations.
+"""Lets fleet members announce that they want a vote, and detects two federations founded with one secret.
 
-A member sends FLEET_ANSWER first on each link that it dials to a stranger. It goes before HELLO on the same lane, so
-a member of another federation answers it before it refuses the link.
+A member sends FLEET_ANSWER first on each link that it dials to a non-member. It precedes HELLO on the same channel,
+so a member of another federation responds to it before rejecting the link.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from wire.types import Channel, MessageType
 from zenmesh.codes import Code, Coded
 
 MEET_AGAIN = seconds(30)
-REMEMBERED = seconds(300)  # discovery names a running machine again within this time
+REMEMBERED = seconds(300)  # a running machine is rediscovered within this time
 MAX_MET = 64
 
 
@@ -59,24 +59,27 @@ class FleetMeetings(Service):
             self._tell(link.peer, out)
 
     def warnings(self, now: Instant) -> Iterator[str]:
-        """Name each other federation once. Both sides agree that the one with more members stays."""
+        """Warn once about each other federation. Both sides agree that the one with more members is kept."""
         context = self._context
         recent = sorted((met for met in self._met.values() if now < met.at + REMEMBERED), key=_usefulness)
         for met in {met.said.federation: met for met in recent}.values():
             said = met.said
-            twice = f"this secret has founded a second federation, in which {said.name} is a member"
+            twice = f"a second federation, which includes {said.name}, was founded with the same secret"
             words = ["zenmesh", "join", met.address, "--abandon", "--secret-file", context.config.secret_file]
-            command = f"run this on each machine of this one: `{shlex.join(words)}{context.config.home_option}`"
+            command = (
+                f"run this on each machine in this federation: `{shlex.join(words)}{context.config.home_option}`"
+            )
             if (said.members, said.federation) > (len(context.chain.members()), context.federation):
-                yield Coded(Code.OTHER_FEDERATION, f"{twice}. To make them one, {command}")
+                yield Coded(Code.OTHER_FEDERATION, f"{twice}. To merge them, {command}")
             elif reach(context, now).refusal:
                 yield Coded(
-                    Code.OTHER_FEDERATION, f"{twice}. If the voters of this federation are lost for good, {command}"
+                    Code.OTHER_FEDERATION, f"{twice}. If this federation's voters are permanently lost, {command}"
                 )
             else:
                 yield Coded(
                     Code.OTHER_FEDERATION,
-                    f"{twice}. To make them one, its machines join this one: `zenmesh status` there has the command",
+                    f"{twice}. To merge them, its machines must join this one: run `zenmesh status` on them to get"
+                    " the command",
                 )
 
     def _secret_changed(self, changed: SecretChanged, now: Instant, out: Outbox) -> None:
@@ -85,7 +88,7 @@ class FleetMeetings(Service):
             self.linked(link, now, out)
 
     def _found(self, found: PeerFound, now: Instant, out: Outbox) -> None:
-        """Dial a machine of a fleet that mDNS shows in another federation. The dialer has the seed hosts."""
+        """Dial a fleet machine that mDNS found in another federation. The dialer handles the seed hosts."""
         context, federation = self._context, found.attributes.get("zm.fed")
         if self._holder.secret is None or ADVERTISED not in found.attributes:
             return
@@ -123,7 +126,7 @@ def _usefulness(met: _Met) -> tuple[bool, Instant]:
 
 
 def _address_of(link: Link, said: FleetAnswer) -> str:
-    """Return where the other end listens. An inbound link shows its host, but not its port."""
+    """Return the peer's listen address. An inbound link reveals its host, but not its listening port."""
     host = "/".join(link.address.split("/")[:3])
     own = [address for address in said.addresses if address.startswith(f"{host}/")] or said.addresses
     return own[0] if link.inbound and own else link.address

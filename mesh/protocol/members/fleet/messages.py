@@ -1,8 +1,8 @@
 """The messages between the machines of a fleet.
 
-A node without a federation sends FLEET_REQUEST on each link: at once, after each change, and every second. A member
-answers with FLEET_ANSWER. The end that has dialled speaks first. The other end says nothing until it has seen the
-right proof, and answers a wrong one with a REFUSAL.
+A node without a federation sends FLEET_REQUEST on each link: immediately, after each change, and every second. A
+member responds with FLEET_ANSWER. The dialling side sends first. The other side sends nothing until it has received a
+valid proof, and responds to an invalid one with a REFUSAL.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ MAX_EXPECT = 100
 MAX_CONTACTS = 16
 ADDRESSES_OF_ONE = 4
 ADVERTISED = "zm.fleet"  # the mDNS attribute of a node that founds or admits by a secret; its value is always 1
-OTHER_SECRET = Refusal(code="other-secret", reason="it has another secret, or none")
+OTHER_SECRET = Refusal(code="other-secret", reason="it has a different secret or no secret")
 
 Expect = Annotated[int, Meta(ge=0, le=MAX_EXPECT)]
 
@@ -43,7 +43,7 @@ class Pledge(Struct, frozen=True, array_like=True):
 
 
 class FleetRequest(Struct, frozen=True, array_like=True):
-    """The state of a node without a federation. `serial` counts its choices. A candidate has chosen itself."""
+    """The state of a node without a federation. `serial` counts its choices, and a candidate pledges to itself."""
 
     proof: Bytes32
     name: Name
@@ -56,7 +56,7 @@ class FleetRequest(Struct, frozen=True, array_like=True):
 
 
 class FleetAnswer(Struct, frozen=True, array_like=True):
-    """The state of a member. Its `contacts` are voters. A ticket comes with the name that its holder is to take."""
+    """A member's response to a fleet request. `contacts` are voters. A ticket comes with the name to join under."""
 
     proof: Bytes32
     name: Name
@@ -69,4 +69,4 @@ class FleetAnswer(Struct, frozen=True, array_like=True):
     contacts: Contacts = ()
     ticket: Annotated[str, Meta(max_length=MAX_TEXT)] = ""
     your_name: Name | None = None
-    reason: Annotated[str, Meta(max_length=512)] = ""  # why it gives no ticket now
+    reason: Annotated[str, Meta(max_length=512)] = ""  # why no ticket can be issued now

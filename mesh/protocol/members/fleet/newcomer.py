@@ -1,8 +1,8 @@
-"""The state machine of a node that has a fleet's secret, and no federation yet.
+"""The state machine of a node that has a fleet secret but no federation yet.
 
-It dials every machine that discovery names, and those that they name. If it meets a voter, it asks for a ticket, and
-a `Joiner` takes it. Whenever a join fails, it asks again, so nothing here needs a person. If it meets no member, and
-its line says how many vote, it takes part in the `Election`. It ends with `Joined` in both cases.
+It dials every discovered machine, and the machines that those report. If it meets a voter, it requests a ticket and
+passes it to a `Joiner`. It retries whenever a join fails, so no operator is needed. If it meets no member and was
+started with `--expect`, it takes part in the `Election`. Either way it ends with `Joined`.
 """
 
 from __future__ import annotations
@@ -54,9 +54,9 @@ from wire.time import Instant, seconds
 from wire.types import REGISTRY, Channel, MessageType
 from zenmesh import results
 
-LOOK = seconds(1.5)  # for a federation that exists: a node answers mDNS within 1.2 s
+LOOK = seconds(1.5)  # time to discover an existing federation: a node answers mDNS within 1.2 s
 PERIOD = seconds(1)  # between two requests on a link
-JOIN_PATIENCE = seconds(30)  # then another voter is asked
+JOIN_PATIENCE = seconds(30)  # after this, another voter is asked
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,7 +77,7 @@ class _Attempt:
 
 
 class FleetNewcomer:
-    """Founds or joins a fleet's federation. It implements `Machine`. `has_seeds`: its line names other machines."""
+    """A `Machine` that founds or joins a fleet's federation. `has_seeds` is set if it has bootstrap peers."""
 
     def __init__(
         self,
@@ -90,7 +90,7 @@ class FleetNewcomer:
         *,
         has_seeds: bool = False,
     ) -> None:
-        assert config.secret is not None, "only a node with a secret starts as a newcomer"
+        assert config.secret is not None, "a fleet newcomer requires a secret"
         self._config = config
         self._secret = config.secret
         self._applicant = applicant
@@ -105,7 +105,7 @@ class FleetNewcomer:
         self._addresses: tuple[str, ...] = ()
         self._attempt: _Attempt | None = None
         self._asked: dict[PeerId, Instant] = {}  # when the last attempt at each voter ended
-        self._setback = ""  # the reason of the last join that did not succeed
+        self._setback = ""  # why the last join attempt failed
         self._nearby: dict[str, None] = {}  # the names of the federations on the LAN
         self._is_done = False
         self.election = Election(applicant.peer, config.expect, self._secret.id, saved)
@@ -117,7 +117,7 @@ class FleetNewcomer:
         out = Outbox()
         if isinstance(event, Command):
             out.reply(event.request_id, self._execute(event.operation, now))
-        elif not self._is_done:  # the runtime may hand over more events before it replaces this machine
+        elif not self._is_done:  # the runtime may deliver more events before it replaces this machine
             self._handle(event, now, out)
             self._step(now, out)
         return out.effects
@@ -209,19 +209,19 @@ class FleetNewcomer:
         is_new = known.said is None
         self._contacts.hear(peer, said, now)
         if is_new and isinstance(said, FleetRequest):
-            out.add(Trust(peer=peer, trusted=True))  # more machines may wait than a node takes strangers
+            out.add(Trust(peer=peer, trusted=True))  # more machines may be waiting than the limit on non-member links
             self._next_request = now  # it needs an answer, and the others need its address
         if isinstance(said, FleetAnswer) and self._attempt is not None and self._attempt.voter == peer:
             self._take_ticket(self._attempt, said, now, out)
 
     def _start_over(self, secret: Secret, now: Instant, out: Outbox) -> None:
-        """Forget all that was proven with the secret before."""
+        """Restart discovery with a new secret, discarding everything proven with the old one."""
         self._secret, self._attempt, self._look_until = secret, None, now + LOOK
         self.election = Election(self._applicant.peer, self._config.expect, secret.id, self.election.chosen)
         for peer, known in self._contacts.known.items():
             known.said, known.failures, known.next_dial = None, 0, now
             if known.linked:
-                out.disconnect(peer, "this node has another secret now")
+                out.disconnect(peer, "this node's secret has changed")
 
     # steps
 
@@ -242,12 +242,18 @@ class FleetNewcomer:
                     self._request(peer, out)
 
     def _found(self, out: Outbox) -> None:
-        nearby = f"; on this LAN, without this secret: {', '.join(self._nearby)}" if self._nearby else ""
-        out.trace(TraceKind.JOIN, outcome="founded", reason=f"this machine founds the fleet's federation{nearby}")
+        nearby = (
+            f"; other federations on this LAN that do not have this secret: {', '.join(self._nearby)}"
+            if self._nearby
+            else ""
+        )
+        out.trace(
+            TraceKind.JOIN, outcome="founded", reason=f"this machine is founding the fleet's federation{nearby}"
+        )
         self._finish(Joined(genesis=self._signer.found(), certificate=b"", anchor=None), out)
 
     def _has_looked(self, now: Instant) -> bool:
-        """Return True if this node may found. It waits for one of its seeds, since that may have a federation."""
+        """Return True if this node may found a federation. It first waits for a seed, which may already have one."""
         self._needs_seed &= not any(one.is_seed and one.said for one in self._contacts.known.values())
         return not self._needs_seed and now >= self._look_until and not self._contacts.awaits_first_answer()
 
@@ -266,7 +272,7 @@ class FleetNewcomer:
         out.send(peer, Channel.PRIORITY, MessageType.FLEET_REQUEST, request)
 
     def _ask_a_voter(self, now: Instant, out: Outbox) -> None:
-        """End an attempt that has failed. Without one, ask the voter that was not asked for the longest time."""
+        """End a failed attempt. If none is in progress, ask the least recently asked voter for a ticket."""
         heard = self._contacts.heard()
         if (attempt := self._attempt) is not None:
             state, reason = attempt.joiner.progress if attempt.joiner else ("asking", "")
@@ -287,7 +293,9 @@ class FleetNewcomer:
         self._asked[attempt.voter] = now
 
     def _take_ticket(self, attempt: _Attempt, answer: FleetAnswer, now: Instant, out: Outbox) -> None:
-        """Begin the join. Only the voter that gave the ticket is asked: no other knows that the secret earned it."""
+        """Start the join through the voter that issued the ticket, since only it can link the ticket to the
+        secret.
+        """
         if answer.reason:
             self._setback = answer.reason
             self._give_up(attempt, now)
@@ -296,7 +304,7 @@ class FleetNewcomer:
         try:
             ticket = replace(parse_ticket(answer.ticket), addresses=())
         except UsageError as error:
-            raise DecodeError("a ticket that cannot be read") from error
+            raise DecodeError("received a malformed ticket") from error
         address = next(iter(self._contacts.known[attempt.voter].places.addresses), "/")
         intent = JoinIntent(ticket=ticket, peer=f"{address}{P2P}{attempt.voter}")
         attempt.joiner = Joiner(self._config, self._signer.named(answer.your_name), intent, self._wall, now)
@@ -310,12 +318,12 @@ class FleetNewcomer:
                 out.add(effect)
 
     def _finish(self, joined: Joined, out: Outbox) -> None:
-        """Hand over to the node. It gets no link but that to the voter, because it has not judged the others."""
+        """Emit `Joined`. Only the link to the voter is kept, because the new node has not vetted the others."""
         self._is_done = True
         voter = self._attempt.voter if self._attempt else None
         for peer, known in self._contacts.known.items():
             if known.linked and peer != voter:
-                out.disconnect(peer, "this node has a federation now")
+                out.disconnect(peer, "this node has joined a federation")
         out.add(joined)
 
     # commands
@@ -329,7 +337,10 @@ class FleetNewcomer:
         if isinstance(operation, GetPeers):
             return Success(result=results.Peers(peers=peers(targets)))
         if isinstance(operation, Join):
-            message = "this node joins by its secret. To join with a ticket instead, stop it first: `zenmesh down`"
+            message = (
+                "this node is joining with a fleet secret. To join with a ticket instead, stop it first with `zenmesh"
+                " down`"
+            )
             return Failure(kind=FailureKind.REJECTED, message=message)
         if not isinstance(operation, GetStatus):
             return Failure(kind=FailureKind.NOT_MEMBER, message=f"this node has no federation yet: {wait.reason}")
@@ -347,4 +358,4 @@ class FleetNewcomer:
 
     def _wait(self) -> Wait:
         wait = wait_of(self._contacts, self.election if self._config.expect else None, self._silent)
-        return Wait(f"{wait.reason}; last answer: {self._setback}", wait.whom) if self._setback else wait
+        return Wait(f"{wait.reason}; last response: {self._setback}", wait.whom) if self._setback else wait

@@ -11,18 +11,18 @@ from wire.ids import SwarmId
 
 
 class SecretChanged(Struct, frozen=True):
-    """The secret file has another secret now, or none."""
+    """The secret file was changed or removed."""
 
     secret: Secret | None
 
 
 class HostsTried(Struct, frozen=True):
-    """The seed hosts were tried. `silent` has the cause for each at which no peer was found."""
+    """The seed hosts were tried. `silent` maps each host where no peer was found to the cause."""
 
     silent: Mapping[str, str]
 
 
 class WouldVote(Struct, frozen=True):
-    """A member has proven the secret, and its line says how many vote."""
+    """A member has proven the secret and was started with `--expect`, so it is willing to vote."""
 
     swarm: SwarmId

@@ -1,13 +1,15 @@
-"""The decisions that a fleet takes without people. They are ordinary proposals, so the chain needs no rule for them.
+"""Makes a fleet's automatic decisions. They are ordinary proposals, so the chain needs no special rule.
 
-A voter with the secret marks such a proposal by its id (`Secret.proposal_id`). The others with the secret approve it:
+A voter with the secret marks such a proposal through its ID (`Secret.proposal_id`), and the other voters with the
+secret approve it. There are two kinds.
 
-- `admit`, for a machine that has proven the secret, when its inviter has as many guests as one may have. A ticket
-  from `zenmesh invite` is never marked, so that limit still holds for a member's own guests.
-- `set_weight`, for a member whose line says how many vote, until the federation has had that many voters. They are
-  decided one by one. A vote that is removed later is not given again, so the secret does not undo a decision, and a
-  thief of the secret cannot wait for a vacancy. A member whose clock differs gets its vote only once the clocks
-  agree: as the second voter, it would stop all decisions.
+`admit` is for a machine that has proven the secret when its inviter has reached the invitation limit. A ticket from
+`zenmesh invite` is never marked, so the limit still applies to a member's own invitees.
+
+`set_weight` is for a member started with `--expect`, until the federation has had that many voters. These are decided
+one at a time. A vote that is removed later is not granted again, so the secret cannot undo a decision, and someone
+who steals it cannot wait for a vacancy. A member with clock skew gets its vote only once the clocks agree: as the
+second voter, it would block all decisions.
 """
 
 from __future__ import annotations
@@ -46,7 +48,7 @@ class _MostVoters(Struct, frozen=True, array_like=True):
 
 
 class FleetVotes(Service):
-    """Proposes the votes of a new fleet, and votes on the marked proposals."""
+    """Proposes voting rights for a new fleet's members, and votes on marked proposals."""
 
     name = "fleet"
 
@@ -55,8 +57,8 @@ class FleetVotes(Service):
         self._holder = holder
         self._voting = voting
         self._most_voters = 0
-        self._willing: dict[SwarmId, None] = {}  # the linked members that would vote
-        self._proposed: dict[SwarmId, ProposalId] = {}  # each once, so that a rejection holds
+        self._willing: dict[SwarmId, None] = {}  # connected members that are willing to vote
+        self._proposed: dict[SwarmId, ProposalId] = {}  # each is proposed only once, so that a rejection is final
 
     def notices(self) -> Mapping[type, OnNotice]:
         return {WouldVote: self._on_willing}
@@ -82,7 +84,7 @@ class FleetVotes(Service):
             remedy = f"run this on the voters: `zenmesh federation admit {name}{self._context.config.home_option}`"
             yield Coded(
                 Code.VOTERS_MISSING,
-                f"--expect asks for {expect} voters, and {voters} are left. To give a vote, {remedy}",
+                f"--expect specifies {expect} voters, but only {voters} remain. To grant a member a vote, {remedy}",
             )
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
@@ -98,7 +100,7 @@ class FleetVotes(Service):
         self._context.timers.set("fleet votes", now, self._act)
 
     def _act(self, now: Instant, out: Outbox) -> None:
-        """Cast the ballots and make the proposal that are due. Look again soon, since either may be refused now."""
+        """Cast any due ballots and create any due proposal. Check again soon, since either may be rejected now."""
         context, secret = self._context, self._holder.secret
         if secret is None or not self._holder.votes:
             return
@@ -113,7 +115,7 @@ class FleetVotes(Service):
         next_voter = min(filter(self._clock_agrees, candidates), default=None)
         for proposal, choice in due:
             self._voting.vote(Vote(proposal=proposal.id.hex(), choice=choice, reason=_REASON), now, out)
-        if next_voter is not None and self._voting.refusal("no vote was given", now) is None:
+        if next_voter is not None and self._voting.refusal("cannot grant a vote", now) is None:
             details, deadline_s = {"swarm": next_voter.hex(), "weight": 1}, context.config.admission_deadline_s
             with suppress(RemoteError, Overloaded):
                 self._proposed[next_voter] = self._voting.open(
@@ -125,7 +127,10 @@ class FleetVotes(Service):
             context.timers.set("fleet votes", now + _CLOCKS_AGAIN, self._act)
 
     def _choice_on(self, proposal: Proposal, weights: list[Proposal]) -> str:
-        """Return this queen's vote on a marked proposal, or nothing. `weights` are the open ones, oldest first."""
+        """Return this queen's vote on a marked proposal, or "".
+
+        `weights` are the open `set_weight` ones, oldest first.
+        """
         body = proposal.body
         details = read_details(body.subject, body.action, body.details)
         if isinstance(details, Admit) and details.no_vote:

@@ -1,4 +1,4 @@
-"""Says for whom a node of a fleet waits, while it has no federation."""
+"""Describes what a fleet node is waiting for while it has no federation."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ MOST_NAMED = 8
 
 
 class Wait(NamedTuple):
-    """The sentence for `status`, and the names or addresses that the node waits for."""
+    """The reason that `status` shows, and the names or addresses that the node is waiting for."""
 
     reason: str
     whom: list[str]
 
 
 def wait_of(contacts: Contacts, election: Election | None, silent: Mapping[str, str]) -> Wait:
-    """Describe the wait. `election` is None on a machine that never founds. `silent` is that of `HostsTried`."""
+    """Describe the wait. `election` is None on a machine that never founds. `silent` is from `HostsTried`."""
     heard = contacts.heard()
     if answers := [one.said for one in heard.values() if isinstance(one.said, FleetAnswer)]:
         return _for_a_ticket(answers)
     if election is None:
-        wait = Wait("waiting for a federation that has this secret", [])
+        wait = Wait("waiting for a federation with this secret", [])
     else:
         wait = _for_the_founding(election, contacts)
     causes = dict(silent)
@@ -41,23 +41,23 @@ def wait_of(contacts: Contacts, election: Election | None, silent: Mapping[str, 
 def _for_a_ticket(answers: list[FleetAnswer]) -> Wait:
     name = answers[0].federation_name
     if not any(answer.votes for answer in answers):
-        return Wait(f"the federation {name} has this secret; waiting for one of its voters to answer", [])
-    return Wait(f"asking to join the federation {name}", [])
+        return Wait(f"the federation {name} has this secret; waiting for one of its voters to respond", [])
+    return Wait(f"requesting to join the federation {name}", [])
 
 
 def _for_the_founding(election: Election, contacts: Contacts) -> Wait:
     chosen, heard = election.chosen, contacts.heard()
     if chosen.pledge is not None and not election.stands:
         name = chosen.machine[0]
-        role = "is a member of this fleet's federation" if chosen.is_member else "is to found the federation"
+        role = "is a member of this fleet's federation" if chosen.is_member else "was elected to found the federation"
         is_tried = chosen.pledge.peer in contacts.known
-        remedy = "" if is_tried else ". If it is gone for good, give all machines a new secret"
+        remedy = "" if is_tried else ". If it is permanently gone, give all machines a new secret"
         return Wait(f"waiting for {name}, which {role}{remedy}", [name])
     if missing := election.missing(heard):
         here = sorted(one.said.name for one in heard.values() if one.said.expect)
         machines = "1 more machine" if missing == 1 else f"{missing} more machines"
-        present = f" (here: this one, {', '.join(here[:MOST_NAMED])})" if here else ""
+        present = f" (found so far: this one, {', '.join(here[:MOST_NAMED])})" if here else ""
         return Wait(f"waiting for {machines} with this secret and --expect{present}, or for their federation", [])
     if names := election.undecided(heard):
         return Wait(f"waiting for {', '.join(names[:MOST_NAMED])} to agree on the founder", names)
-    return Wait("looking for a federation that has this secret", [])
+    return Wait("looking for a federation with this secret", [])

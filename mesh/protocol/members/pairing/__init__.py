@@ -1,1 +1,1 @@
-"""Pairing: a member hands a ticket to a newcomer's machine, after both people have compared a short code."""
+"""Pairing: a member sends a ticket to a new machine after both operators have compared a short code."""

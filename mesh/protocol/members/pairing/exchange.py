@@ -8,11 +8,11 @@
     the same request, again and again     ──►
                                           ◄──    ADMITTED: a ticket, once the operator has agreed
 
-This is Bluetooth's numeric comparison, on a link that proves both peer ids. A machine in the middle needs one
+This is Bluetooth's numeric comparison, on a link that authenticates both peer IDs. A machine in the middle needs one
 pairing with each end. It must fix its nonce before it sees that of the other end, so the two codes match only by
 chance.
 
-The member commits, and so it learns the code first. In the other order, a stranger could drop unwanted codes unseen.
+The member commits, and so it learns the code first. In the other order, an attacker could drop unwanted codes unseen.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class PairResponse(Struct, frozen=True, array_like=True):
 
 
 class Parties(Struct, frozen=True, array_like=True, kw_only=True, forbid_unknown_fields=True):
-    """The federation and both ends, as one end sees them. The peer ids come from the link."""
+    """The federation and both parties of a pairing, as one side sees them. The peer IDs come from the link."""
 
     federation: bytes
     federation_name: str

@@ -1,4 +1,4 @@
-"""The newcomer's end of a pairing. It makes one attempt, so a false member gets one guess at the code."""
+"""The joining node's side of a pairing. It makes one attempt, so an impostor gets one guess at the code."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from wire.ids import PeerId, SwarmId
 
 
 class Newcomer:
-    """Sends `request()` until it has a `code`. Once its user has confirmed that, it goes on until it has a `ticket`.
+    """The joining side of one pairing. `nonce` must be 32 fresh random bytes.
 
-    `nonce` must be 32 fresh random bytes.
+    Send `request()` until `code` is set. Once the user has confirmed the code, continue until `ticket` is set.
     """
 
     def __init__(self, swarm: SwarmId, name: str, peer: PeerId, member_peer: PeerId, nonce: bytes) -> None:
@@ -29,22 +29,21 @@ class Newcomer:
         return PairRequest(self._swarm, self._name, None if self._commitment is None else self._nonce)
 
     def hear(self, response: PairResponse) -> None:
-        """Take an answer from the member's link.
+        """Handle a response from the member.
 
-        Raises:
-            Rejected: the member refuses.
-            ProtocolViolation: the answer contradicts the member's commitment.
+        Raises Rejected if the member refuses, or ProtocolViolation if the response contradicts the member's
+        commitment.
         """
         if response.status is PairStatus.REFUSED:
             raise Rejected(f"{response.member} refused: {response.reason}")
         if response.value is None:
-            raise ProtocolViolation("an answer without a commitment or a nonce")
+            raise ProtocolViolation("pairing response has no commitment or nonce")
         if response.status is PairStatus.COMMITTED:
             if self.parties is None:  # a later commitment could depend on our nonce
                 self.parties, self._commitment = self._parties(response), response.value
             return
         if self.parties is None or self.parties.commitment(response.value) != self._commitment:
-            raise ProtocolViolation("a nonce that its sender did not commit to")
+            raise ProtocolViolation("pairing nonce does not match the sender's commitment")
         self.code = self.parties.code(response.value, self._nonce)
         if response.status is PairStatus.ADMITTED:
             self.ticket = _ticket_of(response.ticket, self.parties.federation)
@@ -65,7 +64,7 @@ def _ticket_of(text: str, federation: bytes) -> Ticket:
     try:
         ticket = parse_ticket(text)
     except UsageError as error:
-        raise ProtocolViolation("a ticket that cannot be read") from error
+        raise ProtocolViolation("received a malformed ticket") from error
     if ticket.federation != federation:
-        raise ProtocolViolation("a ticket of another federation")
+        raise ProtocolViolation("received a ticket for a different federation")
     return ticket

@@ -1,6 +1,6 @@
-"""What a joiner and the worker that pairs for it tell each other.
+"""Messages between a joiner and the worker that performs its pairing.
 
-The joiner does not pair on its own link. A pairing needs a new peer id, because a member keeps one request for each.
+The joiner does not pair on its own link. Each pairing needs a new peer ID, because a member keeps one request per ID.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from wire.ids import PeerId, SwarmId
 
 
 class Pair(Struct, frozen=True, kw_only=True):
-    """Get a ticket from the member `peer` for this swarm, and join with it."""
+    """Get a ticket for this swarm from the member `peer`, and join with it."""
 
     swarm: SwarmId
     name: str
@@ -20,7 +20,7 @@ class Pair(Struct, frozen=True, kw_only=True):
 
 
 class CodeKnown(Struct, frozen=True, kw_only=True):
-    """The member lists the request with this code."""
+    """Reports that the member has listed the pairing request under this code."""
 
     member: str
     code: str

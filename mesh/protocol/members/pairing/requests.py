@@ -1,7 +1,7 @@
-"""The member's end of a pairing: it lists the requests of strangers, and gives a ticket to the one that is admitted.
+"""The member's side of a pairing: it lists requests from non-members, and issues a ticket to an approved one.
 
-Each request with a code is one guess for an attacker. So a request keeps its place for its whole life, and places are
-few. Requests are not stored: after a restart, the newcomer asks again.
+Each request with a code is one guess for an attacker. So there are only a few slots, and a request occupies its slot
+for its whole lifetime. Requests are not persisted: after a restart, the joining node must ask again.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from zenmesh import results
 
 MakeTicket = Callable[[Invite, Instant, Outbox], Outcome]
 
-_UNKNOWN = "the request has expired, or the member's node has started again. Ask again"
-_FULL = "too many others are asking there. Ask again in some minutes, ask another member, or get a ticket"
+_UNKNOWN = "the request has expired, or the member's node has restarted. Try again"
+_FULL = "too many pairing requests are pending. Try again in a few minutes, ask another member, or get a ticket"
 
 
 @dataclass(slots=True)
 class _Pairing:
-    """One stranger's request. It has a code once the stranger has sent its nonce, and a ticket once admitted."""
+    """One pairing request. It has a code once the requester has sent its nonce, and a ticket once approved."""
 
     parties: Parties
     nonce: bytes
@@ -101,7 +101,7 @@ class PairingRequests(Service):
         if request.nonce is not None and peer not in self._committed:
             return _UNKNOWN
         if reason := self._signing.read_only_reason(now):
-            return f"this node cannot make a ticket now ({reason}). Ask again later, or ask another member"
+            return f"this node cannot create a ticket now ({reason}). Try again later, or ask another member"
         if reason := name_refusal(self._context, request.name, request.swarm, now):
             return reason
         return _FULL if len(self._waiting()) >= self._context.config.max_pairings else ""
@@ -125,7 +125,7 @@ class PairingRequests(Service):
         pairing = self._revealed[peer] = self._committed.pop(peer)
         pairing.code = pairing.parties.code(pairing.nonce, newcomer_nonce)
         self._keep(peer, now)
-        reason = "`zenmesh status` shows its code"
+        reason = "run `zenmesh status` to see its pairing code"
         out.trace(TraceKind.JOIN, outcome="waiting", swarm=pairing.parties.newcomer, reason=reason)
 
     def _keep(self, peer: PeerId, now: Instant) -> None:
@@ -140,9 +140,9 @@ class PairingRequests(Service):
         peers = [peer for peer, one in self._revealed.items() if (one.parties.newcomer, one.code) == wanted]
         if len(peers) != 1:
             message = (
-                f"nobody was admitted: no request of {command.swarm!r} has the code {command.code}. If the newcomer"
-                " sees this code, the request has expired, or it went to another machine: the newcomer must answer"
-                " no, and ask again"
+                f"cannot admit the swarm: no request from {command.swarm!r} has the code {command.code}. If the"
+                " joining node shows this code, its request has expired or reached a different machine: its operator"
+                " must answer no and try again"
             )
             return Failure(kind=FailureKind.REJECTED, message=message)
         pairing = self._revealed[peers[0]]
@@ -153,8 +153,10 @@ class PairingRequests(Service):
             pairing.invitation = invitation.result
             pairing.no_vote = command.no_vote
         if command.no_vote and not pairing.no_vote:
-            remedy = "Once it is in, it gives the vote up with `zenmesh federation demote`"
-            return Failure(kind=FailureKind.REJECTED, message=f"{command.swarm} has its ticket already. {remedy}")
+            remedy = "Once it has joined, it can give up its vote with `zenmesh federation demote`"
+            return Failure(
+                kind=FailureKind.REJECTED, message=f"{command.swarm} has already received its ticket. {remedy}"
+            )
         self._keep(peers[0], now)  # the newcomer may not have confirmed the code yet
         invited = cast(results.Invitation, pairing.invitation)
         result: results.PairingAdmitted = {
