@@ -1,1 +1,1 @@
-"""`zenmesh acp`: the federation as an agent of the Agent Client Protocol, for editors."""
+"""`zenmesh acp`: exposes the federation to editors as an Agent Client Protocol agent."""

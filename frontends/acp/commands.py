@@ -1,4 +1,4 @@
-"""The slash commands that zenmesh handles itself. Any other goes to the agent."""
+"""The slash commands that zenmesh handles itself. All others are sent to the agent."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from zenmesh.conversation.words import Words
 
 COMMANDS = {  # the description, and the hint for the argument
     **{name: (one.help.capitalize(), one.argument) for name, one in shared.COMMANDS.items()},
-    "follow": ("Show the rest of a turn that still runs", ""),
-    "model": ("Choose the model, also one that the lender does not list", "NAME"),
+    "follow": ("Show the rest of a turn that is still running", ""),
+    "model": ("Choose the model, even one that the lender does not list", "NAME"),
 }
 
 
@@ -30,7 +30,7 @@ def listed() -> schema.AvailableCommandsUpdate:
 
 
 def command_of(blocks: list[object]) -> tuple[str, str] | None:
-    """Return the name and the argument of a command. Raises UsageError."""
+    """Parse a zenmesh slash command into its name and argument, or return None. Raises UsageError."""
     first = next((block.text for block in blocks if isinstance(block, schema.TextContentBlock)), "")
     word, *rest = first.split(maxsplit=1) or [""]
     if not word.startswith("/") or (name := word[1:]) not in COMMANDS:
@@ -39,10 +39,10 @@ def command_of(blocks: list[object]) -> tuple[str, str] | None:
     if name in ("apply", "undo") and argument == "conflicts":
         argument = "--conflicts"
     if (hint == "NAME" or name not in shared.COMMANDS) and len(argument.split()) != bool(hint):
-        raise UsageError(f"write `{f'/{name} {hint}'.strip()}`")
+        raise UsageError(f"usage: `{f'/{name} {hint}'.strip()}`")
     return name, argument
 
 
 async def run(name: str, argument: str, editor: Editor, conversation: Conversation, directory: Path) -> Words | None:
-    """Run a command about the agent's work, and return any words for its next turn. Raises ZenmeshError."""
+    """Run a shared slash command, and return the prompt for the next turn, if any. Raises ZenmeshError."""
     return await shared.COMMANDS[name].run(EditorUser(editor, conversation, directory), conversation, argument)

@@ -1,6 +1,6 @@
-"""One session's view of the editor: updates in their order, and questions to the user.
+"""One session's interface to the editor: sends ordered updates and asks the user questions.
 
-Only this module has the connection. It has no call for the editor's files, terminals or MCP servers.
+Only this module uses the connection. It never accesses the editor's files, terminals or MCP servers.
 """
 
 from __future__ import annotations
@@ -27,8 +27,9 @@ def text_content(text: str) -> schema.ContentToolCallContent:
 
 
 class Editor:
-    """Sends updates and questions to the editor, and queues updates until `flush`. `has_forms` and `has_labels` say
-    whether the editor shows forms and button labels.
+    """Sends updates and questions to the editor. Updates are queued until `flush`.
+
+    `has_forms` and `has_labels` indicate whether the editor supports forms and button labels.
     """
 
     def __init__(self, connection: acp.Client, session: str, *, has_forms: bool, has_labels: bool = True) -> None:
@@ -48,13 +49,13 @@ class Editor:
         self._chunk(self._message.line(line) if whole else self._message.begin(line))
 
     def note(self, text: str) -> None:
-        """Add a remark of zenmesh, as a message of its own."""
+        """Add a note from zenmesh as a separate message."""
         self.end_message()
         self.say(text, "note")
         self.end_message()
 
     def user_said(self, text: str) -> None:
-        """Add an earlier message of the user. It is escaped, since it may quote untrusted text."""
+        """Add an earlier user message. It is escaped, since it may quote untrusted text."""
         self.end_message()
         self.update(schema.UserMessageChunk(content=schema.TextContentBlock(text=markdown.document(text))))
 
@@ -65,7 +66,7 @@ class Editor:
         self._voice = None
 
     def start_call(self, title: str, kind: str, status: Status = "in_progress", **fields: Any) -> str:
-        """Show a tool call, and return its id."""
+        """Show a tool call, and return its ID."""
         self.end_message()
         call = os.urandom(8).hex()
         fields |= {"title": markdown.label(title) or "Tool call", "kind": kind, "status": status}
@@ -79,7 +80,7 @@ class Editor:
         self._waiting.append(update)
 
     async def flush(self) -> None:
-        """Send all queued updates. Ignore a lost editor: this process ends when its standard input closes."""
+        """Send all queued updates. Connection errors are ignored: this process exits when its stdin closes."""
         async with self._sending:
             while self._waiting:
                 with suppress(ConnectionError):
@@ -94,7 +95,7 @@ class Editor:
     async def permission(
         self, title: str, kind: str, allow: Sequence[str], reject: str, content: Sequence[Content] = ()
     ) -> tuple[str, int | None]:
-        """Ask permission for a tool call. Return its id and the chosen index of `allow`, or None if refused."""
+        """Request permission for a tool call. Return its ID and the chosen index in `allow` (None if rejected)."""
         paths = [one.path for one in content if isinstance(one, schema.FileEditToolCallContent)]
         locations = [schema.ToolCallLocation(path=path) for path in paths]
         fields: dict[str, Any] = {"content": [*content] or None, "locations": locations or None}
@@ -115,14 +116,14 @@ class Editor:
             if isinstance(answer.outcome, schema.AllowedOutcome):
                 chosen = numbers.get(answer.outcome.option_id)
         except (acp.RequestError, ValueError) as error:
-            self.note(f"The editor could not ask you: {error}")
+            self.note(f"The editor failed to show a permission request: {error}")
         finally:
             if chosen is None:
                 self.change_call(call, "failed")
         return call, chosen
 
     async def form(self, message: str, properties: Mapping[str, object]) -> Mapping[str, object] | None:
-        """Show a form, and return its values. None: the user has closed it. Raises RequestError and ValueError."""
+        """Show a form and return its values, or None if the user dismissed it. Raises RequestError or ValueError."""
         await self.flush()
         requested = schema.ElicitationSchema.model_validate({"type": "object", "properties": properties})
         mode = schema.ElicitationFormSessionMode(session_id=self._session, requested_schema=requested)

@@ -24,12 +24,12 @@ from zenmesh.common.times import expected_text
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent, TaskInfo
 
-MAX_OPEN = 100  # the most open tool calls, since a lender may never end them
-MAX_PARTS = 50  # of one call
-OUTPUT_LINES = 40  # of a set-up or a check
+MAX_OPEN = 100  # limit on open tool calls, since a lender may never finish them
+MAX_PARTS = 50  # per tool call
+OUTPUT_LINES = 40  # of setup or check output
 
 _WAITS = {
-    "setup": "Set-up",
+    "setup": "Setup",
     "check": "Check",
     "model": "Waiting for the model",
     "rate_limit": "Waiting for a rate limit",
@@ -40,7 +40,7 @@ _WAITS = {
 @dataclass(slots=True)
 class _Call:
     id: str
-    parts: list[Content] = field(default_factory=list)  # they come before its output
+    parts: list[Content] = field(default_factory=list)  # shown before the call's output
 
 
 @dataclass(slots=True)
@@ -50,7 +50,7 @@ class _Wait:
 
 
 class TurnView:
-    """Shows the events of one task, in order. `question` is the question or plan that is open."""
+    """Shows the events of one task, in order. `question` is the pending question or plan."""
 
     def __init__(self, editor: Editor, directory: Path) -> None:
         self.after = 0
@@ -58,7 +58,7 @@ class TurnView:
         self._editor, self._directory = editor, directory
         self._calls: dict[str, _Call] = {}
         self._waits: dict[str, _Wait] = {}
-        self._checks: list[str] = []  # call ids of checks; `end` marks the failed ones, since events lack the outcome
+        self._checks: list[str] = []  # call IDs of checks; `end` marks the failed ones, since events lack the outcome
         self._has_answer = False
         self._reason = ""
 
@@ -91,7 +91,7 @@ class TurnView:
                 self._wait(event["what"], text, over=event["over"])
             case "restart":
                 self.close()
-                editor.note("The turn goes on in another process.")
+                editor.note("The turn is continuing in a new process.")
             case "said" | "question" | "plan" | "answered":
                 self._talk(event, replay)
             case "asked":
@@ -101,7 +101,7 @@ class TurnView:
                 editor.end_message()
 
     def show_reason(self, info: TaskInfo) -> None:
-        """Show why the task waits at this node."""
+        """Show why the task is still queued on this node."""
         why = (info["reason"], expected_text(info.get("expected_ms"))) if info["state"] == "QUEUED" else ()
         reason = "; ".join(filter(None, why))
         if reason != self._reason:
@@ -119,7 +119,7 @@ class TurnView:
         self._editor.end_message()
 
     def close(self) -> None:
-        """End the calls and waits that are open."""
+        """Mark all open tool calls and waits as failed."""
         for call in (*(one.id for one in self._calls.values()), *(one.id for one in self._waits.values())):
             self._editor.change_call(call, "failed")
         self._calls, self._waits, self.question = {}, {}, None
@@ -139,7 +139,7 @@ class TurnView:
         elif text and replay:
             editor.user_said(text)
         elif text:
-            editor.note(f"The agent has your message: {markdown.label(text[:200])}")
+            editor.note(f"The agent received your message: {markdown.label(text[:200])}")
 
     def _printed(self, line: str) -> None:
         if wait := self._waits.get("setup") or self._waits.get("check"):
@@ -160,7 +160,7 @@ class TurnView:
 
     def _call_event(self, event: TaskEvent) -> None:
         name, kind = event["call"], event["kind"]
-        if name not in self._calls:  # its start may not have been kept
+        if name not in self._calls:  # its start event may have been dropped
             self._calls[name] = self._start(event)
             if len(self._calls) > MAX_OPEN:
                 self._editor.change_call(self._calls.pop(next(iter(self._calls))).id, "failed")
@@ -189,7 +189,7 @@ class TurnView:
         return _Call(call, parts)
 
     def _diff(self, event: TaskEvent) -> list[Content]:
-        """Return one diff for each hunk, because an event has only hunks."""
+        """Return one diff per hunk, because the event contains hunks rather than whole files."""
         path, text = local_path(self._directory, event["path"]), escaped(event["text"])
         if path is None or not text:
             return [text_content(f"{markdown.code(event['path'])}\n{text and markdown.block(text, 'diff')}")]

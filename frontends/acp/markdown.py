@@ -1,7 +1,7 @@
-"""Rewrites the Markdown of other swarms, so that an editor finds no HTML, link or image in it.
+"""Sanitizes Markdown from other swarms, so that the editor renders no HTML, links or images.
 
-Code stays as it is. So the editor must agree with this module on what is code: each fence is written anew at the
-left margin, each code span ends in its line, and no other backtick is left.
+Code is left unchanged, so the editor must agree with this module on what counts as code. To ensure that, each fence
+is rewritten at the left margin, each code span ends on its own line, and all other backticks are escaped.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _SPAN = re.compile(r"(?<![`\\])(`{1,9})(?!`)(.+?)(?<!`)\1(?!`)")
 _LINK = re.compile(r"!?\[([^\[\]]{0,500})\]\(([^()\s]{0,2000})\)")
 _URL = re.compile(r"((?:[a-z][a-z0-9+.-]{0,31}://|www\.)[^\s`|<>\[\]()\"'*\\]*(?<![.,:;!?]))", re.IGNORECASE)
 _ACTIVE = re.compile(r"`|<(?!=?\s)|&(?=#?\w{1,32};)|(?<=\])[(:]|~(?=~~)")
-# A prefix that later text can't change. The group is atomic: before Python 3.11.5, `*+` goes wrong after a lookahead.
+# A prefix that later text cannot change. Uses an atomic group: before Python 3.11.5, `*+` is buggy after a lookahead.
 _SETTLED = re.compile(r"(?:(?>(?:[^\s`\[\]<&\\~|]|`[^`|<\]&]++`(?!`))*)[ \t])*")
 _ESCAPES = {"`": "&#96;", "<": "&lt;", "&": "&amp;", "(": "\\(", ":": "\\:", "~": "&#126;"}
 
@@ -30,7 +30,7 @@ class Message:
         self._begun = ""  # the part of the next line that the editor already has
 
     def begin(self, text: str) -> str:
-        """Take the beginning of the next line. Return the new part of it that is already safe to show."""
+        """Process an incomplete line, and return the part of it that has newly become safe to show."""
         found = None if self._fence else _SETTLED.match(escaped(text))
         words = _inline(found[0]) if found and any(map(str.isalpha, found[0])) else ""
         if not words.startswith(self._begun):
@@ -71,7 +71,7 @@ def document(text: str) -> str:
 
 
 def label(text: str) -> str:
-    """Return one line for a title or a button. Some editors read it as Markdown, and others do not."""
+    """Return `text` as a safe one-line title or button label. Only some editors render labels as Markdown."""
     line = " ".join(escaped(text).split())
     return line if _inline(line) == line and "__" not in line else code(line)
 

@@ -1,7 +1,7 @@
-"""Remembers the conversation and the options of each session, below `$XDG_STATE_HOME`.
+"""Stores each session's conversation and options under `$XDG_STATE_HOME`.
 
-An editor needs a session id before the first turn has given the conversation an id. For a conversation that began
-elsewhere, the session id is the conversation's id.
+An editor needs a session ID before the first turn has created a conversation ID. For a conversation that was started
+elsewhere, the session ID is the conversation ID.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from zenmesh.files.borrower import origins
 
 @dataclass(slots=True)
 class Note:
-    """The stored state of one session. `chosen` has its option values, as chosen after `turn` was sent."""
+    """The stored state of one session. `chosen` contains the option values selected since `turn` was sent."""
 
     conversation: str | None = None
     chosen: dict[str, str] = field(default_factory=dict)
@@ -27,23 +27,23 @@ class Note:
 
 
 def recall(session: str) -> Note:
-    """Return the note of a session. Raises UsageError."""
+    """Load a session's stored state. Raises UsageError."""
     if not re.fullmatch(r"[0-9a-f]{32}", session):
-        raise UsageError("zenmesh has no session with this id")
+        raise UsageError("invalid zenmesh session ID")
     with suppress(OSError, msgspec.MsgspecError):
         return msgspec.json.decode(_path(session).read_bytes(), type=Note)
     return Note(session)
 
 
 def remember(session: str, note: Note) -> None:
-    """Write the note. If that fails, the session is found under the id of its conversation."""
+    """Save a session's state. If that fails, the session can still be loaded by its conversation ID."""
     origins.write_note(_path(session), msgspec.json.encode(note))
     if note.conversation not in (None, session):
         origins.write_note(_path(f"{note.conversation}.session"), session.encode())
 
 
 def session_of(conversation: str) -> str:
-    """Return the id under which an editor knows a conversation."""
+    """Return the editor's session ID for a conversation."""
     with suppress(OSError, ValueError):
         return _path(f"{conversation}.session").read_text()
     return conversation

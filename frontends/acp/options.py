@@ -1,4 +1,4 @@
-"""The options of a session: lender, mode, and the editor's settings. An empty choice leaves it to node or lender."""
+"""Session options: the lender, the mode and the editor's settings. If unset, the node or the lender decides."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from zenmesh.conversation.offers import Offer, coding_offers
 
 DEFAULT, PLAN = "default", "plan"
 MODES = {
-    DEFAULT: ("Work", "The agent changes its copy. You review the changes before they reach your files."),
-    PLAN: ("Plan", "The agent changes nothing until you approve its plan."),
+    DEFAULT: ("Work", "The agent edits its own copy. You review the changes before they are applied to your files."),
+    PLAN: ("Plan", "The agent makes no changes until you approve its plan."),
 }
 CAPS = {setting.name: setting for setting in offered_by("editor") if setting.bounds}  # in dollars
-_DOLLARS = ("0.5", "1", "2", "5", "10", "20", "50", "100")  # an editor has only lists to choose from
+_DOLLARS = ("0.5", "1", "2", "5", "10", "20", "50", "100")  # editors only support choosing from a list
 
 
 class Options:
@@ -31,8 +31,8 @@ class Options:
         self.chosen = chosen
         self.defaults: Mapping[str, Any] = {}  # from the user's settings file
         self.offers: Sequence[Offer] = ()
-        self._allowed: Sequence[str] | None = None  # the types that the policy allows, if nothing is on offer
-        self._refusal = "nobody offers you a coding agent"  # after `look`, it names the teammates to ask
+        self._allowed: Sequence[str] | None = None  # the types that the policy allows, if no agent is offered
+        self._refusal = "no swarm is offering you a coding agent"  # `look` adds which teammates to ask
         self.fixed_type: str | None = None  # the type of the conversation, once it has begun
 
     @property
@@ -41,7 +41,7 @@ class Options:
 
     @property
     def type(self) -> str | None:
-        """The type that was chosen, or the only one on offer."""
+        """The selected agent type, or the only one that is offered."""
         types = {offer.type for offer in self.offers if self._admits(offer)}
         named = self.fixed_type or self.chosen.get("lender", "").partition("@")[0] or self.defaults.get("type")
         return named or (types.pop() if len(types) == 1 else None)
@@ -64,18 +64,18 @@ class Options:
         self._allowed = None if offers else client.agents().get("allowed_types")
 
     def problem(self) -> str | None:
-        """Say why no first turn can be sent."""
+        """Return the reason that the first turn cannot be sent, or None if it can."""
         if self.matching():
             return None
         if not self.offers and self._allowed is not None:
-            return f"no coding agent is on offer: {allowed_text(self._allowed)}"
+            return f"no coding agent is available: {allowed_text(self._allowed)}"
         if not self.offers:
             return self._refusal
-        offered = ", ".join(sorted({f"{offer.type} of {offer.swarm}" for offer in self.offers}))
+        offered = ", ".join(sorted({f"{offer.type} from {offer.swarm}" for offer in self.offers}))
         if self._lender() == "@":
-            return f"choose the lender, or start `zenmesh acp` with `--type`. On offer: {offered}"
-        lenders = " or ".join(self._swarms) or "anybody"
-        return f"{self.type or 'a coding agent'} of {lenders} is not on offer. On offer: {offered}"
+            return f"choose a lender, or start `zenmesh acp` with `--type`. Available: {offered}"
+        lenders = " or ".join(self._swarms) or "any swarm"
+        return f"{self.type or 'a coding agent'} is not available from {lenders}. Available: {offered}"
 
     def for_turn(self) -> dict[str, Any]:
         """Return the arguments of `Client.submit`."""
@@ -87,9 +87,9 @@ class Options:
         """Set an option. A model or effort that the new lender lacks is dropped. Raises UsageError."""
         values = self._values()
         if name not in values:
-            raise UsageError(f"there is no option {name}; there are: {', '.join(values)}")
+            raise UsageError(f"unknown option {name}; expected one of: {', '.join(values)}")
         if not isinstance(value, str) or value not in values[name]:
-            raise UsageError(f"{name} cannot be {value}; it can be: {', '.join(values[name])}")
+            raise UsageError(f"invalid value {value} for {name}; expected one of: {', '.join(values[name])}")
         self.chosen[name] = value
         for other in ("model", "effort") if name == "lender" else ():
             if self.chosen.get(other) not in self._offered(f"{other}s"):
@@ -114,7 +114,7 @@ class Options:
         ]
 
     def modes(self) -> schema.SessionModeState:
-        """Return the modes, for editors that have no options."""
+        """Return the session modes, for editors that do not support options."""
         modes = [schema.SessionMode(id=id_, name=name, description=about) for id_, (name, about) in MODES.items()]
         return schema.SessionModeState(current_mode_id=self.mode, available_modes=modes)
 
@@ -135,15 +135,15 @@ class Options:
         return [value for offer in self.matching() for value in getattr(offer, field)]
 
     def _values(self) -> dict[str, dict[str, tuple[str, str]]]:
-        lenders = {self._lender(): (self._lender().replace("@", " of ") if self.type else "Choose a lender", "")}
+        lenders = {self._lender(): (self._lender().replace("@", " from ") if self.type else "Choose a lender", "")}
         for offer in self.offers:
             if self.fixed_type in (None, type_ := offer.type):
-                lenders[type_] = f"{type_} of {' or '.join(several(self.defaults.get('to'))) or 'anybody'}", ""
-                lenders[f"{type_}@{offer.swarm}"] = f"{type_} of {offer.swarm}", label(offer.preset)
+                lenders[type_] = f"{type_} from {' or '.join(several(self.defaults.get('to'))) or 'any swarm'}", ""
+                lenders[f"{type_}@{offer.swarm}"] = f"{type_} from {offer.swarm}", label(offer.preset)
         values = {"lender": dict(sorted(lenders.items())), "mode": dict(MODES)}
         for name in ("model", "effort"):
             now = self.chosen.get(name, DEFAULT)
-            # A turn's choice holds for the whole conversation, so there is no way back to the default.
+            # A choice applies to the rest of the conversation, so the default cannot be restored.
             first = {DEFAULT: (f"Default {name}", "")} if now == DEFAULT or self.fixed_type is None else {}
             if named := [one for one in (*self._offered(f"{name}s"), now) if one != DEFAULT]:
                 values[name] = first | {one: (one, "") for one in named}

@@ -1,4 +1,4 @@
-"""Shows what an apply would write, as diffs, and applies it after the user's permission."""
+"""Previews the agent's changes as diffs, and applies them once the user gives permission."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from zenmesh.files.git.unreadable import Form, form_of
 from zenmesh.files.git.visible import decoded, visible, visible_lines
 from zenmesh.files.trees.blobs import Blob, Edit
 
-MAX_FILE = 512 * KIB  # bytes of one version of a file that is shown
+MAX_FILE = 512 * KIB  # maximum size of a file version to show, in bytes
 MAX_SHOWN = 8 * MIB
-MAX_FILES = 200  # the most files that are shown
-MAX_NAMED = 5000  # the most files beyond those that are named
+MAX_FILES = 200  # maximum number of files shown as diffs
+MAX_NAMED = 5000  # maximum number of additional files listed by name
 
-_KINDS = {Kind.FILE: "a plain file", Kind.PROGRAM: "executable"}
+_KINDS = {Kind.FILE: "a regular file", Kind.PROGRAM: "executable"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class Review:
 
 
 def review_of(work: Task, directory: Path, paths: Sequence[str] = ()) -> Review:
-    """Return the diffs of an apply, as far as they fit. Raises ZenmeshError."""
+    """Preview an apply, including as many diffs as the size limits allow. Raises ZenmeshError."""
     diffs, room = list[Content](), MAX_SHOWN
     with previewed(work, directory, paths) as preview:
         for path, (old, new) in list(preview.writes.items())[:MAX_FILES]:
@@ -61,10 +61,10 @@ def _diff(directory: Path, name: str, old: Blob | None, new: Blob | None, *, fit
         return [text_content(f"{_code(name)} {text}")]
 
     if new is not None and new.kind is Kind.LINK:
-        return remark(f"becomes a link to {_code(decoded(new.read()))}")
+        return remark(f"becomes a symlink to {_code(decoded(new.read()))}")
     parts: list[Content] = []
     if new and new.kind is not (old.kind if old else Kind.FILE):
-        parts = remark(f"changes its mode or kind: it becomes {_KINDS[new.kind]}" if old else "is executable")
+        parts = remark(f"changes mode or type: it becomes {_KINDS[new.kind]}" if old else "is executable")
     if form_of(os.fsencode(name), Edit(old, old, new)) in (Form.MEDIA, Form.BINARY):
         return [*remark("is binary" if new else "is deleted"), *parts]
     if not fits:
@@ -94,16 +94,22 @@ async def offer(
         editor.note(f"Warning: {markdown.code(warning)}")
     if review.conflicts:
         causes = [f"- {_code(path)}: {why}" for path, why in review.conflicts.items()][:MAX_FILES]
-        editor.note("\n".join(["They conflict with your edits:", "", *causes]))
+        editor.note("\n".join(["These changes conflict with your edits:", "", *causes]))
     if not ask or (review.conflicts and not markers):
         editor.start_call(f"Changes to {files}", "edit", "completed", content=review.diffs or None)
         if ask:
-            editor.note("Nothing is applied. `/apply --conflicts` writes git's markers, or ask the agent to redo it.")
+            editor.note(
+                "No changes were applied. Use `/apply --conflicts` to write conflict markers, or ask the agent to"
+                " redo its changes."
+            )
         return True
     button = "Apply with conflict markers" if review.conflicts else "Apply"
     call, chosen = await editor.permission(f"Apply changes to {files}", "edit", [button], "Not now", review.diffs)
     if chosen is None:
-        editor.note("Nothing is applied. The agent keeps its work: go on, or take it with `/apply` or `/branch`.")
+        editor.note(
+            "No changes were applied. The agent's work is saved: continue the conversation, or use `/apply` or"
+            " `/branch` later."
+        )
         return True
     applying = asyncio.ensure_future(
         in_thread(lambda: work.apply(directory, conflicts=bool(review.conflicts), paths=paths, lacking=True))
@@ -123,8 +129,8 @@ async def _tell_outcome(editor: Editor, call: str, applying: Awaitable[list[Chan
         raise
     editor.change_call(call, "completed")
     marked = [one for one in done if one.status == "conflict"]
-    resolve = f" Resolve these:\n\n{listed(marked)}" if marked else ""
-    editor.note(f"Applied to {counted(len(done), 'file')}. `/undo` takes it back.{resolve}")
+    resolve = f" Resolve these conflicts:\n\n{listed(marked)}" if marked else ""
+    editor.note(f"Applied changes to {counted(len(done), 'file')}. Use `/undo` to revert.{resolve}")
 
 
 def listed(changes: Sequence[Change]) -> str:

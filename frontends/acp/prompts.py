@@ -1,7 +1,8 @@
-"""Turns the blocks of an editor's prompt into text and attached files.
+"""Converts the content blocks of an editor's prompt into text and attachments.
 
-Some editors add the open file to each prompt. So a file that is not sent with the repository needs the user's
-permission. Other files are only named. Text from the editor is included: it may be a selection, or unsaved.
+Some editors add the open file to every prompt, so sending a file that is not sent with the repository requires the
+user's permission. Other files are only mentioned by name. Text from the editor is included, since it may be a
+selection or unsaved.
 """
 
 from __future__ import annotations
@@ -24,12 +25,12 @@ from zenmesh.client.async_client import in_thread
 from zenmesh.conversation.mentions import private_files
 from zenmesh.files.trees.errors import explained
 
-MAX_INLINE = 16_000  # characters of resources inside the prompt's text; further ones are attached
+MAX_INLINE = 16_000  # characters of resources to inline in the prompt; the rest are attached
 
 
 @dataclass(slots=True)
 class Prompt:
-    """A prompt for the agent. An attached file is on the disk, or is a name with bytes."""
+    """A prompt for the agent. Each attachment is either a path or a (name, contents) pair."""
 
     words: list[str] = field(default_factory=list)
     context: list[str] = field(default_factory=list)
@@ -52,7 +53,7 @@ class Prompt:
 
 
 async def read(editor: Editor, blocks: Sequence[object], directory: Path, sent: str | None) -> Prompt:
-    """Return the prompt. `sent` is the root of the files of the last turn. Raises ZenmeshError."""
+    """Build a prompt from content blocks. `sent` is the root hash of the last turn's files. Raises ZenmeshError."""
     prompt, files = Prompt(), {path for block in blocks if (path := _file_of(_uri_of(block))) and _sends(block, path)}
     private = await in_thread(lambda: private_files(files, directory, sent)) if files else set()
     refused = {path for path in sorted(private) if not await _may_send(editor, path)}
@@ -74,7 +75,7 @@ async def read(editor: Editor, blocks: Sequence[object], directory: Path, sent: 
                 prompt.words.append(f"`{name}`")
                 _embed(prompt, name, path.name if path else "context.txt", resource)
             case _:
-                raise UsageError("the agent takes text, images and files, and no audio")
+                raise UsageError("audio is not supported: the agent only accepts text, images and files")
     if not ("".join(prompt.words).strip() or prompt.files):
         raise UsageError("the message is empty")
     return prompt
@@ -93,15 +94,15 @@ def _embed(
 
 
 async def _may_send(editor: Editor, path: Path) -> bool:
-    title = f"Send {path} to the lender? It does not travel with the repository"
-    call, chosen = await editor.permission(title, "other", ["Send it"], "Keep it here")
+    title = f"Send {path} to the lender? It is not among the files sent with the repository"
+    call, chosen = await editor.permission(title, "other", ["Send"], "Don't send")
     if chosen is not None:
         editor.change_call(call, "completed")
     return chosen is not None
 
 
 def _sends(block: object, path: Path) -> bool:
-    """Whether to send a mentioned path. A directory is only named, unless the editor adds the text of its files."""
+    """Return whether to send a mentioned path. Directories are only named, unless the editor embeds their text."""
     return isinstance(block, schema.EmbeddedResourceContentBlock) or not os.path.isdir(path)
 
 
@@ -120,7 +121,7 @@ def _file_of(uri: str) -> Path | None:
     except ValueError:
         path = ""
     if "\0" in path or not path.startswith("/"):
-        raise UsageError(f"{uri} names no file")
+        raise UsageError(f"{uri} is not a valid file URI")
     return Path(path)
 
 
@@ -136,7 +137,7 @@ def _decoded(data: str) -> bytes:
     try:
         return base64.b64decode(data)
     except ValueError:
-        raise UsageError("the editor sent a file that is not in base64") from None
+        raise UsageError("the editor sent a file that is not valid base64") from None
 
 
 def _joined(words: Sequence[str]) -> str:

@@ -1,4 +1,4 @@
-"""Asks the user what the agent asks: in a form if the editor has forms, and else as requests for permission."""
+"""Presents the agent's questions to the user: as a form if the editor supports it, or as permission requests."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from zenmesh.common.consent import CONSENT
 if TYPE_CHECKING:
     from zenmesh.results import QuestionField, TaskEvent
 
-# Most editors take no message while a turn runs. So the turn must end before the user can write freely.
+# Most editors do not accept messages while a turn is running, so it must end before the user can type an answer.
 LATER = "The user will reply in the next message. End your turn now."
 
 Answer = dict[str, Any]  # the arguments of `Task.answer`
@@ -33,13 +33,13 @@ async def ask(editor: Editor, event: TaskEvent) -> Answer:
 
 
 def consent_parts(event: TaskEvent) -> tuple[str, str]:
-    """Return a question of the user's node, and the agent's words that it quotes as a block of code."""
+    """Split a consent request from the user's node into the question and the quoted agent text, as a code block."""
     question, _, words = event["text"].partition("\n")
     return question, block(words)
 
 
 async def _consents(editor: Editor, question: str, words: str) -> bool:
-    """Ask for a yes or a no. A form comes first, since an editor may be set to grant each permission."""
+    """Ask a yes/no question. A form is preferred, since the editor may be set to grant all permissions."""
     if editor.has_forms:
         choices = [{"const": "no", "title": "No"}, {"const": "yes", "title": "Yes"}]
         with suppress(acp.RequestError, ValueError):
@@ -57,7 +57,7 @@ async def _plan_form(editor: Editor) -> Answer:
         "decision": {"type": "string", "title": "The plan", "oneOf": choices},
         "comment": {"type": "string", "title": "Comment"},
     }
-    values = await editor.form("Shall the agent carry out this plan?", properties) or {}
+    values = await editor.form("Should the agent carry out this plan?", properties) or {}
     approve, comment = values.get("decision") == "approve", _text(values, "comment")
     return {"approve": approve, "text": comment or None}
 
@@ -71,7 +71,7 @@ async def _plan_permission(editor: Editor) -> Answer:
 
 
 async def _question_form(editor: Editor, event: TaskEvent) -> Answer:
-    """Ask a question in a form. Fields and options go by number, since their labels are escaped for the editor."""
+    """Ask a question in a form. Fields and options are identified by number, since their labels are escaped."""
     properties: dict[str, object] = {}
     for number, part in enumerate(event["fields"]):
         title = label(part["text"])
@@ -80,7 +80,7 @@ async def _question_form(editor: Editor, event: TaskEvent) -> Answer:
             properties[f"choice{number}"] = {"type": "array", "title": title, "items": {"anyOf": choices}}
         elif choices:
             properties[f"choice{number}"] = {"type": "string", "title": title, "oneOf": choices}
-        properties[f"text{number}"] = {"type": "string", "title": "Another answer" if choices else title}
+        properties[f"text{number}"] = {"type": "string", "title": "Other answer" if choices else title}
     values = await editor.form(event["text"], properties or {"text": {"type": "string", "title": "Answer"}}) or {}
     found = {part["name"]: _field_answer(part, number, values) for number, part in enumerate(event["fields"])}
     answers = {name: answer for name, answer in found.items() if answer}

@@ -1,4 +1,4 @@
-"""The agent that an editor talks to: each request of the protocol goes to its session."""
+"""The ACP agent that an editor connects to. It dispatches each protocol request to its session."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from frontends.acp.session import Connect, Session
 from zenmesh import UsageError, ZenmeshError
 from zenmesh.client.async_client import in_thread
 
-PAGE = 50  # sessions of one list
+PAGE = 50  # sessions per page
 MENU_S = 0.2  # Zed drops an update that comes too soon after the answer that opens its session
 
 _CAPABILITIES = {
@@ -34,20 +34,20 @@ _CAPABILITIES = {
 
 
 class Agent:
-    """Serves one editor. `chosen` has the options of a new session. The editor's MCP servers are ignored."""
+    """Serves one editor. `chosen` contains the options for new sessions. The editor's MCP servers are ignored."""
 
     def __init__(self, connect: Connect, chosen: Mapping[str, str], no_settings: bool = False) -> None:
         self._connect, self._chosen, self._no_settings = connect, chosen, no_settings
         self._sessions: dict[str, Session] = {}
         self._background: set[asyncio.Task[None]] = set()
-        self._prompts: dict[str, str] = {}  # the session of each unanswered prompt, by request id
+        self._prompts: dict[str, str] = {}  # request ID -> session, for each pending prompt
         self._has_forms, self._has_labels = False, True
 
     def on_connect(self, connection: acp.Client) -> None:
         self._connection = connection
 
     def observe(self, event: StreamEvent) -> None:
-        """Stop the turn of a prompt that gets `$/cancel_request`. Its handler cannot tell that from an exit."""
+        """Stop a prompt's turn on `$/cancel_request`, which the prompt's handler cannot distinguish from an exit."""
         method, params, id_ = (event.message.get(name) for name in ("method", "params", "id"))
         if event.direction is StreamDirection.OUTGOING:
             if method is None:
@@ -97,7 +97,7 @@ class Agent:
 
         with _as_request_error():
             if cursor and not (cursor.isdecimal() and len(cursor) < 10):
-                raise UsageError("this cursor is not from zenmesh")
+                raise UsageError("invalid cursor")
             rows = await in_thread(lambda: page(int(cursor or 0)))
         sessions = [
             schema.SessionInfo(
@@ -139,9 +139,9 @@ class Agent:
             session.cancel()
 
     async def ext_method(self, method: str, params: dict[str, Any]) -> dict[str, Any]:
-        """Handle `session/steering`, the ACP extension of Claude Code and Codex for messages to a running turn.
+        """Handle `session/steering`, the ACP extension that Claude Code and Codex use to message a running turn.
 
-        If no turn runs, the message starts one, unless the editor has asked to send it again as a prompt.
+        If no turn is running, the message starts one, unless the editor prefers to resend it as a prompt.
         """
         if method != "session/steering":
             raise acp.RequestError.method_not_found(f"_{method}")
@@ -158,13 +158,13 @@ class Agent:
 
     async def _open(self, id_: str, cwd: str, note: notes.Note) -> dict[str, Any]:
         if not os.path.isabs(cwd) or "\0" in cwd:
-            raise UsageError("the editor must name its directory by an absolute path")
+            raise UsageError("the working directory must be an absolute path")
         editor = Editor(self._connection, id_, has_forms=self._has_forms, has_labels=self._has_labels)
         session = Session(id_, Path(cwd), note, editor, self._connect, self._no_settings)
         options = await session.open()
         if (earlier := self._sessions.get(id_)) is not None:
             (session if earlier.is_busy else earlier).close()
-        if earlier is None or not earlier.is_busy:  # else a cancel would miss its prompt
+        if earlier is None or not earlier.is_busy:  # otherwise a cancel would miss the running prompt
             self._sessions[id_] = session
         self._start(_send_menu(editor))
         return {"config_options": options, "modes": session.options.modes()}
@@ -180,7 +180,7 @@ class Agent:
 
 
 async def _prompt_unasked(session: Session, blocks: list[object]) -> None:
-    """Run a prompt for which no request waits, so an error becomes a note."""
+    """Run a prompt in the background. No request is waiting for it, so errors are shown as notes."""
     try:
         await session.prompt(blocks)
     except ZenmeshError as error:

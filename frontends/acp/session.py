@@ -1,4 +1,4 @@
-"""One session of an editor: a conversation in one directory."""
+"""An editor session: one conversation in one directory."""
 
 from __future__ import annotations
 
@@ -35,11 +35,14 @@ from zenmesh.personal.settings_file import UserSettings
 
 Connect = Callable[..., Client]  # takes `on_warning`
 
-LOOK_S = 2.0  # between two looks at the changes that wait at other projects
+LOOK_S = 2.0  # polling interval for changes requested from other projects
 
 
 class Session:
-    """One editor session. Of concurrent prompts, one shows the turn and the others steer it. Raises ZenmeshError."""
+    """One editor session. With concurrent prompts, one displays the turn and the others steer it.
+
+    Methods raise ZenmeshError.
+    """
 
     def __init__(
         self, id: str, directory: Path, note: notes.Note, editor: Editor, connect: Connect, no_settings: bool = False
@@ -56,7 +59,7 @@ class Session:
         self._showing = asyncio.Lock()
         self._sent: asyncio.Future[Task] | None = None  # the last send; a cancel must wait for it
         self._stopping: asyncio.Task[None] | None = None  # the last cancel; later messages must wait for it
-        self._listed: list[Any] = []  # the options as the editor has them
+        self._listed: list[Any] = []  # the options as last sent to the editor
         self._requests = RequestWatch(self._client)
         self._watching: asyncio.Task[None] | None = None  # while a requested change is open
 
@@ -87,7 +90,7 @@ class Session:
             self.editor.update(schema.ConfigOptionUpdate(config_options=listed))
 
     async def prompt(self, blocks: list[object]) -> bool:
-        """Run a prompt to its end. Return False if it was cancelled. If the editor goes away, the turn goes on."""
+        """Run a prompt to completion. Return False if cancelled. If the editor disconnects, the turn continues."""
         self._warned = set(self._lasting)
         work = asyncio.create_task(self._prompt(blocks))
         self._prompts.add(work)
@@ -111,12 +114,12 @@ class Session:
             self._stopping = asyncio.create_task(self._stop(set(self._prompts)))
 
     def close(self) -> None:
-        """Stop telling the editor of requested changes."""
+        """Stop sending the editor updates about requested changes."""
         if self._watching is not None:
             self._watching.cancel()
 
     async def steer(self, blocks: list[object]) -> bool:
-        """Send the user's message to the running turn. Return False if no turn runs."""
+        """Send the user's message to the running turn. Return False if no turn is running."""
         await self._stopped()
         async with self._acting:
             if runs := self._showing.locked():
@@ -127,14 +130,16 @@ class Session:
     async def _load(self, id: str) -> None:
         found = await in_thread(lambda: self._client.conversation(id))
         if found.get("directory") not in (None, await in_thread(lambda: os.path.realpath(self._directory))):
-            raise UsageError(f"this conversation is about {markdown.code(found['directory'] or '')}: open it there")
+            raise UsageError(
+                f"this conversation belongs to {markdown.code(found['directory'] or '')}: open it from that directory"
+            )
         self._conversation = await in_thread(lambda: Conversation(self._client, id, repo=self._directory))
         self.options.fixed_type, last = found["type"], found["last_turn"]
         held = {"model": last.get("model"), "effort": last.get("effort"), "mode": last.get("plan") and PLAN}
         limits = limits_after(last)
         held |= {name: f"{limits[name]:g}" if name in limits else None for name in CAPS}
         for name, value in held.items():
-            if name not in self.options.chosen or self._note.turn != last["id"]:  # it was sent from elsewhere
+            if name not in self.options.chosen or self._note.turn != last["id"]:  # another client sent the last turn
                 self.options.chosen[name] = str(value or DEFAULT)
         self._note.turn = last["id"]
         for turn in found["turns"]:
@@ -142,12 +147,14 @@ class Session:
             await self._turns.replay(await in_thread(partial(self._client.task, turn["id"])))
         await self._show_requests(last["id"])
         if last["id"] not in self._turns.shown:
-            self.editor.note("This turn still runs. `/follow` shows the rest, and any other message steers it.")
+            self.editor.note(
+                "This turn is still running. Use `/follow` to see the rest, or send a message to steer it."
+            )
         elif found.get("applied") is False:
-            self.editor.note("The agent's changes are not applied: `/diff`, `/apply` or `/branch`.")
+            self.editor.note("The agent's changes have not been applied. Use `/diff`, `/apply` or `/branch`.")
 
     def _request_standby(self) -> None:
-        """Have the lender of the next turn start its agent."""
+        """Ask the next turn's lender to start its agent in advance."""
         if (type_ := self.options.type) and self.options.matching() and not self.is_busy:
             last, lenders = self._conversation.task, {"to": self.options.defaults.get("to")}
             options = cast(TaskOptions, ({} if last else lenders) | self.options.for_turn())
@@ -193,11 +200,11 @@ class Session:
             for turn in await in_thread(self._conversation.turns):
                 if turn["id"] not in self._turns.shown:
                     return await in_thread(partial(self._client.task, turn["id"]))
-            self.editor.note("No turn runs.")
+            self.editor.note("No turn is running.")
         elif command == "model":
             self.options.chosen["model"] = argument
             self.tell_options()
-            self.editor.note(f"The next turn asks for {markdown.code(argument)}.")
+            self.editor.note(f"The next turn will use {markdown.code(argument)}.")
         elif words := await commands.run(command, argument, self.editor, self._conversation, self._directory):
             return await self._send([schema.TextContentBlock(text=words.text)], words)
         elif command == "rewind":
@@ -261,10 +268,10 @@ class Session:
             turn = later
 
     async def _show_requests(self, turn: str) -> None:
-        """Show what has become of the changes that the agent has requested, and go on while one is open."""
-        with suppress(ZenmeshError):  # the next prompt tells of a node that is down
+        """Show updates on the changes that the agent requested, and keep watching while any is open."""
+        with suppress(ZenmeshError):  # if the node is down, the next prompt reports it
             for row in await in_thread(partial(self._requests.news, turn)):
-                diff = [f"`zenmesh task diff {row['id'][:8]}` shows the change."] * has_decision(row)
+                diff = [f"Run `zenmesh task diff {row['id'][:8]}` to see the change."] * has_decision(row)
                 self.editor.note("\n\n".join([*request_lines(row), *diff]))
         if self._requests.has_open and (self._watching is None or self._watching.done()):
             self._watching = asyncio.create_task(self._watch_requests(turn))
@@ -278,10 +285,10 @@ class Session:
     async def _conclude(self, turn: Task) -> None:
         await self._show_requests(turn.id)
         if turn.info["state"] == "FAILED":
-            kept = "\n\nIts work is kept: `/diff` shows it, and your next message goes on with it."
+            kept = "\n\nThe agent's work is saved: use `/diff` to see it, or send a message to continue."
             raise TaskFailed(f"the turn failed: {turn.info['error']}{kept * bool(turn.info['files'])}")
         if turn.info["state"] == "CANCELLED":
-            self.editor.note("The turn was stopped from elsewhere.")
+            self.editor.note("The turn was stopped by another client.")
         elif lines := review_lines(turn.info):
             self.editor.note("\n\n".join(lines))
         elif turn.info["files"]:
@@ -298,10 +305,10 @@ class Session:
                 await asyncio.wait([self._sent])
             try:
                 if await in_thread(self._conversation.cancel):
-                    self.editor.note("Stopped. The agent's work is kept: `/diff` shows it.")
+                    self.editor.note("Stopped. The agent's work is saved: use `/diff` to see it.")
                 for turn in await in_thread(self._conversation.turns):
                     if turn["id"] not in self._turns.shown:
                         self._turns.give_up(turn)
             except ZenmeshError as error:
-                self.editor.note(f"The turn may still run: {error}")
+                self.editor.note(f"The turn may still be running: {error}")
         await self.editor.flush()  # after `$/cancel_request`, the prompt's handler has ended already

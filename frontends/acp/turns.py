@@ -1,4 +1,4 @@
-"""Shows the turns of a conversation in the editor, each event once: from the past, or while they run."""
+"""Shows a conversation's past and running turns in the editor, sending each event exactly once."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ if TYPE_CHECKING:
 
 
 class Turns:
-    """Shows turns. `shown` has the ids of the fully shown ones. `on_mode` is told whether a plan awaits approval."""
+    """Shows turns in the editor. `shown` contains the IDs of those that have been shown completely.
+
+    `on_mode` is called with whether a plan is awaiting approval.
+    """
 
     def __init__(self, editor: Editor, directory: Path, on_mode: Callable[[bool], None]) -> None:
         self.shown: set[str] = set()
@@ -46,7 +49,7 @@ class Turns:
             self._editor.note(f"The turn failed: {error}" if turn.info["state"] == "FAILED" else "Stopped.")
 
     async def follow(self, turn: Task) -> None:
-        """Show the rest of a turn, and put its questions to the user."""
+        """Show the rest of a turn, and present its questions to the user."""
         view = self._view(turn)
         on_change = partial(self._editor.from_thread, view.show_reason)
         events = turn.typed_events(after=view.after, on_change=on_change, attached=True)
@@ -70,7 +73,7 @@ class Turns:
         self._end(turn.info)
 
     def give_up(self, turn: TaskInfo) -> None:
-        """Show no more of a cancelled turn."""
+        """Stop showing a cancelled turn."""
         if view := self._views.pop(turn["id"], None):
             view.close()
         self._count(turn)
@@ -78,7 +81,8 @@ class Turns:
     async def _ask(self, turn: Task, question: TaskEvent) -> None:
         try:
             waiting = (await in_thread(turn.refresh)).get("question")
-            if waiting and waiting["id"] == question["id"]:  # old events may hold closed questions
+            # Old events may contain questions that were already answered.
+            if waiting and waiting["id"] == question["id"]:
                 answer = await questions.ask(self._editor, question)
                 await in_thread(lambda: turn.answer(question["id"], **answer))
         except (ZenmeshError, ConnectionError) as error:
@@ -86,7 +90,7 @@ class Turns:
         await self._editor.flush()
 
     async def _recount(self, turn: Task) -> None:
-        """Read the cost of the earlier turns again, since a draft adds to the turn that it describes."""
+        """Refresh the cost of earlier turns, since drafting a description adds to the cost of its turn."""
         if any(self._usd.values()):
             with suppress(ZenmeshError):
                 found = await in_thread(
@@ -109,11 +113,11 @@ class Turns:
         self._views.pop(turn["id"]).end(turn)
         self._count(turn)
         usage, cost = turn.get("usage"), turn.get("cost")
-        parts = [f"{turn['type']} of {turn['swarm']}"]
+        parts = [f"{turn['type']} from {turn['swarm']}"]
         parts += [f"{usage['input_tokens'] + usage['output_tokens']:,} tokens"] if usage else []
         if cost and (usd := cost["usd"]) is not None:
             parts.append(f"about {dollars(micro_usd(usd))}")
             total = sum(self._usd.values())
-            parts += [f"{dollars(micro_usd(total))} in all"] * (total > usd)
+            parts += [f"{dollars(micro_usd(total))} total"] * (total > usd)
         if turn["swarm"]:
             self._editor.note(f"*{' · '.join(parts)}*")

@@ -1,4 +1,4 @@
-"""Shows in the editor what the shared commands tell and ask."""
+"""Presents the output and prompts of the shared slash commands in the editor."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from zenmesh.conversation.user import User
 from zenmesh.files import Change
 from zenmesh.files.git.visible import readable
 
-_NOTHING = "There are no changes that you do not have."
+_NOTHING = "There are no unapplied changes."
 
 
 class EditorUser(User):
-    """The user in front of an editor."""
+    """The `User` implementation for an editor."""
 
     def __init__(self, editor: Editor, conversation: Conversation, directory: Path) -> None:
         self._editor, self._conversation, self._directory = editor, conversation, directory
@@ -44,7 +44,8 @@ class EditorUser(User):
         return nullcontext(False)
 
     async def choose(self, question: str, options: Sequence[str], *, careful: bool = False) -> int | None:
-        if len(options) > 1 and not self._editor.has_labels:  # its buttons look alike, so each option is a question
+        # Its buttons are indistinguishable, so ask about each option separately.
+        if len(options) > 1 and not self._editor.has_labels:
             for index, option in enumerate(options):
                 if await self.choose(f"{question}: {option}", [option]) is not None:
                     return index
@@ -65,7 +66,8 @@ class EditorUser(User):
                 values = await self._editor.form(f"The {what}", form)
                 return "" if values is None else "{title}\n\n{body}".format_map({**fields, **values}).strip()
         self.tell(
-            'This editor has no forms. Type your words behind the command: `/commit TEXT`, `/pr --title "TEXT"`.'
+            "This editor does not support forms. Add the text after the command: `/commit TEXT` or `/pr --title"
+            ' "TEXT"`.'
         )
         return ""
 
@@ -88,7 +90,7 @@ class EditorUser(User):
         conversation = self._conversation
         if work := await in_thread(conversation.last_work):
             if ask and conversation.task and conversation.task.info["state"] not in ENDED:
-                raise UsageError("a turn still runs: wait for it with `/follow`, or stop it")
+                raise UsageError("a turn is still running: wait for it with `/follow`, or stop it")
             await in_thread(lambda: tell_taken_away(conversation, work))
             if await patches.offer(self._editor, work, self._directory, ask=ask, markers=markers, paths=paths):
                 return

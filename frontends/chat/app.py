@@ -1,4 +1,4 @@
-"""The chat application: binds the keys, and runs the user's lines one after the other.
+"""The chat application: binds keys and processes the user's input one line at a time.
 
 prompt_toolkit runs on asyncio. Calls to the node run in threads, so the keyboard stays responsive.
 """
@@ -30,18 +30,18 @@ from wire.text import counted
 from zenmesh import Client, UsageError
 from zenmesh.conversation.opening import Wishes
 
-AGAIN_S = 2.0  # a second Ctrl-C within this time leaves the chat
+AGAIN_S = 2.0  # a second Ctrl-C within this time exits the chat
 _SHIFT_ENTER = "\x1b[27;"  # prompt_toolkit reads these codes as a plain Enter
 _BUSY = (
-    "zenmesh has no command {}, and the agent takes none while its turn runs. "
-    "/help lists the commands; a space before the slash sends the line as words"
+    "{} is not a zenmesh command, and the agent does not accept commands while a turn is running. Use /help to list"
+    " commands, or start the line with a space to send it as a message"
 )
 
 Connect = Callable[..., Client]  # takes `on_transfer` and `on_warning`
 
 
 class Chat:
-    """One run of `zenmesh chat`. Given a function that connects, it shows the client's transfers and warnings."""
+    """One run of `zenmesh chat`. If `client` is a connect function, its transfers and warnings are displayed."""
 
     def __init__(self, client: Client | Connect, wishes: Wishes) -> None:
         self._screen = Screen(
@@ -58,15 +58,15 @@ class Chat:
         self._own_shell = Shell(self._talk)
         self._actions: asyncio.Queue[Callable[[], Awaitable[None]]] = asyncio.Queue()
         self._unsent: list[str] = []
-        self._commands: list[str] = []  # those that wait for an earlier line
+        self._commands: list[str] = []  # commands queued behind an earlier line
         self._ctrl_c_at = -AGAIN_S
         self._is_open = False  # True once the chat has a conversation
-        self._is_prepared = False  # True once the files are being packed for the line that the user types
+        self._is_prepared = False  # True once files are being packed for the message that the user is typing
         self._screen.input.on_text_changed += lambda _: self._typed()
         self._bind_keys()
 
     async def run(self, resume: bool, id_: str | None, first: str | None) -> None:
-        """Run the chat until the user leaves. Raises ZenmeshError if there is no agent or conversation to start."""
+        """Run the chat until the user exits. Raises ZenmeshError if no agent or conversation is available."""
         application = self._screen.application
         for number in (signal.SIGHUP, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, self._leave)
@@ -112,9 +112,9 @@ class Chat:
         self._own_shell.close()
         if (id_ := self._talk.conversation.id) is not None:
             if left := self._talk.follower.changes:
-                self._view.tell(f"The changes of {counted(len(left), 'file')} are not applied", "yellow")
+                self._view.tell(f"Changes to {counted(len(left), 'file')} have not been applied", "yellow")
             goes_on = "The agent is still working. " * self._talk.follower.runs
-            self._view.tell(f"{goes_on}To go on: zenmesh chat -c, or zenmesh chat --resume {id_[:8]}")
+            self._view.tell(f"{goes_on}To resume, run: zenmesh chat -c, or zenmesh chat --resume {id_[:8]}")
         self._screen.finish()
 
     def _here(self) -> Path:
@@ -130,11 +130,11 @@ class Chat:
 
     def _hint(self) -> str:
         if self._may_leave():
-            return "ctrl+c again leaves"
+            return "press ctrl+c again to exit"
         if self._screen.input.text.startswith("!!"):
-            return "runs in your own shell; then you can send its output"
+            return "runs in your shell, then offers to send the output to the agent"
         if self._screen.input.text.startswith("!"):
-            return "runs in your own shell; the agent does not see it, unless you begin with !!"
+            return "runs in your shell; start with !! to share the output with the agent"
         return ""
 
     # lines
@@ -218,7 +218,7 @@ class Chat:
                 return
             buffer.reset(append_to_history=len(line) > 3)
             return
-        elif line.startswith("!"):  # only what is typed here, and never the prompt of the command line
+        elif line.startswith("!"):  # only for typed input, never for a prompt given on the command line
             self._commands.append(line)
             self._actions.put_nowait(partial(self._shell, line))
         elif line:

@@ -1,4 +1,4 @@
-"""A list to choose from, with the arrow keys or by number: an agent's question, a plan, a model, a conversation."""
+"""A selection menu, operated with arrow keys or by number. Used for questions, plans, models and conversations."""
 
 from __future__ import annotations
 
@@ -23,9 +23,10 @@ class Option(NamedTuple):
 
 
 class Choice:
-    """A menu. `answer` gets the chosen indexes, or typed text. `other` allows typed text, and describes it.
+    """A menu. `answer` resolves to the selected indexes or typed text. `other` enables and describes typed text.
 
-    A choice `of_agent` belongs to the conversation, not to a command. So commands may run while it is open.
+    If `of_agent` is set, the menu belongs to the conversation rather than to a command, so commands may run while it
+    is open.
     """
 
     def __init__(
@@ -56,7 +57,7 @@ class Choice:
             self.answer.set_result([])
 
     def enter(self, text: str) -> bool:
-        """Take a typed line. Return False if it is no answer."""
+        """Handle a typed line. Return False if it is not a valid answer."""
         if self.answer.done():
             return False
         numbers = [int(one) - 1 for one in re.findall(r"\d+", text)] if re.fullmatch(r"[0-9, ]{1,60}", text) else []
@@ -77,7 +78,7 @@ class Choice:
         return found if len(found) == 1 else []
 
     def hint(self) -> str:
-        keys = ["↑↓ select", "space marks" * self.multiple, "enter confirms"] if self.options else []
+        keys = ["↑↓ select", "space to toggle" * self.multiple, "enter to confirm"] if self.options else []
         return " · ".join(filter(None, [*keys, self.other and f"{'or ' * bool(keys)}type {self.other}"]))
 
     def parts(self, most: int) -> Iterator[RenderableType]:

@@ -1,4 +1,4 @@
-"""The slash commands of the chat. Any other line goes to the agent, including the agent's own commands."""
+"""The chat's slash commands. All other input is sent to the agent, including the agent's own commands."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ from zenmesh.conversation.mentions import file_named
 
 EXITS = ("/exit", "/quit")
 KEYS = {
-    "enter": "send; while the agent works, this steers it",
-    "esc": "interrupt the agent; its work is kept",
-    "alt+enter": "new line; also ctrl+j, or \\ before enter",
-    "↑ ↓ ctrl+r": "earlier prompts",
-    "tab": "complete a command, or a part of a file's name after @",
-    "shift+tab": "plan mode on or off",
-    "ctrl+g": "write the prompt in $EDITOR",
-    "ctrl+z": "go to your shell; fg returns",
-    "ctrl+d": "leave; a turn that runs goes on",
+    "enter": "send the message; while the agent is working, this steers it",
+    "esc": "interrupt the agent, keeping its work",
+    "alt+enter": "insert a new line; also ctrl+j, or \\ before enter",
+    "↑ ↓ ctrl+r": "browse or search earlier prompts",
+    "tab": "complete a command, or a file name after @",
+    "shift+tab": "toggle plan mode",
+    "ctrl+g": "edit the prompt in $EDITOR",
+    "ctrl+z": "suspend the chat; resume it with fg",
+    "ctrl+d": "exit; a running turn continues",
 }
 
 
@@ -60,24 +60,26 @@ async def _choose(talk: Talk, name: Literal["model", "effort"], value: str, offe
     names, is_open = list(dict.fromkeys(one for some in offered for one in some)), not all(offered)
     if not (value or names):
         now = talk.chosen(name) or "the agent's default"
-        talk.view.tell(f"The {name} is {now}. `/{name} NAME` chooses any that the agent knows")
+        talk.view.tell(f"The {name} is {now}. Use `/{name} NAME` to choose any that the agent supports")
         return
     if not value:
-        options = [Option(one, "now" * (one == talk.chosen(name))) for one in names]
-        given = await talk.view.choose(Choice(f"Which {name}?", options, other="its name" * is_open))
+        options = [Option(one, "current" * (one == talk.chosen(name))) for one in names]
+        given = await talk.view.choose(Choice(f"Which {name}?", options, other="a name" * is_open))
         if not given:
             return
         value = given if isinstance(given, str) else names[given[0]]
     if value not in names and not is_open:
-        raise UsageError(f"the {name} {value} is not on offer; there are: {', '.join(names)}")
+        raise UsageError(f"the {name} {value} is not available; choose one of: {', '.join(names)}")
     talk.conversation.options[name] = value
-    talk.view.tell(f"The {name} is {value} from the next turn on")
+    talk.view.tell(f"Set the {name} to {value}, starting with the next turn")
 
 
 async def _plan(talk: Talk, text: str) -> None:
     await talk.require("plan")
     if talk.follower.runs and (text or (talk.plans and not talk.wishes.plan)):
-        raise UsageError("the turn that runs keeps its mode: wait for its end, or interrupt it with esc")
+        raise UsageError(
+            "cannot change the mode while a turn is running: wait for it to finish, or press esc to interrupt it"
+        )
     talk.switch_plan(bool(text) or not talk.plans)
     if text:
         await talk.send(text)
@@ -86,14 +88,14 @@ async def _plan(talk: Talk, text: str) -> None:
 async def _attach(talk: Talk, name: str) -> None:
     if not name:
         talk.wishes.attach = []
-        talk.view.tell("Nothing is attached. `/attach FILE` sends a file with your next words")
+        talk.view.tell("No files are attached. Use `/attach FILE` to send a file with your next message")
         return
     if (path := file_named(name, Path())) is None:
         raise UsageError(f"{name} is not a file")
     if len(talk.wishes.attach) >= MAX_ATTACHMENTS:
         raise UsageError(f"at most {MAX_ATTACHMENTS} files can be attached")
     talk.wishes.attach.append(path)
-    talk.view.tell(f"{path.name} goes with your next words")
+    talk.view.tell(f"{path.name} will be sent with your next message")
 
 
 async def _new(talk: Talk, text: str) -> None:
@@ -111,17 +113,17 @@ async def _help(talk: Talk, _: str) -> None:
     table.add_column(overflow="fold")
     for name, command in COMMANDS.items():
         table.add_row(plain(f"{name} {command.argument}"), command.help)
-    table.add_row(EXITS[0], "leave")
-    table.add_row("/…", "other commands go to the agent, such as /compact")
-    table.add_row("!COMMAND", "run it in your own shell")
-    table.add_row("!!COMMAND", "run it, and offer its output to the agent; !! repeats the last one")
+    table.add_row(EXITS[0], "exit the chat")
+    table.add_row("/…", "send any other command, such as /compact, to the agent")
+    table.add_row("!COMMAND", "run a command in your shell")
+    table.add_row("!!COMMAND", "run a command and offer its output to the agent; !! repeats the last one")
     for row in [("", ""), *KEYS.items()]:
         table.add_row(*row)
     talk.view.print(BLANK, Marked("  ", table))
 
 
 class Command(NamedTuple):
-    """A slash command. `run` gets the rest of the line."""
+    """A slash command. `run` is called with the rest of the line."""
 
     run: Callable[[Talk, str], Awaitable[None]]
     argument: str
@@ -130,21 +132,21 @@ class Command(NamedTuple):
 
 COMMANDS = {
     **{f"/{name}": Command(partial(_shared, one), one.argument, one.help) for name, one in shared.COMMANDS.items()},
-    "/plan": Command(_plan, "[TEXT]", "have the agent plan first, and wait for your approval"),
+    "/plan": Command(_plan, "[TEXT]", "have the agent write a plan and wait for your approval"),
     "/model": Command(_model, "[NAME]", "choose the model"),
-    "/effort": Command(_effort, "[LEVEL]", "choose how long the model thinks"),
-    "/attach": Command(_attach, "FILE", "send an image or a document with your next words"),
-    "/status": Command(show_status, "", "show the agent, the conversation and what it waits for"),
-    "/cost": Command(show_cost, "", "show the tokens and the cost of each turn"),
-    "/new": Command(_new, "", "begin another conversation"),
-    "/resume": Command(_resume, "[ID]", "go to an earlier conversation"),
-    "/help": Command(_help, "", "list commands and keys"),
+    "/effort": Command(_effort, "[LEVEL]", "choose the model's reasoning effort"),
+    "/attach": Command(_attach, "FILE", "attach an image or document to your next message"),
+    "/status": Command(show_status, "", "show the status of the agent and the conversation"),
+    "/cost": Command(show_cost, "", "show token usage and cost for each turn"),
+    "/new": Command(_new, "", "start a new conversation"),
+    "/resume": Command(_resume, "[ID]", "resume an earlier conversation"),
+    "/help": Command(_help, "", "list commands and keyboard shortcuts"),
 }
 _ALIASES = {"/clear": "/new"}
 
 
 def command_of(line: str) -> tuple[Command, str] | None:
-    """Return the command that a line begins with, and the rest."""
+    """Split a line into its chat command and argument, or return None if it does not start with one."""
     name, *rest = line.split(maxsplit=1) or [""]
     command = COMMANDS.get(_ALIASES.get(name, name))
     return None if command is None else (command, "".join(rest).strip())

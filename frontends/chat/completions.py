@@ -1,4 +1,4 @@
-"""What Tab completes: commands, the file of /attach, and any part of a file's name after an @."""
+"""Tab completion for commands, /attach paths, and partial file names after an @."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from zenmesh.files.git import git
 from zenmesh.personal.sending import Named, Personal
 from zenmesh.presets import PRESETS
 
-FRESH_S = 5  # how long a list of files is used
+FRESH_S = 5  # how long a file list is cached
 MATCHES = 50
 
 _OF_PROJECT = {
@@ -30,7 +30,7 @@ _OF_PROJECT = {
 
 
 class Completions(Completer):
-    """Completes in the repository `directory`. `here` returns the agent's directory, if that can be another."""
+    """Completes within the repository `directory`. `here` returns the agent's working directory, if different."""
 
     def __init__(
         self, directory: Path, here: Callable[[], Path] | None = None, personal: Named | None = None
@@ -45,7 +45,8 @@ class Completions(Completer):
         period = time.monotonic() // FRESH_S
         if text.startswith("/attach "):
             yield from _paths(self._anywhere, text.removeprefix("/attach "), complete_event)
-        elif word.startswith("@") and text.startswith(("/apply ", "/diff ")):  # these name files from the top
+        # These take paths relative to the repository root.
+        elif word.startswith("@") and text.startswith(("/apply ", "/diff ")):
             yield from _matches(_files(self._directory, period), word[1:], "")
         elif word.startswith("@"):
             part = word[1:]
@@ -54,10 +55,10 @@ class Completions(Completer):
                 yield whole if " " in found.text else found
             yield from _matches(_files(self._here(), period), part, part) if part else ()
         elif text == word and text.startswith("/"):
-            helps = {**{name: one.help for name, one in COMMANDS.items()}, EXITS[0]: "leave"}
+            helps = {**{name: one.help for name, one in COMMANDS.items()}, EXITS[0]: "exit the chat"}
             for name in dict.fromkeys((*helps, *self._own_commands(period))):
                 if name.startswith(text):
-                    yield Completion(name, -len(text), display_meta=helps.get(name, "goes to the agent"))
+                    yield Completion(name, -len(text), display_meta=helps.get(name, "agent command"))
 
     def _read_commands(self, _period: float) -> list[str]:
         """Return the commands and skills of the repository, and those that the user sends."""
@@ -79,7 +80,7 @@ def _paths(completer: Completer, beginning: str, event: CompleteEvent) -> Iterat
 
 
 def _matches(files: list[str], part: str, listed: str) -> Iterator[Completion]:
-    """Yield the files whose paths have `part`, and do not begin with `listed`. A match in the name comes first."""
+    """Yield the paths that contain `part` and do not start with `listed`. Matches in the file name come first."""
     wanted = part.lower()
     found = (path for path in files if wanted in path.lower() and not (listed and path.startswith(listed)))
     for path in heapq.nsmallest(MATCHES, found, lambda one: (wanted not in os.path.basename(one).lower(), len(one))):

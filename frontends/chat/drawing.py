@@ -1,6 +1,6 @@
-"""Draws rich renderables as lines for the terminal.
+"""Renders rich objects to terminal lines.
 
-All output of the chat passes `Canvas.draw`. It keeps text and colours, and removes control characters and links.
+All chat output passes through `Canvas.draw`, which keeps text and colours and strips control characters and links.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Canvas:
         )
 
     def draw(self, parts: Iterable[RenderableType], width: int) -> list[str]:
-        """Return the lines with their colour codes. They have no spaces at the end, which would wrap on a resize."""
+        """Return the lines with their colour codes. Trailing spaces are stripped, since they would wrap on resize."""
         console, options = self._console, self._console.options.update(width=max(MIN_WIDTH, width))
         with console.capture() as captured:
             for part in parts:
@@ -62,7 +62,7 @@ class Canvas:
 
 @dataclass(frozen=True)
 class Marked:
-    """A mark, and beside it a body that wraps within its own column."""
+    """A renderable with a leading marker and a body that wraps with a hanging indent."""
 
     mark: str
     body: RenderableType
@@ -85,12 +85,12 @@ def plain(text: str, style: str = "", *, one_line: bool = False) -> Text:
 
 
 def note(text: str, style: str = "dim") -> Marked:
-    """Return a remark of zenmesh itself."""
+    """Render a note from zenmesh itself."""
     return Marked("  ", plain(text, style))
 
 
 def prompt(text: str, most: int = 30) -> Marked:
-    """Return the user's words, up to `most` lines of them."""
+    """Render the user's message, truncated to `most` lines."""
     lines = as_typed(text).strip("\n").split("\n")
     body = plain("\n".join(lines[:most]), "bold")
     if len(lines) > most:

@@ -1,4 +1,4 @@
-"""`/status` and `/cost`: the facts about the conversation on the screen. Both ask only the user's own node."""
+"""The `/status` and `/cost` commands for the current conversation. Both only query the local node."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ from zenmesh.files.borrower.switching import branch_text
 if TYPE_CHECKING:
     from zenmesh.results import ConversationInfo, TaskInfo, Turn
 
-TURNS = 20  # the newest turns that /cost lists
+TURNS = 20  # number of recent turns that /cost lists
 PROMPT = 36  # characters of a prompt
 
-_ENDS = {"DONE": "is done", "CANCELLED": "was interrupted"}
+_ENDS = {"DONE": "completed", "CANCELLED": "interrupted"}
 
 
 async def show_status(talk: Talk, _: str) -> None:
     """Show the node, the agent, the conversation and the choices for its next turn."""
     conversation, follower = talk.conversation, talk.follower
-    with talk.view.busy("Asking your node"):
+    with talk.view.busy("Querying your node"):
         status = await in_thread(talk.client.status)
         info = await in_thread(conversation.info) if conversation.id else None
         if info is not None and not follower.runs:
@@ -50,7 +50,7 @@ async def show_status(talk: Talk, _: str) -> None:
         "last turn": info and _state(talk, info["last_turn"]),
         "model": talk.chosen("model") or "the agent's default",
         "effort": talk.chosen("effort"),
-        "mode": "plan: the agent changes nothing until you approve" * talk.plans,
+        "mode": "plan: the agent makes no changes until you approve" * talk.plans,
         "memory": conversation.options.get("memory_prefix"),
         "may ask": ", ".join(several(conversation.options.get("ask"))),
         "may request": ", ".join(several(conversation.options.get("request_changes"))),
@@ -63,12 +63,12 @@ async def show_status(talk: Talk, _: str) -> None:
 
 
 async def show_cost(talk: Talk, _: str) -> None:
-    """Show the tokens and the estimated cost of each turn, and of all."""
+    """Show the token usage and estimated cost of each turn, and the total."""
     id_ = talk.conversation.id
-    with talk.view.busy("Asking your node"):
+    with talk.view.busy("Querying your node"):
         info = await in_thread(lambda: talk.client.conversation(id_)) if id_ else None
     if info is None or not info["usage"]:
-        talk.view.tell("No tokens were spent. Only agents that use their lender's gateway are counted")
+        talk.view.tell("No token usage recorded. Only requests through the lender's gateway are counted")
     else:
         turns = info["turns"][-TURNS:]
         rows = [("", "input", "from cache", "output", "cost")]
@@ -76,14 +76,14 @@ async def show_cost(talk: Talk, _: str) -> None:
             rows.append((f"… {counted(earlier, 'earlier turn')}", "", "", "", ""))
         rows += [_row(shortened(" ".join(as_typed(turn["prompt"]).split()), PROMPT), turn) for turn in turns]
         talk.view.print(BLANK, _table([*rows, _row("all turns", info)], numbers=4))
-        talk.view.tell(f"That is {_spent(info)}, by the prices that the lender knows")
+        talk.view.tell(f"Total: {_spent(info)}, based on the lender's prices")
     if limits := _limits(talk, info):
         talk.view.print(note(f"Limits: {limits}"))
 
 
 def _branch(talk: Talk) -> str | None:
     if switch := talk.conversation.switch():
-        return f"you are on {branch_text(switch.now)}, and the conversation is on {branch_text(switch.was)}"
+        return f"you are on {branch_text(switch.now)}, but the conversation is on {branch_text(switch.was)}"
     name = None if talk.directory is None else branch_in(talk.directory)
     if name is None:
         return None
@@ -92,9 +92,9 @@ def _branch(talk: Talk) -> str | None:
 
 def _state(talk: Talk, turn: TaskInfo) -> str:
     if turn["ended_ms"]:
-        return _ENDS.get(turn["state"], f"has failed: {turn['error']}")
+        return _ENDS.get(turn["state"], f"failed: {turn['error']}")
     if turn.get("question"):
-        return "waits for your answer"
+        return "waiting for your answer"
     if talk.follower.transcript is None:
         return turn["state"].lower()
     wait = wait_of_turn(turn, talk.follower.transcript)
@@ -112,7 +112,7 @@ def _limits(talk: Talk, info: ConversationInfo | None) -> str:
         **(limits_after(info["last_turn"]) if info else {}),
         **given(**talk.conversation.options),
     }
-    texts = {"max_usd": "for each turn", "max_tokens": "tokens for each turn", "conversation_usd": "for all turns"}
+    texts = {"max_usd": "per turn", "max_tokens": "tokens per turn", "conversation_usd": "for the conversation"}
     return ", ".join(
         f"{usd_text(most) if name.endswith('usd') else f'{most:,}'} {text}"
         for name, text in texts.items()
@@ -129,7 +129,7 @@ def _row(title: str, of: Turn | ConversationInfo) -> tuple[str, str, str, str, s
 
 
 def _table(rows: Iterable[Sequence[str]], numbers: int = 0) -> Marked:
-    """Draw rows of a name and a text, or of a name and so many numbers."""
+    """Build a table whose rows are a name and a text, or a name and `numbers` numeric columns."""
     table = Table.grid(padding=(0, 2))
     table.add_column(style="dim", overflow="fold")
     for _ in range(numbers or 1):

@@ -1,6 +1,6 @@
-"""Shows the turns of a conversation as they come, whoever has sent them.
+"""Displays a conversation's turns as they arrive, regardless of which client sent them.
 
-The node has the whole conversation. The follower only remembers how far it has read.
+The node stores the whole conversation. The follower only tracks how far it has read.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from zenmesh.files import Change
     from zenmesh.results import TaskEvent, TaskInfo, Turn
 
-LOOK_S = 1.0  # between two polls for turns from other clients, or for a node that is down
-EARLIER_TURNS = 10  # the most earlier turns that a resumed conversation shows
-CHANGES = 8  # files that the end of a turn names
+LOOK_S = 1.0  # polling interval for turns from other clients, and for a node that is down
+EARLIER_TURNS = 10  # maximum number of earlier turns shown on resume
+CHANGES = 8  # maximum number of changed files listed at the end of a turn
 CHECK_LINES = 20
 
 _LETTERS = {"added": ("A", "green"), "deleted": ("D", "red"), "renamed": ("R", "cyan"), "conflict": ("C", "red")}
@@ -47,15 +47,15 @@ class Follower:
         self._view, self._client, self._conversation = view, client, conversation
         self.turn: TaskInfo | None = None  # the current or the last turn
         self.transcript: Transcript | None = None  # while that turn is read
-        self.sent: list[tuple[str, str]] = []  # id and prompt of turns that were sent, and are not shown yet
+        self.sent: list[tuple[str, str]] = []  # (ID, prompt) of turns that were sent but are not shown yet
         self.changes: list[Change] = []  # the changes that are not applied
         self._named: list[Change] = []  # the changes that were listed at the end of the last turn
         self.offline = False
-        self.saves_since: float | None = None  # while the agent of an interrupted turn still saves its work
-        self.compares_since: list[float] = []  # for each comparison with the user's files that runs
+        self.saves_since: float | None = None  # set while the agent of an interrupted turn is saving its work
+        self.compares_since: list[float] = []  # start time of each running comparison with the user's files
         self._spent: dict[str, tuple[int, float | None]] = {}  # tokens and dollars, by turn
         self._seq = 0
-        self._in_review: str | None = None  # the turn whose change waits for the owner of the project
+        self._in_review: str | None = None  # the turn whose change is awaiting the project owner's review
         self._asked: tuple[str, asyncio.Task[None]] | None = None
         self._news = asyncio.Event()
         self._resumes = conversation.id is not None
@@ -71,7 +71,7 @@ class Follower:
         return sum(tokens for tokens, _ in self._spent.values()), sum(dollars) if dollars else None
 
     def expect(self, task: Task, text: str) -> None:
-        """Record that `task` has received the user's message, and poll for news at once."""
+        """Record that `task` has received the user's message, and poll for updates immediately."""
         if task.id not in self._spent and all(task.id != id_ for id_, _ in self.sent):
             self.sent.append((task.id, text))
         elif self.turn is not None and self.turn["id"] == task.id and not self.turn["ended_ms"]:
@@ -100,13 +100,13 @@ class Follower:
             self._stop_asking()
 
     async def _follow_requests(self) -> None:
-        """Show what becomes of the changes that the agent has requested, also while a turn runs."""
+        """Show updates on the changes that the agent requested, even while a turn is running."""
         watch, seen, is_old = RequestWatch(self._client), None, self._resumes
         while True:
             await asyncio.sleep(LOOK_S)
             if (turn := self.turn) is None or (seen == (turn["id"], turn.get("requests")) and not watch.has_open):
                 continue
-            with suppress(ZenmeshError):  # `run` tells of a node that is down
+            with suppress(ZenmeshError):  # `run` reports a node that is down
                 for row in await in_thread(partial(watch.news, turn["id"])):
                     await self._show_request(row, is_news=not is_old)
                 seen, is_old = (turn["id"], turn.get("requests")), False
@@ -119,9 +119,9 @@ class Follower:
         if has_decision(turn) and is_news:
             view.print(*show_patch(await in_thread(lambda: self._client.task(turn["id"]).diff()), task=short))
         elif has_decision(turn):
-            view.print(note(f"`zenmesh task diff {short}` shows the change"))
+            view.print(note(f"Run `zenmesh task diff {short}` to see the change"))
         if is_news and state not in OPEN and not turn.get("next_turn"):
-            view.print(BLANK, note("The agent gets this with your next message"))
+            view.print(BLANK, note("The agent will receive this with your next message"))
 
     async def look_at_changes(self) -> None:
         """Refresh the list of unapplied changes. Ignore errors here: `/diff` reports them."""
@@ -224,10 +224,12 @@ class Follower:
         )
         is_kept = task.info.get("repo") and "start_in" in task.info and task.info["summary"] != "/check"
         if is_kept and not (is_done or transcript.has_begun or transcript.has_check):
-            self._view.tell("The agent gets this prompt with your next words, such as “try again”. /rewind drops it")
+            self._view.tell(
+                "This prompt will be resent with your next message, such as “try again”. Use /rewind to discard it"
+            )
         if not is_done and (lost := transcript.unread(task.info)):
             self._view.give_back(as_words("\n".join(lost)))  # another client may have sent them
-            self._view.tell("The agent may not have read your last words. Enter sends them again")
+            self._view.tell("The agent may not have read your last message. Press Enter to resend it")
         if is_done and task.info.get("plan"):  # approving or rejecting the plan then begins the next turn
             self._put(task, transcript.open_plan)
         self.saves_since = time.time() if task.info.get("checkpoint_due") else None
@@ -238,7 +240,7 @@ class Follower:
         if self.changes != self._named and not (self.sent or self._view.activity):  # not if the user is already busy
             self._named = self.changes
             self._view.print(BLANK, *change_rows(self.changes, CHANGES))
-            self._view.print(note("/diff shows the changes, /apply takes them"))
+            self._view.print(note("Use /diff to view the changes, or /apply to apply them"))
 
     def _changed(self, task: Task, row: TaskInfo) -> None:
         self.turn, self.offline = row, False
@@ -273,9 +275,9 @@ class Follower:
         self._spent.setdefault(turn["id"], (0, None))
 
     def _show_end(self, turn: TaskInfo, *, with_result: bool, ran: bool = True) -> None:
-        """Show how a turn has ended. Unless its check `ran`, a pass is that of an earlier turn on the same files."""
+        """Show a turn's outcome. If `ran` is false, a passed check is from an earlier turn on the same files."""
         view, result, check = self._view, turn["result"], turn.get("check")
-        if is_rewind(turn):  # the words are the node's, and the check is that of an earlier turn
+        if is_rewind(turn):  # the result comes from the node, and the check from an earlier turn
             view.tell(str(result))
             return
         if with_result and result not in (None, ""):

@@ -1,4 +1,4 @@
-"""The prompts that the user has typed in one directory, as lines of JSON in the state directory."""
+"""The user's prompt history for one directory, stored as JSON lines in the state directory."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ KEPT = 1000
 
 
 class PromptHistory(History):
-    """Stores the prompt history in a file. Several chats may write at once, and file errors are ignored."""
+    """Stores the prompt history in a file. Several chats may write concurrently, and I/O errors are ignored."""
 
     def __init__(self, directory: Path) -> None:
         super().__init__()

@@ -34,13 +34,13 @@ class Markdown:
 
 
 class Blocks:
-    """Collects lines, and gives out each block once no later line can change it."""
+    """Buffers Markdown lines, and releases each block once no later line can change it."""
 
     def __init__(self) -> None:
         self._lines: list[str] = []
 
     def add(self, line: str) -> str:
-        """Take a line, and return the text that is complete now."""
+        """Add a line, and return any text that it completes."""
         lines = self._lines
         if lines or line.strip():
             lines.append(line)

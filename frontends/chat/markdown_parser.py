@@ -1,4 +1,4 @@
-"""The parser of Markdown, and the look of its elements. It loads slowly, so only the first answer imports it."""
+"""The Markdown parser and element styles. This module is slow to import, so it is loaded on the first response."""
 
 from __future__ import annotations
 

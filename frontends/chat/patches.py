@@ -31,7 +31,7 @@ def show_patch(patch: bytes, path: str = "", task: str = "last") -> Iterator[Ren
         yield from (note(_fact(line)) for line in file.header if not line.startswith(_NO_FACTS))
         yield from _numbered(file.lines[:room])
         if len(file.lines) > room:
-            yield note(f"… {len(file.lines) - room:,} more lines: `zenmesh task diff {task}` has all")
+            yield note(f"… {len(file.lines) - room:,} more lines: run `zenmesh task diff {task}` to see them all")
         room = max(0, room - len(file.lines))
 
 

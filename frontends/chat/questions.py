@@ -1,4 +1,4 @@
-"""Puts an agent's question or plan to the user, and sends the answer."""
+"""Presents an agent's question or plan to the user, and sends the answer."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from zenmesh.client.async_client import in_thread
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent
 
-_VERDICTS = (Option("Approve", "the agent carries it out"), Option("Reject", "the agent changes nothing"))
+_VERDICTS = (Option("Approve", "the agent carries it out"), Option("Reject", "the agent makes no changes"))
 _YES, _NO = ("y", "yes", "ok", "approve"), ("n", "no", "reject")
 
 
 async def ask(view: View, task: Task, event: TaskEvent) -> None:
-    """Ask the user a question or plan. Return once the node has the answer, or the user has closed the choice."""
+    """Present a question or plan. Return once the node has the answer or the user dismisses the menu."""
     if event["kind"] == "plan":
         given = await view.choose(Choice("Carry out this plan?", _VERDICTS, other="what to change", of_agent=True))
         if not given:

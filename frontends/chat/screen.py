@@ -1,7 +1,7 @@
-"""The terminal: normal scrollback, and below it the parts that change, the input and a footer.
+"""The terminal layout: normal scrollback, followed by the live area, the input and a footer.
 
-No line above the cursor fills the width while the chat is idle, so a terminal that rewraps its lines leaves no
-debris.
+While the chat is idle, no line above the cursor fills the width, so a terminal that rewraps lines leaves no
+artifacts.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from frontends.chat.drawing import BLANK, Canvas
 
 INPUT_LINES = 10
 FRAME_S = 0.02
-ESCAPE_S = 0.05  # the time in which the rest of a key's code must follow an Esc
+ESCAPE_S = 0.05  # how long to wait after Esc for the rest of an escape sequence
 
 _STYLE = Style.from_dict(
     {
@@ -73,7 +73,7 @@ class Screen:
         self._above, self._footer = above, footer
         self._canvas = Canvas()
         self._output = _Output.from_pty(sys.stdout, enable_bell=False)
-        self._output.enable_cpr = False  # the layout needs no position of the cursor
+        self._output.enable_cpr = False  # the layout does not need the cursor position
         self._unprinted: list[RenderableType] = []
         self._top = self._bottom = ANSI("")
         self.keys = KeyBindings()
@@ -115,7 +115,7 @@ class Screen:
 
     @asynccontextmanager
     async def handed_over(self) -> AsyncIterator[None]:
-        """Leave the terminal to another program during this block. What is printed meanwhile follows its output."""
+        """Hand the terminal to another program during this block. Anything printed meanwhile appears afterwards."""
         async with in_terminal():
             self.finish()
             try:
@@ -124,7 +124,7 @@ class Screen:
                 self._output.write_raw(f"{' ' * self._output.get_size().columns}\r\x1b[K")
 
     def finish(self) -> None:
-        """Print the rest, while the application does not draw."""
+        """Write any pending output. Call this only while the application is not drawing."""
         with suppress(OSError):  # the terminal is gone
             self._write_unprinted()
             self._output.flush()

@@ -1,7 +1,8 @@
-"""Runs a line in the user's own shell.
+"""Runs commands in the user's shell.
 
-`!COMMAND` gets the whole terminal, and the agent sees none of it. `!!COMMAND` writes to a pipe, so that no pager or
-progress bar spoils its output. The user sees that output, and is asked whether it goes with her next words.
+`!COMMAND` takes over the terminal, and the agent sees none of its output. `!!COMMAND` writes to a pipe, so that
+pagers and progress bars do not garble the output. The user sees that output and is asked whether to send it with the
+next message.
 """
 
 from __future__ import annotations
@@ -24,11 +25,11 @@ from zenmesh.client.async_client import in_thread
 from zenmesh.client.submission import MAX_ATTACHMENTS
 from zenmesh.conversation.command_output import KEPT, attachment_of
 
-_QUIET_S = 0.1  # a background process may hold the pipe open, so the reader also looks whether the shell has ended
+_QUIET_S = 0.1  # a background process may keep the pipe open, so the reader also polls whether the shell has exited
 
 
 class Shell:
-    """Runs the user's commands, and keeps the outputs that she has attached until the chat ends."""
+    """Runs the user's shell commands, and keeps attached outputs until the chat exits."""
 
     def __init__(self, talk: Talk) -> None:
         self._talk = talk
@@ -36,27 +37,27 @@ class Shell:
         self._outputs = ExitStack()
 
     async def run(self, line: str) -> None:
-        """Run a line that begins with `!` or `!!`, and say if it has failed. `!!` alone repeats the last command."""
+        """Run a line that starts with `!` or `!!`, and report a failure. `!!` alone repeats the last command."""
         talk, captures = self._talk, line.startswith("!!")
         command = (line[2:].strip() or self._last) if captures else line[1:].strip()
         if not command:
-            raise UsageError("name a command for your shell, as in: !git status")
+            raise UsageError("specify a shell command, for example: !git status")
         if captures and len(talk.wishes.attach) >= MAX_ATTACHMENTS:
             raise UsageError(f"at most {MAX_ATTACHMENTS} files can be attached")
         self._last = command
         directory = talk.directory or talk.wishes.directory
         async with talk.view.screen.handed_over():
             process = _start(command, directory, captures)
-            with _ignored(signal.SIGINT), _ignored(signal.SIGQUIT):  # Ctrl-C ends the command, and not the turn
+            with _ignored(signal.SIGINT), _ignored(signal.SIGQUIT):  # Ctrl-C interrupts the command, not the turn
                 output = await in_thread(lambda: _copy_output(process))
                 status = await in_thread(process.wait)
-        ending = f"exit status {status}" if status >= 0 else f"ended by signal {-status}"
+        ending = f"exit status {status}" if status >= 0 else f"killed by signal {-status}"
         if status:
             talk.view.tell(ending, "yellow")
         if captures:
             await self._offer(command, output, ending, directory)
         elif status > 0:
-            talk.view.tell("!! runs it again, and offers its output to the agent")
+            talk.view.tell("Use !! to run it again and offer its output to the agent")
         if talk.conversation.id is not None and not talk.follower.runs:
             await talk.follower.look_at_changes()  # the command may have been `git restore`
 
@@ -70,12 +71,12 @@ class Shell:
         what = "the end of this output" if attachment.is_cut else "this output"
         if attachment.masked:
             what += f", with {counted(attachment.masked, 'secret')} masked,"
-        question = f"Send {what} with your next words? The lender can read it then"
+        question = f"Send {what} with your next message? The lender will be able to read it"
         if await user.choose(question, ["Yes"], careful=True) is None:
-            user.tell("The output stays here")
+            user.tell("The output will not be sent")
             return
         self._talk.wishes.attach.append(self._saved(attachment.text))
-        user.tell("The output goes with your next words. /attach drops it")
+        user.tell("The output will be sent with your next message. Use /attach to remove it")
 
     def _saved(self, text: str) -> Path:
         file = Path(self._outputs.enter_context(tempfile.TemporaryDirectory(prefix="zenmesh-")), "output.txt")
@@ -90,11 +91,11 @@ def _start(command: str, directory: Path, captures: bool) -> subprocess.Popen[by
             return subprocess.Popen(arguments, cwd=directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         return subprocess.Popen(arguments, cwd=directory)
     except (OSError, ValueError) as error:
-        raise UsageError(f"your shell cannot run that: {error}") from None
+        raise UsageError(f"failed to run the command in your shell: {error}") from None
 
 
 def _copy_output(process: subprocess.Popen[bytes]) -> bytes:
-    """Show what a process writes to its pipe until it ends, and return the end of that."""
+    """Echo a process's piped output until it exits, and return the tail of that output."""
     kept = bytearray()
     for data in _written_by(process):
         kept += data
@@ -111,7 +112,7 @@ def _written_by(process: subprocess.Popen[bytes]) -> Iterator[bytes]:
     with process.stdout as pipe:
         has_ended = False
         while not has_ended:
-            has_ended = process.poll() is not None  # one more read takes all that the pipe holds
+            has_ended = process.poll() is not None  # one more read drains the pipe
             if select.select([pipe], [], [], _QUIET_S)[0]:
                 if not (data := os.read(pipe.fileno(), KEPT)):
                     return

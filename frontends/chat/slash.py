@@ -1,8 +1,8 @@
-"""The slash commands that go to the agent.
+"""Formats the slash commands that are forwarded to the agent.
 
-Only the agent knows its commands. Its adapter takes an unknown `/health answers 500` for words, but refuses an
-unknown name that has a line of its own (`mesh.agents.acp.prompts`). So the chat breaks the line after a command's
-name, and a typing error never reaches the model.
+Only the agent knows which commands it supports. Its adapter treats an unknown `/health answers 500` as an ordinary
+message, but rejects an unknown name on a line of its own (`mesh.agents.acp.prompts`). So the chat inserts a line
+break after the command name, and a typo never reaches the model.
 """
 
 from __future__ import annotations
@@ -30,5 +30,5 @@ def as_typed(prompt: str) -> str:
 
 
 def as_words(text: str) -> str:
-    """Return `text` so that Enter sends it as words, and never runs it as a command."""
+    """Escape `text` so that Enter sends it as a message instead of running it as a command."""
     return f" {text}" if text.startswith(("/", "!")) else text

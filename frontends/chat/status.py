@@ -22,9 +22,10 @@ _REASON = 1000  # characters: more than the node's longest reason, and less than
 
 
 def above(talk: Talk, unsent: list[str], commands: Sequence[str] = ()) -> Iterator[RenderableType]:
-    """Yield the parts between scrollback and input.
+    """Yield the parts between the scrollback and the input.
 
-    `unsent` has the user's messages that the node lacks, and `commands` has the commands that have not begun.
+    `unsent` contains the messages that have not reached the node yet, and `commands` the commands that have not
+    started.
     """
     view, follower, turn = talk.view, talk.follower, talk.follower.turn
     words = [text for _, text in follower.sent] + unsent
@@ -51,7 +52,7 @@ def footer(talk: Talk, hint: str) -> Iterator[RenderableType]:
         return
     lender, (tokens, usd) = follower.turn and follower.turn["swarm"], follower.spent()
     facts = {
-        "your node does not run" * follower.offline: "red",
+        "your node is not running" * follower.offline: "red",
         "plan mode" * talk.plans: "magenta",
         "check off" * (talk.conversation.options.get("checks") == "never"): "yellow",
         f"{talk.conversation.type} at {lender}" if lender else talk.conversation.type: "dim",

@@ -1,4 +1,4 @@
-"""The conversation on the screen, and the user's choices for its next turn."""
+"""The chat's controller: manages the current conversation and the user's options for its next turn."""
 
 from __future__ import annotations
 
@@ -33,16 +33,18 @@ from zenmesh.files.borrower.switching import Switch, branch_text, current_branch
 if TYPE_CHECKING:
     from zenmesh.results import ConversationInfo
 
-ONLY_WORDS = "It changes its lender's project, and the lender reviews that. None of your files are sent"
-ONLY_ANSWERS = "It answers questions about its lender's project, and changes nothing. None of your files are sent"
-RESUMABLE = 200  # conversations in the list
-RECENT = 20  # conversations that are searched for the one of a branch
+ONLY_WORDS = "The agent edits the lender's project, and the lender reviews the changes. None of your files are sent"
+ONLY_ANSWERS = (
+    "The agent answers questions about the lender's project and makes no changes. None of your files are sent"
+)
+RESUMABLE = 200  # maximum number of conversations in the picker
+RECENT = 20  # number of conversations to search for one on the current branch
 
-Way = Callable[[], Awaitable[bool]] | None  # opens another conversation, and returns False if the user gives up
+Way = Callable[[], Awaitable[bool]] | None  # opens another conversation, and returns False if the user cancels
 
 
 class _Held(NamedTuple):
-    """A message that waits until the user has chosen its conversation."""
+    """A message that is on hold until the user chooses which conversation to send it to."""
 
     question: Choice
     sending: asyncio.Task[None]
@@ -59,7 +61,7 @@ class Talk:
         self.pastes: list[str] = []  # all that the user has pasted or dragged in
         self._following: asyncio.Task[None] | None = None
         self._held: _Held | None = None
-        self._left_plan_after: str | None = None  # the id of the turn after which the user left plan mode
+        self._left_plan_after: str | None = None  # the ID of the turn after which the user left plan mode
 
     @property
     def plans(self) -> bool:
@@ -82,7 +84,7 @@ class Talk:
         return str(value) if value else None
 
     async def offers(self, type_: str | None) -> list[Offer]:
-        """List the agents that may take a turn."""
+        """List the agents that are available for a turn."""
         with self.view.busy("Looking for agents"):
             return await in_thread(lambda: coding_offers(self.client, type_, several(self.wishes.options.get("to"))))
 
@@ -105,13 +107,13 @@ class Talk:
         return True
 
     async def begin_again(self) -> None:
-        """Show the conversation that a rewind has emptied. It keeps its agent, its directory and its options."""
+        """Redisplay a conversation that a rewind has emptied. It keeps its agent, directory and options."""
         directory = self.directory or self.wishes.directory
         branch = await in_thread(lambda: branch_in(directory))
         self._open(self.conversation, f"{self.conversation.type}, a new conversation", str(directory), branch)
 
     async def resume(self, id_: str | None) -> bool:
-        """Resume an earlier conversation. Without an id the user picks one; return False if none is picked."""
+        """Resume an earlier conversation. Without an ID, the user picks one; return False if none is picked."""
         if (found := id_ or await self._pick()) is None:
             return False
         with self.view.busy("Opening the conversation"):
@@ -128,21 +130,21 @@ class Talk:
         elif info["last_turn"].get("works_on"):
             directory = ONLY_WORDS
         self._open(conversation, f"{info['type']}, conversation {info['id'][:8]}", str(directory), info.get("branch"))
-        with suppress(ZenmeshError, OSError):  # the next turn says what is wrong with the directory
+        with suppress(ZenmeshError, OSError):  # the next turn reports any problem with the directory
             if switch := await in_thread(conversation.switch):
-                self.view.print(note(f"You are on {branch_text(switch.now)} now", "yellow"))
+                self.view.print(note(f"You are now on {branch_text(switch.now)}", "yellow"))
         try:
             await self.offers(info["type"])
-        except Rejected as error:  # she can still read the conversation, and take its work
+        except Rejected as error:  # the user can still read the conversation and apply its changes
             self.view.tell(str(error), "yellow")
         return True
 
     async def send(self, text: str) -> None:
-        """Send the user's message: as the next turn, or to the turn that runs. After a switch, she is asked first."""
+        """Send the user's message as the next turn, or to the running one. After a branch switch, ask first."""
         await self.send_words(Words(text, is_typed=True))
 
     async def send_words(self, words: Words) -> None:
-        """As `send`, also for the words of a command."""
+        """Like `send`, but also accepts a prompt generated by a command."""
         if self._held is not None:
             self._held.question.close()
             await self._held.sending
@@ -150,16 +152,16 @@ class Talk:
             return await self._send(words)
         await self.follower.look_at_changes()
         ways = await self._ways_on(switch)
-        title = f"This conversation is on {branch_text(switch.was)}, and you are on {branch_text(switch.now)}."
-        # The chat takes commands meanwhile: she may want to see the work, or to go back and apply it.
+        title = f"This conversation is on {branch_text(switch.was)}, but you are on {branch_text(switch.now)}."
+        # The chat accepts commands meanwhile: the user may want to view the changes, or switch back and apply them.
         question = Choice(title, list(ways), of_agent=True)
         self._held = _Held(question, asyncio.create_task(self._send_as_chosen(question, list(ways.values()), words)))
         return None
 
     async def _ways_on(self, switch: Switch) -> dict[Option, Way]:
-        """Return the conversations in which a message may go on after a switch, each with the way to it."""
+        """Return the choices for continuing after a branch switch, each with the function that opens it."""
         work = f" with {counted(len(self.follower.changes), 'file')} to apply" * bool(self.follower.changes)
-        stays, here = f"this one stays on {branch_text(switch.was)}{work}", self.wishes.directory
+        stays, here = f"the current one stays on {branch_text(switch.was)}{work}", self.wishes.directory
         ways: dict[Option, Way] = {}
 
         def own() -> ConversationInfo | None:
@@ -168,9 +170,9 @@ class Talk:
 
         if (await in_thread(self.conversation.info))["directory"] == str(here):
             if switch.now and (row := await in_thread(own)):
-                ways[Option(f"Go on with “{shortened(row['title'], 40)}”", stays)] = partial(self.resume, row["id"])
-            ways[Option("Begin a new conversation", stays)] = self.begin
-        return ways | {Option("Take this one along", f"it goes on here{work}"): None}
+                ways[Option(f"Resume “{shortened(row['title'], 40)}”", stays)] = partial(self.resume, row["id"])
+            ways[Option("Start a new conversation", stays)] = self.begin
+        return ways | {Option("Move this conversation", f"continue it here{work}"): None}
 
     async def _send_as_chosen(self, question: Choice, ways: list[Way], words: Words) -> None:
         try:
@@ -187,7 +189,7 @@ class Talk:
     async def _send(self, words: Words) -> None:
         steers, wishes = self.follower.runs, self.wishes
         plan = self.plans and not steers
-        attach = list(wishes.attach) if words.is_typed else []  # they wait for her own words
+        attach = list(wishes.attach) if words.is_typed else []  # attachments are only sent with a typed message
         if self.directory is not None and self.directory.is_dir():
             about = ChatUser(self.view, self.conversation), self.conversation, self.directory
             if words.is_typed:
@@ -202,19 +204,22 @@ class Talk:
         self.follower.expect(task, words.text)
 
     async def interrupt(self) -> None:
-        """Stop the turn that runs."""
+        """Stop the running turn."""
         with self.view.busy("Interrupting"):
             await in_thread(self.conversation.cancel)
 
     async def require(self, ability: str) -> list[Offer]:
-        """Return the offers of this conversation's agent that have an ability. Raises Rejected if none has."""
+        """Return the offers of this agent type that support `ability`. Raises Rejected if there are none."""
         able = [offer for offer in await self.offers(self.conversation.type) if ability in offer.abilities]
         if not able:
-            raise Rejected(f"{self.conversation.type} does not have /{ability}: its agent or its lender lacks that")
+            raise Rejected(
+                f"/{ability} is not available for {self.conversation.type}: the agent or its lender does not support"
+                " it"
+            )
         return able
 
     def close(self) -> None:
-        """Stop following. The turn goes on."""
+        """Stop following the conversation. A running turn continues."""
         if self._following is not None:
             self._following.cancel()
         if self._held is not None:
@@ -253,13 +258,13 @@ class Talk:
         with self.view.busy("Looking for conversations"):
             found = await in_thread(lambda: newest(self.wishes.directory) | newest(None))
         if not found:
-            raise UsageError("there is no conversation yet: `zenmesh chat` begins one")
+            raise UsageError("there are no conversations yet: run `zenmesh chat` to start one")
         chosen = await self.view.choose(Choice("Which conversation?", list(found.values())))
         return list(found)[chosen[0]] if isinstance(chosen, list) and chosen else None
 
 
 def branch_in(directory: Path) -> str | None:
     """Return the current branch: empty for a detached HEAD, and None outside of a repository."""
-    with suppress(ZenmeshError, OSError):  # the first turn says what is wrong with the directory
+    with suppress(ZenmeshError, OSError):  # the first turn reports any problem with the directory
         return current_branch(directory)
     return None

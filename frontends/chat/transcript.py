@@ -1,6 +1,6 @@
-"""Renders the events of one turn, as parts that stay in the scrollback and parts that still change.
+"""Renders the events of one turn, split into final scrollback output and parts that are still changing.
 
-`EventView` shows tool calls, to-do lists and waits, as for `task wait`. This adds Markdown and the dialogue.
+`EventView` renders tool calls, to-do lists and waits, as for `task wait`. This module adds Markdown and the dialogue.
 """
 
 from __future__ import annotations
@@ -32,14 +32,15 @@ class Transcript:
         self._speaks = False  # the last part of the scrollback was the agent's text
         self.has_words = False
         self.has_check = False
-        self.has_begun = False  # the agent of the current attempt has asked its model, or has shown something
+        self.has_begun = False  # the current attempt's agent has called its model or produced output
         self.open_plan: TaskEvent | None = None  # neither approved nor rejected yet
-        self._unread: dict[str, str] = {}  # by id: messages that the agent has, but that its model has not read yet
-        self._call_ended = False  # a tool call has ended since they came, so the model's next action has seen them
+        # By ID: messages that the agent has received but its model has not read yet.
+        self._unread: dict[str, str] = {}
+        self._call_ended = False  # a tool call has ended since they arrived, so the model's next action has seen them
         self._interrupt_view()
 
     def take(self, event: TaskEvent) -> list[RenderableType]:
-        """Return the parts that the event completes."""
+        """Process an event, and return the parts that it completes."""
         self.has_begun = event["kind"] != "restart" and (self.has_begun or self._is_of_agent(event))
         self.has_check |= event.get("what") == "check"
         if event["kind"] == "said":
@@ -52,7 +53,7 @@ class Transcript:
 
     def _is_of_agent(self, event: TaskEvent) -> bool:
         if event["kind"] in ("stdout", "stderr"):
-            return not (is_note(event) or self.waits_for())  # else it is the output of the set-up
+            return not (is_note(event) or self.waits_for())  # otherwise it is setup output
         return event["kind"] in _OF_A_STARTED_AGENT or event.get("what") == "model"
 
     def unread(self, turn: TaskInfo) -> list[str]:
@@ -101,7 +102,7 @@ class Transcript:
         return [*words, *[BLANK] * bool(rows and rows[0]), *(styled_row(row, one_line=True) for row in rows)]
 
     def waits_for(self) -> str:
-        """Return what the lender waits for, if anything."""
+        """Return what the lender is waiting for, if anything."""
         return self._view.waits_for()
 
     def _words(self, text: str) -> list[RenderableType]:

@@ -1,4 +1,4 @@
-"""Shows in the terminal what the shared commands tell and ask."""
+"""Presents the output and prompts of the shared slash commands in the terminal."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ if TYPE_CHECKING:
     from zenmesh.files import Change
 
 MAX_PATCH = 16 << 20  # bytes
-FILES = 40  # the most files that a command names
+FILES = 40  # maximum number of files that a command lists
 
 
 class ChatUser(User):
-    """The user in front of the chat."""
+    """The `User` implementation for the terminal chat."""
 
     def __init__(self, view: View, conversation: Conversation) -> None:
         self._view, self._conversation = view, conversation
@@ -65,14 +65,14 @@ class ChatUser(User):
     async def show_diff(self, path: str) -> None:
         patch = await waiting(self, "Comparing", lambda: self._conversation.diff(limit=MAX_PATCH))
         task = self._conversation.task.id[:8] if self._conversation.task else "last"
-        nothing = "no changes to apply" + f" in a file whose name has {path}" * bool(path and patch)
+        nothing = "no changes to apply" + f" in files whose names contain {path}" * bool(path and patch)
         self._view.print(*(list(show_patch(patch, path, task)) or [BLANK, note(nothing)]))
         if len(patch) >= MAX_PATCH:
-            self.tell(f"there are more changes: `zenmesh task diff {task}` has all", warning=True)
+            self.tell(f"the diff is truncated: run `zenmesh task diff {task}` to see all changes", warning=True)
 
     async def apply(self, paths: Sequence[str], conflicts: bool) -> None:
         apply = self._conversation.apply
-        if changes := await waiting(self, "Writing your files", lambda: apply(conflicts=conflicts, paths=paths)):
-            self.done(f"Applied {counted(len(changes), 'file')}. /undo takes it back", changes)
+        if changes := await waiting(self, "Applying changes", lambda: apply(conflicts=conflicts, paths=paths)):
+            self.done(f"Applied changes to {counted(len(changes), 'file')}. Use /undo to revert", changes)
         else:
             self.tell("no changes")

@@ -22,7 +22,7 @@ from zenmesh.codes import OF_FILES, Code, Coded, Serious
 
 
 class Activity(NamedTuple):
-    """Something that takes time, and when it began."""
+    """An operation in progress, and its start time."""
 
     text: str
     since: float
@@ -30,7 +30,7 @@ class Activity(NamedTuple):
 
 @dataclass
 class Transfer:
-    """The bytes of the files that travel between the chat and its node. The client's threads call `update`."""
+    """Progress of a file transfer between the chat and its node, in bytes. The client's threads call `update`."""
 
     done: int = 0
     total: int = 0
@@ -45,15 +45,15 @@ class View:
     def __init__(self, screen: Screen) -> None:
         self.screen = screen
         self.transfer = Transfer()  # of the current activity
-        self.choices: list[Choice] = []  # the last one gets the keys
+        self.choices: list[Choice] = []  # the last one receives key presses
         self.activity: Activity | None = None
-        self._of_turns: set[tuple[str, str]] = set()  # the warnings of turns that were shown, each with its task
-        self._of_files: set[str] = set()  # the shown warnings that each send and each comparison would repeat
+        self._of_turns: set[tuple[str, str]] = set()  # (task, warning) pairs that were already shown
+        self._of_files: set[str] = set()  # warnings already shown that every send and comparison would repeat
         self._loop = asyncio.get_running_loop()
         self.is_closed = False
 
     def close(self) -> None:
-        """Stop taking answers."""
+        """Close all open menus and stop accepting answers."""
         self.is_closed = True
         for choice in self.choices:
             choice.close()
@@ -66,8 +66,8 @@ class View:
         self.print(BLANK, note(text, style))
 
     def warn(self, warning: Coded) -> None:
-        """Show a warning of the client, unless it only repeats itself."""
-        if warning.code == Code.WORDS_LOST:  # they are back in the input field
+        """Show a client warning, unless it was already shown."""
+        if warning.code == Code.WORDS_LOST:  # the message is back in the input field
             return
         if warning in self._of_files or (warning.task, warning) in self._of_turns:
             return
@@ -78,7 +78,7 @@ class View:
         self.tell(clean(warning), "dim" if warning.code == Code.IGNORED_FILES else "yellow")
 
     def warn_of_files_again(self) -> None:
-        """Prepare for a command that shows or takes the work. Without a warning, the user trusts its outcome."""
+        """Allow file warnings to repeat. Without them, the user would assume that a diff or apply is complete."""
         self._of_files.clear()
 
     def give_back(self, text: str) -> None:
@@ -87,7 +87,7 @@ class View:
         self.screen.input.document = Document(f"{text}\n{typed}" if typed else text)
 
     def soon(self, call: Callable[..., object], *arguments: object) -> None:
-        """Call this in the thread of the event loop, unless the chat has ended."""
+        """Schedule a call on the event loop's thread, unless the chat has exited."""
         if not self._loop.is_closed():
             self._loop.call_soon_threadsafe(call, *arguments)
 
@@ -116,12 +116,12 @@ class View:
             self.screen.refresh()
 
     def fail(self, error: Exception) -> None:
-        """Show an error. The chat goes on."""
+        """Show an error without exiting the chat."""
         self.tell(complaint_of(error).message, "red")
 
 
 class StrayOutput(io.StringIO):
-    """Replaces standard error. What a library prints there would corrupt the screen."""
+    """Replaces standard error, because anything that a library prints there would corrupt the screen."""
 
     def __init__(self, view: View) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""Says what the chat waits for at present: its own work, the node, a lender, or a step of the turn."""
+"""Describes what the chat is currently waiting for: its own work, the node, a lender, or a step of the turn."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ _PERCENT = r"(?:: (100|[0-9]{1,2})%)?"
 
 
 class Wait(NamedTuple):
-    """One wait. `why` may be a long text of another swarm. `share` is the part that is done, if that is known."""
+    """Something the chat is waiting for. `why` may be long text from another swarm. `share` is the progress (0-1)."""
 
     text: str
     since: float
     why: str = ""
     share: float | None = None
-    is_turn: bool = True  # Esc ends it
+    is_turn: bool = True  # whether Esc interrupts it
 
 
 def wait_of(talk: Talk) -> Wait | None:
-    """Return the present wait, or None if the chat is idle."""
+    """Return the current wait, or None if the chat is idle."""
     view, follower = talk.view, talk.follower
     turn, transcript = follower.turn, follower.transcript
     if follower.saves_since is not None:  # the user's next turn or command waits for this too
@@ -44,19 +44,21 @@ def wait_of(talk: Talk) -> Wait | None:
     if turn is None or transcript is None or turn["ended_ms"]:
         return None
     if follower.offline:
-        return Wait("Waiting for your node, which does not answer", turn["submitted_ms"] / 1000, is_turn=False)
+        return Wait("Waiting for your node, which is not responding", turn["submitted_ms"] / 1000, is_turn=False)
     return wait_of_turn(turn, transcript)
 
 
 def wait_of_turn(turn: TaskInfo, transcript: Transcript) -> Wait:
-    """Return what a turn that has not ended waits for."""
+    """Return what an unfinished turn is waiting for."""
     from mesh.agents.gateway.failures import BAD_KEY
 
     since, reason, lender = turn["submitted_ms"] / 1000, turn["reason"] or "", turn["swarm"]
     if turn["state"] == "QUEUED":
-        expected = f": at worst, the next is free by {time_text(at_ms)}" if (at_ms := turn.get("expected_ms")) else ""
+        expected = (
+            f": one will be free by {time_text(at_ms)} at the latest" if (at_ms := turn.get("expected_ms")) else ""
+        )
         if field_code(turn, "reason") == Code.BAD_KEY:
-            reason += f". If you are the lender, {BAD_KEY.remedy}, which `zenmesh lend {turn['type']}` names"
+            reason += f". If you are the lender, {BAD_KEY.remedy} (shown by `zenmesh lend {turn['type']}`)"
         return Wait(f"Waiting for an agent{expected}", since, reason)
     gaps = gaps_in("note", Code.FETCHING_FILES, turn["note"] or "")
     if fetching := gaps and re.fullmatch(_PERCENT, gaps[0]):

@@ -1,8 +1,8 @@
-"""An agent in JSON lines that indexes texts. The demo does not start it, but its names are stable.
+"""A JSON-lines agent that indexes text files. The demo does not start it, but its names are stable.
 
-The result has the numbers of files, lines and words, the most common long words, and the SHA-256 of the index, so
-that two runs can be compared. The agent caches each file's words in its working directory until the task is done.
-After a move it resumes with the next file.
+The result contains the file, line and word counts, the most common long words, and the index's SHA-256, so that two
+runs can be compared. The agent caches each file's words in its working directory until the task is done. After a
+migration, it resumes with the next file.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any
 
 _WORD = re.compile(r"[^\W\d_]{2,}")
-_LONG = 12  # the least length of a word in the list of common long words
+_LONG = 12  # minimum length for the list of common long words
 
 Lines = list[list[str]]  # the words of each line of a file
 

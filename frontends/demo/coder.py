@@ -1,7 +1,7 @@
-"""The coding agent of the demo. It speaks the Agent Client Protocol, and follows a script in place of a model.
+"""The demo's coding agent. It implements the Agent Client Protocol and follows a script instead of a model.
 
-Its commands, edits, commits and questions are real. Its history is a file in its home, as with other coding agents.
-It runs in the closed sandbox, so it imports only the standard library.
+Its commands, edits, commits and questions are real. Its history is a file in its home directory, as with other coding
+agents. It runs in the closed sandbox, so it only imports the standard library.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ SESSION = "demo"
 HISTORY = Path.home() / "requests"
 PAUSE_S = 2  # the pause between the agent's actions in the plan, so that a person can watch them
 CLIENTS = ("checkout.py", "invoices.py")
-WAIT_S = 300  # the longest wait for the move. Then the agent goes on where it is
-WAITING = "Wait for the demo to move me"
-GREETING = "I am scripted: no model is behind me. My edits and commands are real."
-MOVED = "I go on from my checkpoint: my edit of cart.py came along."
+WAIT_S = 300  # how long to wait for the migration before continuing in place
+WAITING = "Wait for the demo to migrate me"
+GREETING = "I follow a script instead of using a model, but my edits and commands are real."
+MOVED = "Resuming from my checkpoint, which includes my edit to cart.py."
 PROJECT = "alice/pricing"
-QUESTION = "How is a discount taken off a total?"
-RULES = "RULES.md"  # the file of that project which has the answer
-ASKS = 5  # a call returns after 40 s, and the same words then wait for the same answer
+QUESTION = "How is a discount applied to a total?"
+RULES = "RULES.md"  # the file in that project that contains the answer
+ASKS = 5  # a call returns after 40 s; repeating the question waits for the same answer
 CAPABILITIES = {"loadSession": True, "mcpCapabilities": {"http": True}}
 
 # Each edit has a file, its old text and its new text.
@@ -39,7 +39,7 @@ ADD_PRICES = ("cart.py", "max(prices) * (100 - percent_off) // 100", "sum(prices
 KEEP_DISCOUNT = ("cart.py", "sum(prices)", "sum(prices) * (100 - percent_off) // 100")
 TEST_EMPTY_LIST = ("test_cart.py", "CASES = [\n", "CASES = [\n    ([], 0, 0),\n")
 
-_servers: list[dict[str, Any]] = []  # the session's MCP servers: that of zenmesh, if the turn has tools
+_servers: list[dict[str, Any]] = []  # the session's MCP servers: zenmesh's own, if the turn has tools
 
 
 class _Cancelled(Exception):
@@ -63,12 +63,12 @@ def answer(prompt: str) -> None:
     elif "failing test" in request:
         _fix_total(resumed=request in earlier)
     elif "empty list" in request and earlier:
-        _say(f'My history came along. It begins with "{earlier[0]}".')
+        _say(f'My history was restored. It starts with "{earlier[0]}".')
         _edit(*TEST_EMPTY_LIST)
         _run("git commit -qam 'Test the empty list'")
         _say("I added the test.")
     else:
-        _say("I am scripted, and know only the requests of `zenmesh demo`.")
+        _say("I follow a script, and only understand the prompts of `zenmesh demo`.")
 
 
 def _fix_total(*, resumed: bool) -> None:
@@ -83,7 +83,7 @@ def _fix_total(*, resumed: bool) -> None:
         if cancelled:
             raise _Cancelled
     _run("git commit -qam 'Add the prices'")
-    _say("total() took the highest price. Now it adds them.")
+    _say("total() returned the highest price. It now adds up the prices.")
 
 
 def _keep_discount() -> None:
@@ -91,12 +91,12 @@ def _keep_discount() -> None:
         if formula := re.search("`(.+// 100)`", _use_tool("ask", project=PROJECT, question=QUESTION)):
             break
     else:
-        _say(f"{PROJECT} has not told me the formula.")
+        _say(f"{PROJECT} did not give me the formula.")
         return
-    _say("The check is red, because I dropped the discount. I take its formula from the answer.")
+    _say("The check failed because I dropped the discount. I will use the formula from the answer.")
     _edit("cart.py", "sum(prices)", f"sum(prices) * {formula[1]}")
     _run("git commit -qam 'Keep the discount'")
-    _say("total() adds the prices, and takes off the discount.")
+    _say("total() now adds up the prices and applies the discount.")
 
 
 def _change_service() -> None:
@@ -110,7 +110,7 @@ def _change_service() -> None:
         _test()
         _say("Each order now has the field `currency`. Its default is EUR.")
     elif "currency" not in Path("README.md").read_text():
-        _say("I am scripted, and cannot read your comment. I guess that you miss the documentation.")
+        _say("I follow a script and cannot read your comment, so I assume that you want documentation.")
         _edit("README.md", "in cents\n", "in cents\n- `currency`: a code of ISO 4217, such as EUR\n")
         _test()
         _say("Each order now has the field `currency`, and the README describes it.")
@@ -120,7 +120,7 @@ def _change_service() -> None:
 
 def _change_client(name: str) -> None:
     for earlier in json.loads(Path(os.environ["ZENMESH_AFTER"]).read_text()):
-        _say(f"The step {earlier['name']} at {earlier['swarm']} has answered: {earlier['answer'].strip()}")
+        _say(f"Step {earlier['name']} at {earlier['swarm']} answered: {earlier['answer'].strip()}")
     time.sleep(PAUSE_S)
     _edit(name, ':.2f}"', ":.2f} {order['currency']}\"")
     time.sleep(PAUSE_S)
@@ -128,7 +128,7 @@ def _change_client(name: str) -> None:
     _edit(f"test_{name}", '12.50"', '12.50 CHF"')
     _test()
     _run("git commit -qam 'Show the currency'")
-    _say("The currency now follows the price.")
+    _say("The currency is now shown after the price.")
 
 
 def _test() -> None:
@@ -157,7 +157,7 @@ def _run(command: str) -> None:
 
 
 def _use_tool(name: str, **arguments: str) -> str:
-    """Call a tool of zenmesh, and return its text. Its server needs no handshake."""
+    """Call a zenmesh MCP tool and return its text. The server does not require a handshake."""
     (server,) = _servers
     url, headers = urlsplit(server["url"]), {header["name"]: header["value"] for header in server["headers"]}
     call = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": {"name": name, "arguments": arguments}}

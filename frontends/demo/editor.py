@@ -1,7 +1,7 @@
-"""The agents of `demo --web`. A `formatter` changes single quotes to double ones; a `reviewer` finds long functions.
+"""The agents of `demo --web`. A `formatter` changes single quotes to double; a `reviewer` finds long functions.
 
-Both do real work on Python files, without a model. They pause after each file, so that a person can watch them and
-move them.
+Both do real work on Python files, without a model. They pause after each file, so that the user can watch and migrate
+them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The demo's main job: a lent agent fixes a failing test, moves, asks another project, and outlives its lender.
+"""The demo's main scenario: a lent agent fixes a test, migrates, asks another project, and survives a crash.
 
-The agent and a few options depend on what is installed. Without a sandbox nobody can offer a project, so the agent
-asks none. The other steps are the same on every machine.
+The agent and a few options depend on what is installed. Without a sandbox, no swarm can offer a project, so that step
+is skipped. The other steps are the same on every machine.
 """
 
 from __future__ import annotations
@@ -20,29 +20,29 @@ from zenmesh.common import launch
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Variant:
-    """The words and options that depend on the machine."""
+    """The captions and options that depend on what is installed on this machine."""
 
     agent: str
     lend: str  # options of `lend`
     first: str  # options of the first task
     between: tuple[str, ...] = ()  # commands that prepare the second task
-    second: str  # options of the second task, with {} for the id of the first
+    second: str  # options of the second task, with {} for the first task's ID
     survives: str  # what the second task starts from
     result: str = "branch"
     unpack: tuple[str, ...] = ("git log --oneline --decorate fix", "git worktree add -q --detach ../fix fix")
 
 
 _IN_SANDBOX = _Variant(
-    agent="a scripted coding agent, in a closed sandbox. `--preset claude` lends Claude Code",
+    agent="a scripted coding agent in a closed sandbox. To lend Claude Code instead, use `--preset claude`",
     lend=f"--count 1 {SCRIPTED}",  # the story moves coder-1
-    # No branch yet: after a move, the lender cannot name the files that it has checked.
+    # No branch yet: after a migration, the lender cannot identify the files that it checked.
     first=f'--repo . --history --check "{shop.CHECK}" --ask {coder.PROJECT} --wait',
     second="--continue {} --branch fix",
     survives="the agent's history and commits",
 )
-# An ordinary open pool: the node runs no check for it, and takes neither commits nor a history from it.
+# An ordinary open pool: the node does not run a check for it, or collect its commits or history.
 _WITHOUT_SANDBOX = _Variant(
-    agent="the demo's script as a plain program. It runs the check itself",
+    agent="the demo's script as an ordinary program, which runs the check itself",
     lend=f"--open --mode lines -- {shlex.join(launch.command('frontends.demo.stand_in'))}",
     first="--repo . --branch draft",
     between=("git worktree add -q ../draft draft",),
@@ -60,9 +60,10 @@ _WITHOUT_GIT = replace(
 
 
 def play(story: Story, swarms: list[Swarm]) -> None:
-    """Play the job. The killed node is started again at the end."""
+    """Run the scenario. The killed node is restarted at the end."""
     bob = swarms[0]
-    first, second = swarms[:3][-2:]  # of two swarms, bob is the first lender: his node must not be the killed one
+    # With two swarms, bob is the first lender, because his node must not be the one killed.
+    first, second = swarms[:3][-2:]
     variant = _choose_variant(story)
     with story.step(f"{first.name} lends {variant.agent}"):
         _lend(story, variant, first, bob)
@@ -73,17 +74,17 @@ def play(story: Story, swarms: list[Swarm]) -> None:
         story.type(bob, shop.CHECK, status=1)
     _fix_and_move(story, variant, bob, first, second)
     with story.step(f"{second.name}'s node is killed (kill -9)"):
-        assert second.process is not None, "it runs"
+        assert second.process is not None, "the node is running"
         story.say(f"{second.name}$ kill -9 {second.process.pid}", bold=True)
         second.end(signal.SIGKILL)
-    with story.step(f"the work goes on at {first.name}'s, with {variant.survives}"):
+    with story.step(f"the work continues on {first.name}'s node, with {variant.survives}"):
         for line in variant.between:
             story.type(bob, line)
         options = variant.second.format(bob.call("task/list")["tasks"][0]["id"][:8])
         story.type(bob, f'zenmesh task submit --text "now add a test for the empty list" {options}')
-    with story.step(f"{second.name} starts her node again"):
+    with story.step(f"{second.name} restarts her node"):
         second.start()
-    with story.step(f"bob has a checked {variant.result} with the agent's work. His own files are as he left them"):
+    with story.step(f"bob has a checked {variant.result} with the agent's work. His own files are unchanged"):
         for line in (*variant.unpack, "python3 -B ../fix/test_cart.py"):
             story.type(bob, line)
 
@@ -91,10 +92,10 @@ def play(story: Story, swarms: list[Swarm]) -> None:
 def _choose_variant(story: Story) -> _Variant:
     if not (lacks := missing()):
         return _IN_SANDBOX
-    with story.step(f"no coding agent can run here: {'; '.join(lacks)}"):
-        story.say("So the demo's own script plays the agent, and it works only on the demo's own files.")
+    with story.step(f"coding agents cannot run on this machine: {'; '.join(lacks)}"):
+        story.say("A script stands in for the agent instead, and it only works on the demo's own files.")
         story.say("Real coding agents never run without a closed sandbox.")
-        story.say("The demo leaves out the agent's question to another project, which needs the sandbox too.")
+        story.say("The demo also skips the agent's question to another project, which requires the sandbox.")
     return _WITHOUT_SANDBOX if shutil.which("git") else _WITHOUT_GIT
 
 
@@ -104,11 +105,11 @@ def _lend(story: Story, variant: _Variant, lender: Swarm, bob: Swarm) -> None:
         return lender is bob or any(row["swarm"] == lender.name and row["free"] for row in offers)
 
     story.type(lender, f"zenmesh lend coder --to bob {variant.lend}", quiet=True)
-    until(is_free, f"{lender.name}'s agent is free")  # a task waits for an agent's start, but a move fails
+    until(is_free, f"{lender.name}'s agent is free")  # a task waits for an agent to start, but a migration would fail
 
 
 def _offer_project(story: Story, alice: Swarm, bob: Swarm) -> None:
-    with story.step("alice also offers a project of her own, so that bob's agents can ask it"):
+    with story.step("alice also offers her own project, so that bob's agents can ask questions about it"):
         make_project(alice, "../pricing", shop.PRICING, "Add the rules")
         own = '--works-on ../pricing --about "the rules for prices"'
         story.type(alice, f"zenmesh lend pricing-dev --to bob {own} --count 1 {SCRIPTED}", quiet=True)
@@ -116,7 +117,7 @@ def _offer_project(story: Story, alice: Swarm, bob: Swarm) -> None:
 
 
 def _fix_and_move(story: Story, variant: _Variant, bob: Swarm, first: Swarm, second: Swarm) -> None:
-    """Run the first task, and move its agent halfway. Bob's command runs all the time."""
+    """Run the first task, and migrate its agent halfway through. Bob's command keeps running throughout."""
     submit = f'zenmesh task submit --text "make the failing test pass" --type coder {variant.first}'
     with contextlib.closing(story.start(bob, submit)) as output:
         with story.step("bob sends it to the agent"):
@@ -124,9 +125,9 @@ def _fix_and_move(story: Story, variant: _Variant, bob: Swarm, first: Swarm, sec
                 story.say(text)
                 if coder.WAITING in text:
                     break
-        with story.step(f"in the middle of the task, the agent moves to {second.name} with its checkpoint"):
+        with story.step(f"in the middle of the task, the agent migrates to {second.name} with its checkpoint"):
             _lend(story, variant, second, bob)
             story.type(first, f"zenmesh migrate coder-1 --to {second.name} --wait")
-        with story.step("bob's command goes on. The agent works until the check is green"):
+        with story.step("bob's command is still running. The agent works until the check passes"):
             for text in output:
                 story.say(text)

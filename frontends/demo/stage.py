@@ -26,8 +26,8 @@ from mesh.agents.sandbox.sandbox import find_sandbox
 from wire.errors import Unavailable
 
 NAMES = ("bob", "alice", "carol", "dave", "erin", "frank", "grace", "heidi")
-STEP_S = 120.0  # the longest wait for a condition
-COMMAND_S = 600.0  # the longest run of a command
+STEP_S = 120.0  # timeout for a condition
+COMMAND_S = 600.0  # timeout for a command
 POLL_S = 0.1
 LISTEN = ("--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns")
 SCRIPTED = "--mode acp -- python3 ../scripted.py"
@@ -79,7 +79,7 @@ def temporary_swarms(story: Story, count: int, keep: bool) -> Iterator[tuple[lis
         with _own_environment(directory):
             yield swarms, directory
         if keep:
-            story.say(f"\nThe nodes run on; their homes are in {directory}. Try:")
+            story.say(f"\nThe nodes are still running; their homes are in {directory}. Try:")
             story.say(f"  zenmesh status --home {shlex.quote(str(swarms[0].path))}")
     finally:
         if not keep:
@@ -90,7 +90,7 @@ def temporary_swarms(story: Story, count: int, keep: bool) -> Iterator[tuple[lis
 
 @contextlib.contextmanager
 def _own_environment(directory: Path) -> Iterator[None]:
-    """Hide the user's settings of git and zenmesh from this process, and from its nodes and commands."""
+    """Hide the user's git and zenmesh settings from this process and its nodes and commands."""
     before = dict(os.environ)
     for name in before:
         if name.startswith(("GIT_", "ZENMESH_", "PYTHONSAFEPATH")) and not name.startswith("ZENMESH_NO_"):
@@ -138,7 +138,7 @@ def until(holds: Callable[[], object], what: str) -> None:
     end = time.monotonic() + STEP_S
     while not holds():
         if time.monotonic() > end:
-            raise Unavailable(f"not within {STEP_S:.0f} s: {what} (pid {os.getpid()})")
+            raise Unavailable(f"timed out after {STEP_S:.0f} s waiting until {what} (pid {os.getpid()})")
         time.sleep(POLL_S)
 
 
@@ -154,7 +154,7 @@ def _output(swarm: Swarm, line: str, status: int) -> Iterator[str]:
         stderr=subprocess.STDOUT,
         errors="replace",
     ) as process:
-        assert process.stdout is not None, "it is a pipe"
+        assert process.stdout is not None, "stdout is a pipe"
         limit = threading.Timer(COMMAND_S, process.kill)
         try:
             limit.start()
@@ -166,4 +166,4 @@ def _output(swarm: Swarm, line: str, status: int) -> Iterator[str]:
             limit.cancel()
             process.kill()
     if process.returncode != status:
-        raise Unavailable("; ".join([f"`{line}` ended with exit status {process.returncode}", *lines[-5:]]))
+        raise Unavailable("; ".join([f"`{line}` exited with status {process.returncode}", *lines[-5:]]))

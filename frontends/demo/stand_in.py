@@ -1,7 +1,7 @@
-"""Plays the demo's coding agent where none can run. It makes the edits of `coder.py`, as an agent in JSON lines.
+"""A JSON-lines agent that makes the same edits as `coder.py`, for machines where coding agents cannot run.
 
-It may have no sandbox, and `demo --keep` leaves it lent. So it refuses all files but the demo's own, and it runs no
-command of a borrower.
+It may run without a sandbox, and `demo --keep` leaves it available to borrowers. So it rejects all files except the
+demo's own, and never runs a borrower's commands.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ _EDITS = (coder.ADD_PRICES, coder.KEEP_DISCOUNT, coder.TEST_EMPTY_LIST)
 def stand_in(task: Task) -> str:
     """Answer one of the demo's two requests."""
     if not is_demo_project(task.dir):
-        raise Failed("I am scripted, and work only on the files of `zenmesh demo`")
+        raise Failed("I follow a script, and only work on the files of `zenmesh demo`")
     if "failing test" in str(task.input):
         answer = _fix_total(task)
     elif "empty list" in str(task.input):
         _edit(task, *coder.TEST_EMPTY_LIST)
         answer = "I added the test."
     else:
-        raise Failed("I am scripted, and know only the requests of `zenmesh demo`")
+        raise Failed("I follow a script, and only understand the prompts of `zenmesh demo`")
     if not _check(task):
         raise Failed("the check failed")
-    if not (task.dir / ".git").exists():  # with --dir, only the files in `out` go back
+    if not (task.dir / ".git").exists():  # with --dir, only the files in `out` are returned
         shutil.copytree(task.dir, task.out, dirs_exist_ok=True)
     return answer
 
@@ -57,9 +57,9 @@ def _fix_total(task: Task) -> str:
         task.say(coder.WAITING, kind="tool")
         task.sleep(coder.WAIT_S)
     if not _check(task):
-        task.say("The check is red, because I dropped the discount.")
+        task.say("The check failed because I dropped the discount.")
         _edit(task, *coder.KEEP_DISCOUNT)
-    return "total() adds the prices, and takes off the discount."
+    return "total() now adds up the prices and applies the discount."
 
 
 def _edit(task: Task, name: str, old: str, new: str) -> None:

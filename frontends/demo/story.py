@@ -35,12 +35,12 @@ def run_demo(count: int, keep: bool, *, aloud: bool) -> dict[str, Any]:
         lending.play(story, swarms)
         until(lambda: _operational(swarms, count), "the killed node is back")
         until(lambda: _agree(swarms), "all members agree")
-        story.say("\nThat was the demo, and its nodes stop now. `zenmesh up` starts a node of your own.")
+        story.say("\nThe demo is finished, and its nodes are stopping. Run `zenmesh up` to start your own node.")
         return {"directory": str(directory) if keep else None, "steps": story.steps, "swarms": [*map(_row, swarms)]}
 
 
 def run_web_demo(count: int, keep: bool, *, aloud: bool, ready: Callable[[dict[str, Any]], None]) -> None:
-    """Keep the swarms at work, and serve two pages until a signal comes. `ready` gets the login links.
+    """Keep the swarms busy and serve two web UIs until a signal arrives. `ready` is called with the login links.
 
     The first swarm runs a plan. The second owns the service that the plan changes, and the user reviews the change.
     """
@@ -67,10 +67,12 @@ def run_web_demo(count: int, keep: bool, *, aloud: bool, ready: Callable[[dict[s
 
 
 def _prepare_plan(story: Story, swarms: list[Swarm]) -> bool:
-    """Make the three projects, and lend their agents. Return False if no coding agent can run here."""
+    """Create the three projects and lend their agents. Return False if coding agents cannot run here."""
     bob, alice, *others = swarms
     if lacks := missing():
-        with story.step(f"no coding agent can run here, so there is no plan and no review: {'; '.join(lacks)}"):
+        with story.step(
+            f"coding agents cannot run on this machine, so the plan and review are skipped: {'; '.join(lacks)}"
+        ):
             return False
     (shop_of(bob) / f"{projects.PLAN}.toml").write_text(projects.PLAN_FILE)
     for name, files in projects.FILES.items():
@@ -80,7 +82,9 @@ def _prepare_plan(story: Story, swarms: list[Swarm]) -> bool:
         story.type(alice, f"zenmesh lend orders-dev --to bob {own} {SCRIPTED}", quiet=True)
         story.type((others or [alice])[0], f"zenmesh lend coder --to bob --count 2 {SCRIPTED}", quiet=True)
         wanted = {"orders-dev", "coder"}
-        until(lambda: wanted <= {row["type"] for row in bob.ask("agents").get("offers", ())}, "they are offered")
+        until(
+            lambda: wanted <= {row["type"] for row in bob.ask("agents").get("offers", ())}, "the agents are offered"
+        )
     return True
 
 
@@ -120,8 +124,8 @@ def _at_once(work: Callable[[Swarm], object], swarms: list[Swarm]) -> None:
 
 def _share(story: Story, swarms: list[Swarm]) -> None:
     bob, last = swarms[0], swarms[-1]
-    with story.step(f"the nodes find each other. {last.name} had only bob's ticket"):
-        until(lambda: len(last.ask("status").get("peers", ())) >= min(len(swarms) - 1, 2), "the nodes are linked")
+    with story.step(f"the nodes discover each other, although {last.name} started with only bob's ticket"):
+        until(lambda: len(last.ask("status").get("peers", ())) >= min(len(swarms) - 1, 2), "the nodes are connected")
         story.type(last, "zenmesh peers")
     with story.step(f"bob shares an entry, and {last.name} reads it from another node"):
         story.type(bob, """zenmesh memory put goal '"fix the cart"'""", quiet=True)
@@ -131,11 +135,13 @@ def _share(story: Story, swarms: list[Swarm]) -> None:
 
 def _decide(story: Story, swarms: list[Swarm]) -> None:
     bob = swarms[0]
-    with story.step("the swarms decide a proposal: a newcomer without a ticket may join if they vote for it"):
+    with story.step("the swarms decide on a proposal: allow new members without a ticket to join by vote"):
         until(lambda: all(map(_has_vote, swarms)), "every queen has a vote")
         change = """--action set_parameter --details '{"name": "admission", "value": "vote"}'"""
         story.type(bob, f"zenmesh propose FEDERATION_POLICY {change} --deadline 10m", quiet=True)
-        until(lambda: all(swarm.ask("proposals").get("proposals") for swarm in swarms), "all have the proposal")
+        until(
+            lambda: all(swarm.ask("proposals").get("proposals") for swarm in swarms), "all members have the proposal"
+        )
         proposal = bob.call("proposals")["proposals"][0]["proposal"]
         for swarm in swarms[:2]:
             story.type(swarm, f"zenmesh vote {proposal[:8]} approve", quiet=True)

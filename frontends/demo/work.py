@@ -1,4 +1,4 @@
-"""Keeps the swarms of `demo --web` at work, so that the page has tasks, moves, memory and votes to show."""
+"""Generates activity for `demo --web`, so that the web UI has tasks, migrations, memory and votes to show."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from zenmesh.common import launch
 from zenmesh.errors import ZenmeshError
 
 PROMPTS = {"formatter": "Use double quotes in {}", "reviewer": "Find long functions in {}"}
-PACKAGES = ("json", "http", "ctypes", "wsgiref", "urllib", "dbm", "logging")  # of Python's library
-_MOVE_EVERY = 12  # turns of the loop between two agent moves
-_MAX_OPEN = 3  # the most unfinished tasks of the first swarm; each other swarm has at most one
+PACKAGES = ("json", "http", "ctypes", "wsgiref", "urllib", "dbm", "logging")  # from Python's standard library
+_MOVE_EVERY = 12  # loop iterations between agent migrations
+_MAX_OPEN = 3  # limit on the first swarm's unfinished tasks; each other swarm has at most one
 
 
 def lend(swarms: list[Swarm]) -> None:
-    """Give the swarms their agents, before they start. The first has too few for its work, so it borrows."""
+    """Configure the swarms' agents before they start. The first has too few for its work, so it borrows."""
     for index, swarm in enumerate(swarms):
         for kind in PROMPTS if index else ["reviewer"]:
             swarm.lend(kind, launch.command("frontends.demo.editor", kind))
@@ -59,7 +59,7 @@ def _submit(swarm: Swarm, most: int, directory: Path) -> None:
 
 
 def _move(swarms: list[Swarm]) -> None:
-    """Move the agent of the first swarm's newest running task."""
+    """Migrate the agent of the first swarm's newest running task."""
     for task in swarms[0].ask("task/list", state="RUNNING", limit=1).get("tasks", ()):
         for swarm in swarms:
             if swarm.name == task["swarm"]:
@@ -67,7 +67,7 @@ def _move(swarms: list[Swarm]) -> None:
 
 
 def _propose(swarm: Swarm) -> None:
-    """Open a proposal that waits for the user's vote on the page."""
+    """Open a proposal for the user to vote on in the web UI."""
     details = {"name": "admission", "value": "vote"}
     made = swarm.call(
         "propose", subject="FEDERATION_POLICY", action="set_parameter", details=details, deadline_s=86_400
