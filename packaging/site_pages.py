@@ -1,6 +1,6 @@
-"""Hooks for MkDocs. The site has the paths of the repository, so the same links work in both.
+"""MkDocs hooks. The site mirrors the repository's paths, so the same relative links work in both.
 
-It holds the README and all that links lead to from there. MkDocs itself reports a link without a target.
+The site contains the README and every file that is reachable from it through links. MkDocs reports broken links.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ LINK = re.compile(r"(?<=\]\()(?!\w+:|/)[^)#\s]+")
 
 
 def targets(page: str, text: str) -> list[str]:
-    """Return the paths in the repository that the links in a page's text lead to."""
+    """Return the repository paths that a page's text links to."""
     return [posixpath.normpath(posixpath.join(posixpath.dirname(page), link)) for link in LINK.findall(text)]
 
 
@@ -30,17 +30,22 @@ def listing(folder: Path) -> str:
 
 
 def anchor(heading: str, separator: str) -> str:
-    """Return a heading's anchor, as GitHub makes it."""
+    """Return a heading's anchor, as GitHub generates it."""
     return re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", separator)
 
 
+def navigation(text: str, level: int) -> list[object]:
+    """Return the pages that a part of the index links to, followed by a submenu for each heading of this level."""
+    own, *sections = text.split(f"\n{'#' * level} ")
+    pages = dict.fromkeys(name for name in targets(INDEX, own) if name.endswith(".md"))
+    return [*pages, *({section.partition("\n")[0]: navigation(section, level + 1)} for section in sections)]
+
+
 def on_config(config: MkDocsConfig) -> None:
-    """Choose the anchors, and take the navigation from the sections of the manual's index."""
+    """Use GitHub's anchors, and build the navigation from the headings of the manual's index."""
     config.mdx_configs["toc"] = {"slugify": anchor}
-    config.nav = [{"Home": "README.md"}, {"Index": INDEX}]
-    for section in (ROOT / INDEX).read_text(encoding="utf-8").split("\n## ")[1:]:
-        pages = [name for name in targets(INDEX, section) if name.endswith(".md")]
-        config.nav.append({section.partition("\n")[0]: list(dict.fromkeys(pages))})
+    index = (ROOT / INDEX).read_text(encoding="utf-8")
+    config.nav = [{"Home": "README.md"}, {"Index": INDEX}, *navigation(index[index.index("\n## ") :], 2)]
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
@@ -61,7 +66,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
 
 
 def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
-    """Lead each link to a folder to that folder's page."""
+    """Rewrite links to folders so that they point to the generated listing pages."""
     here = (ROOT / page.file.src_uri).parent
     return LINK.sub(lambda link: f"{link[0].rstrip('/')}.md" if (here / link[0]).is_dir() else link[0], markdown)
 
