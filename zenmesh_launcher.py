@@ -1,9 +1,10 @@
-"""Starts the command `zenmesh`, and each process that runs one of zenmesh's modules.
+"""Launches the `zenmesh` command, and every process that runs one of zenmesh's modules.
 
     python -P -m zenmesh_launcher MODULE ARGUMENTS...
 
-A user's project may have a `bootstrap.py` or a `mesh/` too, in the current directory or on $PYTHONPATH. Nothing hides
-this module, since it lies beside zenmesh's packages under a name of its own. It first imports only built-in modules.
+A user's project may have its own `bootstrap.py` or `mesh/`, in the current directory or on $PYTHONPATH, which would
+shadow zenmesh's packages. This module is installed next to them under a unique name, so it cannot be shadowed. It
+initially imports only built-in modules.
 """
 
 import os
@@ -11,7 +12,7 @@ import sys
 
 
 def prefer_own_packages() -> None:
-    """Search $PYTHONPATH last. It may still add a library, but it cannot replace one. Agents get it unchanged."""
+    """Search $PYTHONPATH last, so that it can add libraries but not replace them. Agents receive it unchanged."""
     root = os.path.dirname(os.path.abspath(__file__))
     named = os.environ.get("PYTHONPATH")
     foreign = {os.path.abspath(path) for path in named.split(os.pathsep)} - {root} if named else set()

@@ -1,4 +1,4 @@
-"""Old functions that have no successor with the same arguments. `zenmesh._renamed` maps old names to them."""
+"""Legacy functions that have no replacement with the same signature. `zenmesh._renamed` maps old names to them."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Operations:
 
 
 class User(Protocol):
-    """The old callbacks that told `Tasks` about changes of leases. The node now calls them through notices."""
+    """The legacy callbacks that notified `Tasks` of lease changes. The node now calls them through notices."""
 
     def may_begin(self, now: Instant, out: Outbox) -> None: ...
     def granted(self, loan: BorrowedLease, want: Requirements, now: Instant, out: Outbox) -> None: ...
@@ -66,12 +66,12 @@ class User(Protocol):
 
 def may_have_agents(world: World, host: Host) -> bool:
     """Return True if the host has agents, or may borrow some."""
-    assert host.process is not None, "it runs"
+    assert host.process is not None, "the host is running"
     policy = host.process.node.context.chain.standing.policy_of(host.home.swarm)
     return host.name in world.scenario.agents or policy.max_agents != 0
 
 
-# Each of these returns the field of `zenmesh status` that has its name.
+# Each function returns the `zenmesh status` field of the same name.
 
 
 def work(node: Node) -> dict[str, int]:
@@ -106,7 +106,7 @@ def consensus(context: Context, deciding: ReplicaDriver, handover: Wait | None) 
 
 
 def warnings(context: Context) -> list[str]:
-    """Return the warnings of `status` about old rules, forks and clocks. None of them depends on the time."""
+    """Return the `status` warnings about old rules, forks and clocks. None of them depends on the current time."""
     chain, now = context.chain, context.started
     rules = [old_rules(context)] if chain.governed and not chain.standing.bounds_invitations else []
     return [*rules, *Handshake(context).warnings(now), *Clock(context).warnings(now)]

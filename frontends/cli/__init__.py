@@ -1,1 +1,1 @@
-"""The command line. `main` lists the commands; each folder holds one section of `--help`."""
+"""The command-line interface. `main` lists the commands, and each subpackage contains a group of related ones."""

@@ -1,7 +1,7 @@
-"""Helpers by which commands reach a home and its node, and print their results.
+"""Helpers that commands use to open a home, connect to its node, and print results.
 
-Reading a home needs no node. Requests to the node use its control socket; heavy modules are imported only when a
-command needs them, so that the command line answers at once.
+Reading a home does not require a running node. Requests to the node use its control socket. Heavy modules are
+imported only when a command needs them, to keep startup fast.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ Result = Mapping[str, Any]
 
 
 class _HomeTransport(SocketTransport):
-    """Reaches the node of a checked home, and distinguishes a starting node from one that is not running."""
+    """Connects to the node of a validated home, and distinguishes a starting node from one that is not running."""
 
     def __init__(self, option: str | None) -> None:
         from bootstrap.home.format import check_format, locate
@@ -46,8 +46,10 @@ class _HomeTransport(SocketTransport):
             holder = holder_of(self._home)
             if holder is None:
                 raise
-            what = "its node is starting or stopping, or another command is using it"
-            raise NotRunning(f"process {holder} has {self._home} and does not answer: {what}", 2.0) from None
+            what = "the node is starting or stopping, or another command is using the home"
+            raise NotRunning(
+                f"{self._home} is locked by process {holder}, which is not responding: {what}", 2.0
+            ) from None
 
 
 def node_of(
@@ -58,9 +60,10 @@ def node_of(
     restricted: bool = False,
     on_warning: Callable[[Coded], None] | None = None,
 ) -> zenmesh.Client:
-    """Return the client of a home, a URL or a task's socket. Raises ConfigError and UsageError.
+    """Return a client for a home, a URL or a task's socket. Raises ConfigError and UsageError.
 
-    A `restricted` one follows the user's settings file. Without `on_warning`, warnings go to standard error.
+    A `restricted` client obeys the user's settings file. Without `on_warning`, warnings are printed to standard
+    error.
     """
     target = _HomeTransport(option) if is_home(option) and not credentials else option
     return zenmesh.connect(
@@ -77,37 +80,37 @@ def warn(text: str) -> None:
 
 
 def home_of(option: str | None) -> Home:
-    """Return the home that the command line names, after checking it. Raises ConfigError and UsageError."""
+    """Validate and return the home specified on the command line. Raises ConfigError and UsageError."""
     from bootstrap.home.home import Home
 
     return Home.open(Home.locate(option))
 
 
 def client_of(home: Home, timeout_s: float = TIMEOUT_S) -> zenmesh.Client:
-    """Return a client of a home that is already open."""
+    """Return a client for a home that is already open."""
     from bootstrap.home.socket_path import find_socket
 
     return zenmesh.Client(SocketTransport(lambda: find_socket(home.path), timeout_s))
 
 
 def client_to(option: str | None) -> zenmesh.Client:
-    """Return a client of a local home, for operations that other hosts may not send. Raises like `home_of`."""
+    """Return a client for a local home, for operations that are not allowed remotely. Raises like `home_of`."""
     return zenmesh.Client(_HomeTransport(option), on_warning=warn)
 
 
 def ask(option: str | None, operation: str, fields: Mapping[str, object] | None = None) -> dict[str, Any]:
-    """Send an operation to the node of a home on this host. Commands that also work through a URL use `node_of`.
+    """Send an operation to the node of a local home. Commands that also accept a URL use `node_of`.
 
     Raises:
-        NotRunning: no node serves this home.
+        NotRunning: no node is running for this home.
         ConfigError: the directory is not a home.
-        ZenmeshError: the node refused the operation.
+        ZenmeshError: the node rejected the operation.
     """
     return client_to(option).call(operation, fields)
 
 
 def hand_over(result: Result, as_json: bool, show: Callable[[Result], None]) -> None:
-    """Print a command's result: one JSON object for programs, or `show` for people."""
+    """Print a command's result, either as one JSON object or, with `show`, in human-readable form."""
     if as_json:
         print_json(result)
     else:
@@ -115,18 +118,19 @@ def hand_over(result: Result, as_json: bool, show: Callable[[Result], None]) -> 
 
 
 def write_new(path: Path, text: str) -> None:
-    """Write a file that the user named. Raises UsageError if it exists."""
+    """Create a file at a user-specified path. Raises UsageError if it already exists."""
     try:
         with path.open("x", encoding="utf-8") as file:
             file.write(text)
     except FileExistsError:
-        raise UsageError(f"{path} is there already: name another file") from None
+        raise UsageError(f"{path} already exists: choose another file name") from None
 
 
 def typed_text(text: str) -> str:
-    """Return a text argument; `-` reads standard input.
+    """Return a text argument, or the contents of standard input if it is `-`.
 
-    Raises UsageError if that is not text, or is empty, as after a failure of the program before the pipe.
+    Raises UsageError if standard input is not text or is empty, for example because an earlier command in the
+    pipeline failed.
     """
     if text != "-":
         return text
@@ -134,14 +138,14 @@ def typed_text(text: str) -> str:
     try:
         given = sys.stdin.read() if piped is None else saved_text(piped.read())
     except UnicodeError as error:
-        raise UsageError(f"standard input is not text ({error})") from None
+        raise UsageError(f"standard input is not valid text ({error})") from None
     if not given.strip():
-        raise UsageError("nothing came on standard input")
+        raise UsageError("standard input is empty")
     return given
 
 
 def print_json(value: object) -> None:
-    """Print one line of JSON. Control characters, and those that the terminal's encoding lacks, are escaped."""
+    """Print one line of JSON, escaping control characters and those that the terminal's encoding cannot represent."""
     encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
     print(dump_json(value, ascii_only=codecs.lookup(encoding).name != "utf-8"))
 
@@ -153,7 +157,7 @@ def typed_ticket(text: str) -> str:
     if text != "-":
         return text
     if sys.stdin.isatty():
-        sys.stderr.write("Paste the ticket, and press Enter:\n")
+        sys.stderr.write("Paste the ticket and press Enter:\n")
     pasted = ""
     while len(pasted) <= MAX_PASTED and (line := sys.stdin.buffer.readline(MAX_PASTED + 1)):
         pasted += line.decode(errors="replace")

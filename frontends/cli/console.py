@@ -1,8 +1,8 @@
-"""Output for people: facts, tables and lines. Coloured and fitted to the window on a terminal, plain lines elsewhere.
+"""Human-readable output: key-value lists, tables and lines.
 
-Plain output has no wrapping, no cutting and no colour, so that a pipe gets whole addresses; for programs there is
-`--json`. Nothing that comes from outside is read as markup, and control characters of foreign names do not reach the
-terminal.
+On a terminal, output is coloured and fitted to the window. Elsewhere it is never wrapped, truncated or coloured, so
+that a pipe receives complete addresses. Programs should use `--json`. Untrusted text is never interpreted as markup,
+and its control characters never reach the terminal.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ __all__ = [
 ]
 
 _GAP = "  "
-_WORD = 12  # a column as narrow as this is not folded
+_WORD = 12  # columns up to this width are not wrapped
 
 
 def on_terminal() -> bool:
@@ -41,30 +41,30 @@ def on_terminal() -> bool:
 
 
 def can_ask() -> bool:
-    """Return True if a person can answer a question. A script is never asked."""
+    """Return True if the session is interactive. Scripts are never prompted."""
     return on_terminal() and sys.stdin.isatty()
 
 
 def agrees(question: str) -> bool:
-    """Ask a question whose default is no."""
+    """Ask a yes/no question that defaults to no."""
     print(f"{clean(question)} [y/N] ", end="", flush=True)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 def yes_or_no(question: str) -> bool:
-    """Ask a question that has no default, until it is answered. Raises UsageError if the input ends."""
+    """Repeat a yes/no question with no default until it is answered. Raises UsageError at end of input."""
     while True:
         print(f"{clean(question)} [y/n] ", end="", flush=True)
         line = sys.stdin.readline()
         if not line:
             print()
-            raise UsageError("no answer came, so nothing was changed")
+            raise UsageError("no answer was given, so nothing was changed")
         if (answer := line.strip().lower()) in ("y", "yes", "n", "no"):
             return answer.startswith("y")
 
 
 def rich_console() -> Console:
-    """Return a console of the library `rich`. The import is late, since most commands only print a line."""
+    """Return a `rich` console. It is imported lazily, since most commands print only a line."""
     from rich.console import Console
 
     return Console(highlight=False, markup=False, emoji=False)
@@ -85,7 +85,7 @@ def show_text(text: str) -> None:
 
 
 def facts(pairs: Mapping[str, object]) -> None:
-    """Print names and values. A list gets one line for each item, and None is left out."""
+    """Print aligned names and values. A list is printed one item per line, and None values are omitted."""
     shown = {name: value for name, value in pairs.items() if value is not None}
     width = max(map(len, shown), default=0)
     console = rich_console() if on_terminal() else None
@@ -102,8 +102,10 @@ def facts(pairs: Mapping[str, object]) -> None:
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
-    """Print a table; None is shown as a dash. To fit a terminal, columns first move closer, then long ones wrap. If
-    that would break every word, each row becomes a paragraph.
+    """Print a table, with None shown as a dash.
+
+    To fit the terminal, the padding is reduced first, and then long columns wrap. If that would split every word,
+    each row is printed as a paragraph instead.
     """
     cells = [["-" if cell is None else clean(cell) for cell in row] for row in rows]
     widths = [max(map(len, column)) for column in zip(columns, *cells, strict=True)]

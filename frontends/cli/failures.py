@@ -1,18 +1,18 @@
-"""Reports a failed command in one sentence (what happened, why, what to do) and an exit code, without a traceback.
+"""Reports a failed command with a one-line message (what failed, why, what to do) and an exit code, but no traceback.
 
 | exit | kind | |
 |---|---|---|
 | 1 | failed | the operation ran and failed |
-| 2 | usage | the command line, or a setting or file of the home, is wrong |
-| 3 | not_running | no node serves this home |
-| 4 | not_member | this home belongs to no federation |
+| 2 | usage | the command line, a setting or a file in the home is invalid |
+| 3 | not_running | no node is running for this home |
+| 4 | not_member | this home does not belong to a federation |
 | 5 | no_quorum | too few members are reachable |
-| 6 | rejected | the federation refused the operation |
-| 7 | storage | the disk failed, or stored data is damaged |
-| 8 | busy | a temporary obstacle: another process, or a network that is not up yet |
+| 6 | rejected | the federation rejected the operation |
+| 7 | storage | the disk failed, or stored data is corrupt |
+| 8 | busy | a temporary condition: another process, or a network that is not up yet |
 
-A person reads the sentence on standard error. With `--json` it is one object on standard output instead, so that a
-program that asked for JSON finds exactly one object there, whatever happens:
+The message is printed to standard error. With `--json`, one object is printed to standard output instead, so that a
+program that requested JSON always finds it there:
 
     {"error": {"kind": "not_running", "code": 3, "message": "…", "error_code": "not_running", "retry_after_s": null}}
 """
@@ -28,7 +28,7 @@ from zenmesh.codes import code_in
 
 
 def tell(complaint: Complaint, as_json: bool) -> int:
-    """Print the failure on the right stream, and return the exit code."""
+    """Print the failure to the appropriate stream, and return the exit code."""
     if as_json:
         error = {
             "kind": complaint.kind.name.lower(),

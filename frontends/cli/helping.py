@@ -1,4 +1,4 @@
-"""The layout of `--help`: commands in sections, options in groups, and sentences for the parser's notation."""
+"""The layout of `--help`: commands in sections, options in groups, and defaults and ranges written as sentences."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typer.core import TyperCommand, TyperGroup
 from frontends.cli.option_groups import OPTION_GROUPS
 from frontends.cli.values import validated_late
 
-Row = tuple[str, str]  # a name, and the text beside it
+Row = tuple[str, str]  # a name and its description
 
 # The commands of `zenmesh --help`: those that most people need.
 FIRST_SCREEN = {
@@ -29,10 +29,10 @@ SECTIONS = {
     "Run a node step by step": ("init", "ticket", "join", "run", "relay", "discover", "peers", "leave"),
     "Maintain and repair": ("service", "home", "backup", "renew", "recover", "takeover"),
 }
-_MORE = "`zenmesh help --all` lists all commands, and `zenmesh help COMMAND` explains one."
+_MORE = "Run `zenmesh help --all` to list all commands, or `zenmesh help COMMAND` for details on one."
 _ALL = "--all"
 _COMMON = frozenset({"--home", "--credentials", "--json", "--help"})  # listed after the options of the command
-_WIDEST_RANGE = 100  # a higher bound only guards against mistakes, and the error names it
+_WIDEST_RANGE = 100  # a higher bound only guards against mistakes, so it appears in the error but not in the help
 
 
 class Group(TyperGroup):
@@ -42,14 +42,16 @@ class Group(TyperGroup):
         return validated_late(super().get_params(ctx))
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Accept --all beside a request for help, and nowhere else."""
+        """Accept --all only together with a help option."""
         if any({*args} == {_ALL, name} for name in ctx.help_option_names):
             ctx.meta[_ALL] = True
             args = ["--help"]
         return super().parse_args(ctx, args)
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
-        """At the top level, list the commands in sections: the first screen, or all with the options."""
+        """At the top level, list commands in sections: the most common ones, or with --all, every command and
+        option.
+        """
         if ctx.parent is not None:
             super().format_options(ctx, formatter)
             return
@@ -68,16 +70,16 @@ class Group(TyperGroup):
 
 
 class Command(TyperCommand):
-    """A command whose arguments are shown by their names alone."""
+    """A command whose usage line shows its arguments by name only."""
 
     def get_params(self, ctx: Any) -> list[Any]:
         return validated_late(super().get_params(ctx))
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        """Refuse a second --type. The parser would keep the last, and the work would go to the wrong agent."""
+        """Reject a repeated --type. The parser would keep the last one, sending the work to the wrong agent."""
         given = self.make_parser(ctx).parse_args(args=list(args))[2]
         if sum("--type" in one.opts and not one.multiple for one in given) > 1 and not ctx.resilient_parsing:
-            ctx.fail("--type is given more than once, and takes one type")
+            ctx.fail("--type cannot be used more than once")
         return super().parse_args(ctx, args)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:

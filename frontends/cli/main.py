@@ -1,11 +1,10 @@
-"""The command `zenmesh`: the table of commands, and the one place where a failure becomes an exit code.
+"""The `zenmesh` command: the command table, and the single place where failures are converted to exit codes.
 
-A command is a function; adding one is a row of `COMMANDS`. Only the command that was asked for is imported and built;
-what it needs it imports when it runs, and only the node itself imports libp2p, so that the command line answers at
-once.
+Each command is a function with a row in `COMMANDS`. To keep startup fast, only the requested command is imported and
+built, it imports its dependencies when it runs, and only the node itself imports libp2p.
 
-A group is a noun, and its verbs mean the same in each group: `list` shows all, `show` shows one, `cancel` ends
-running work, and `rm` deletes. A command that changes another swarm's membership is under `federation`.
+Groups are nouns, and verbs mean the same in every group: `list` shows all items, `show` shows one, `cancel` stops
+running work, and `rm` deletes. Commands that change another swarm's membership are under `federation`.
 """
 
 from __future__ import annotations
@@ -28,8 +27,8 @@ from frontends.text import complaints
 from wire.errors import FailureKind
 
 NAME = "zenmesh"
-COMPLETE = "_ZENMESH_COMPLETE"  # set by shells that ask for completions
-INTERRUPTED = 130  # as shells count it: 128 + SIGINT
+COMPLETE = "_ZENMESH_COMPLETE"  # set by the shell when it requests completions
+INTERRUPTED = 130  # the shell convention: 128 + SIGINT
 
 
 class _Commands(Mapping[str, Callable[..., int | None]]):
@@ -179,7 +178,7 @@ COMMANDS = _Commands(
     }
 )
 
-# Commands of earlier releases, with their names of today. They work, and no help shows them.
+# Command names from earlier releases, mapped to their current names. They still work, but are hidden from help.
 FORMER_NAMES = {
     "expel": "federation expel",
     "reinstate": "federation reinstate",
@@ -190,34 +189,39 @@ FORMER_NAMES = {
 }
 
 GROUPS = {
-    "access": "Let programs on other hosts use this node.",
-    "hive": "Connect a Hive Mind of claude-flow or ruflo.",
-    "lent": "See what runs on your agents; cancel, block or update.",
-    "review": "Decide on changes that others ask for in your project.",
-    "migration": "List, show and cancel moves of agents.",
-    "task": "Submit tasks, follow them, and get their results.",
+    "access": "Manage access to this node for programs on other hosts.",
+    "hive": "Connect a claude-flow or ruflo Hive Mind.",
+    "lent": "Monitor and manage the agents that you lend.",
+    "review": "Review changes that others request in your project.",
+    "migration": "List, inspect and cancel agent migrations.",
+    "task": "Submit tasks, follow them, and fetch their results.",
     "conversation": "List, read, export, dismiss and delete your conversations.",
-    "pr": "See what your pull request needs, and have it fixed.",
-    "plan": "Run steps that need each other, across projects.",
-    "project": "Propose a project's set-up and check, and try them.",
-    "federation": "Found a federation; admit, demote and expel swarms.",
-    "ticket": "List your unused tickets, or revoke one.",
-    "backup": "Manage the nodes that take over if this one fails.",
-    "service": "Keep the node running without a terminal.",
-    "takeover": "Replace the lost creator of an old federation.",
-    "memory": "Read and write the memory that the swarms share.",
-    "home": "Export this node's files, or restore them.",
-    "chaos": "Test a federation under faults, and replay the failures. It runs simulated or live.",
+    "pr": "Show and fix what is blocking your pull request.",
+    "plan": "Run plans of dependent steps across projects.",
+    "project": "Generate and test a project's setup and check commands.",
+    "federation": "Create a federation, and admit, demote or expel swarms.",
+    "ticket": "List or revoke your unused tickets.",
+    "backup": "Manage the backup nodes that take over if this one fails.",
+    "service": "Run the node as a background service.",
+    "takeover": "Take over an old federation whose creator is lost.",
+    "memory": "Read and write the federation's shared memory.",
+    "home": "Export or restore this node's data directory.",
+    "chaos": (
+        "Test a federation with fault injection. Runs are simulated or use real nodes, and failures can be replayed."
+    ),
 }
 
-_HELP = "Let your teams' AI agents work for each other across projects, without a server."
+_HELP = (
+    "zenmesh is a peer-to-peer mesh of AI agent swarms over libp2p, with no coordinator. Swarms form a federation to"
+    " share agents, tasks and memory, and to vote on proposals."
+)
 _HELP_OPTIONS = {"help_option_names": ["--help", "-h"]}
 _NEGATIVE_NUMBERS = {"ignore_unknown_options": True}  # in `memory put KEY -5`, -5 is a value
 _TAKE_NUMBERS = ("memory put", "memory add", "memory discard", "memory incr")
 
 
 def build(paths: Iterable[str] = COMMANDS) -> typer.Typer:
-    """Build the command line, with only the commands of `paths`."""
+    """Build the CLI with only the commands in `paths`."""
     root = _typer(_HELP, add_completion=paths is COMMANDS)
     root.callback()(_no_command)  # without a callback, Typer would treat a single command as the program
     groups: dict[str, typer.Typer] = {}
@@ -236,18 +240,18 @@ def build(paths: Iterable[str] = COMMANDS) -> typer.Typer:
 
 
 def _no_command() -> None:
-    """Do nothing: there are no options before the command's name."""
+    """Do nothing. No options are accepted before the command name."""
 
 
 def _asked(given: Sequence[str]) -> str | None:
-    """Return the command that the arguments name, or None if the parser needs all commands, as for help."""
+    """Return the command that the arguments select, or None if the parser needs all commands, as it does for help."""
     if COMPLETE in os.environ:
         return None
     return next((path for path in (" ".join(given[:2]), *given[:1]) if path in COMMANDS), None)
 
 
 def renamed(given: Sequence[str]) -> list[str]:
-    """Return the arguments, with a former name of a command replaced by its name of today."""
+    """Return the arguments, with a former command name replaced by the current one."""
     for former, name in FORMER_NAMES.items():
         words = former.split()
         if list(given[: len(words)]) == words:
@@ -261,12 +265,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
     refused: OSError | None = None
     try:
         code = _run(list(sys.argv[1:] if arguments is None else arguments))
-    except OSError as error:  # not even the failure could be written
+    except OSError as error:  # even the error message could not be written
         code, refused = int(FailureKind.FAILED), error
     refused = write_out() or refused
     if refused is None:
         return code
-    if not isinstance(refused, BrokenPipeError):  # a closed pipe, as after `head`, is no error
+    if not isinstance(refused, BrokenPipeError):  # a closed pipe, as with `head`, is not reported
         sys.stderr.write(f"zenmesh: standard output: {refused.strerror}\n")
     return code or int(FailureKind.FAILED)
 
@@ -283,7 +287,7 @@ def _run(given: list[str]) -> int:
         code = _parser(_asked(given))(given or ["--help"], prog_name=NAME, standalone_mode=False)
     except (KeyboardInterrupt, typer.Abort):
         return INTERRUPTED
-    except SystemExit as ended:  # shell completion has answered, or the output pipe is closed
+    except SystemExit as ended:  # shell completion has finished, or the output pipe is closed
         return ended.code if isinstance(ended.code, int) else 1
     except TyperException as error:
         return failures.tell(misuse_of(error), as_json="--json" in given)

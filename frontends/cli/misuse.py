@@ -10,7 +10,7 @@ from frontends.text.complaints import Complaint
 from wire.errors import FailureKind
 
 _OF_COMMANDS = ("--home", "--json")  # users may wrongly put these before the command, as other programs allow
-# The validator's phrases, and ours. It puts the first before the messages of our own checks.
+# Rewordings of the validator's messages. The first removes the prefix that it adds to our own errors.
 _PHRASES = {
     r"^Value error, ": "",
     r"^Input should be a valid integer.*": "must be a whole number",
@@ -24,7 +24,8 @@ _PHRASES = {
 def misuse_of(error: TyperException) -> Complaint:
     context = getattr(error, "ctx", None)
     path = "zenmesh" if context is None else context.command_path
-    command = path.removeprefix("zenmesh").strip()  # empty at the top level: the report names the program
+    # Empty at the top level, where the error prefix already names the program.
+    command = path.removeprefix("zenmesh").strip()
     what = _sentence(error, command).rstrip(".")
     advice = f"{path} --help" if command else "zenmesh help --all"
     see = " See" if what.endswith("?") else "; see"
@@ -35,7 +36,7 @@ def _sentence(error: TyperException, command: str) -> str:
     if hasattr(error, "possibilities"):
         option = getattr(error, "option_name", "")
         if not command and option in _OF_COMMANDS:
-            return f"{option} goes after the command, as in `zenmesh status {option}`"
+            return f"{option} must come after the command, as in `zenmesh status {option}`"
         hint = f", did you mean {' or '.join(error.possibilities)}?" if error.possibilities else ""
         return f"{command} has no option {option}{hint}" if command else f"no such option {option}{hint}"
     parameter = getattr(error, "param", None)
@@ -46,4 +47,4 @@ def _sentence(error: TyperException, command: str) -> str:
     reason = error.message
     for theirs, ours in _PHRASES.items():
         reason = re.sub(theirs, ours, reason)
-    return f"{command}: {name}: {reason}" if reason else f"{command} needs {name}"
+    return f"{command}: {name}: {reason}" if reason else f"{command} requires {name}"

@@ -1,8 +1,8 @@
-"""The node's process: `zenmesh run` execs it after parsing its options.
+"""The node's process, which `zenmesh run` execs after parsing its options.
 
-Parsing a command line loads 10 MB of modules that a node never uses. So `run` replaces itself by a fresh interpreter
-that imports only what a node needs. For the shell, a service manager and `kill` it is one process, with the same id,
-streams and exit code.
+Parsing a command line loads 10 MB of modules that a node never uses, so `run` replaces itself with a fresh
+interpreter that imports only what a node needs. To the shell, a service manager or `kill`, it remains one process
+with the same PID, streams and exit code.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ from frontends.text import complaints
 from wire.errors import FailureKind, ZenmeshError
 from zenmesh.common import launch, own_files
 
-INTERRUPTED = 130  # as shells count it: 128 + SIGINT
+INTERRUPTED = 130  # the shell convention: 128 + SIGINT
 CRASH = "crash.txt"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Order:
-    """The options of the node's process. With `log_format` None, standard output is left to the start screen."""
+    """The options of the node's process. If `log_format` is None, the start screen uses standard output."""
 
     home: str
     options: RunOptions
@@ -41,8 +41,9 @@ class Order:
 
 
 def become_node(order: Order) -> NoReturn:
-    """Replace this process by the node."""
-    order_text = json.dumps(msgspec.to_builtins(order, enc_hook=str))  # msgspec's JSON refuses non-UTF-8 paths
+    """Replace this process with the node."""
+    # msgspec's JSON encoder rejects non-UTF-8 paths.
+    order_text = json.dumps(msgspec.to_builtins(order, enc_hook=str))
     sys.stdout.flush()
     os.execv(sys.executable, launch.command("frontends.cli.start", "node_process", order_text))
 
@@ -73,10 +74,10 @@ def _crashed(error: Exception, home: Path) -> complaints.Complaint:
     happened = "".join(traceback.format_exception(error))
     try:
         file.write_text(happened, errors="backslashreplace")
-        where = f"the traceback is in {file}: keep that file"
+        where = f"keep the traceback in {file}"
     except OSError as refused:  # a full disk may be the original cause
         sys.stderr.write(happened)
-        where = f"the traceback is above ({file} cannot be written: {refused.strerror}): keep it"
+        where = f"keep the traceback above (failed to write {file}: {refused.strerror})"
     return complaints.Complaint(kind=FailureKind.FAILED, message=complaints.unforeseen(error, where))
 
 
@@ -90,10 +91,10 @@ def _run(order: Order) -> None:
     from mesh.runtime.allocator import one_arena
     from mesh.runtime.loop import Halted
 
-    one_arena()  # the start screen has the first thread
+    one_arena()  # before the start screen creates the first thread
     home = Home.open(Path(order.home))
     with StartScreen.fitting(home, as_json=order.as_json, log_format=order.log_format) as screen:
         try:
             run_daemon(home, replace(order.options, quiet=screen.replaces_log))
         except Halted as error:
-            raise ZenmeshError(f"the node stopped itself: {error}") from error
+            raise ZenmeshError(f"the node halted: {error}") from error

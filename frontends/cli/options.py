@@ -1,4 +1,4 @@
-"""The options that many commands share, and the parsing of durations."""
+"""Options shared by many commands, and duration parsing."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from wire.errors import UsageError
 
 
 def _note_unused_url(context: typer.Context, home: str | None) -> str | None:
-    """Warn that this command ignores $ZENMESH_URL, which other commands follow."""
+    """Warn that this command, unlike others, ignores $ZENMESH_URL."""
     if not home and os.environ.get("ZENMESH_URL") and not context.resilient_parsing:
-        print("zenmesh: this command acts on the home on this host, not on $ZENMESH_URL", file=sys.stderr)
+        print("zenmesh: this command acts on the local home and ignores $ZENMESH_URL", file=sys.stderr)
     return home
 
 
@@ -24,7 +24,7 @@ HomeOption = Annotated[
     typer.Option(
         "--home",
         metavar="DIR",
-        help="The home of the node: $ZENMESH_HOME, else ~/.zenmesh.",
+        help="The node's data directory. Default: $ZENMESH_HOME or ~/.zenmesh.",
         show_default=False,
         callback=_note_unused_url,
     ),
@@ -35,28 +35,35 @@ NodeOption = Annotated[
         "--home",
         "--url",
         metavar="DIR|URL",
-        help="The node's home, or the URL of its `zenmesh web`: $ZENMESH_URL, $ZENMESH_HOME, else ~/.zenmesh.",
+        help=(
+            "The node's data directory, or the URL of its `zenmesh web`. Default: $ZENMESH_URL, $ZENMESH_HOME or"
+            " ~/.zenmesh."
+        ),
         show_default=False,
     ),
 ]
 CredentialsOption = Annotated[
     str | None,
     typer.Option(
-        "--credentials", metavar="FILE", help="For --url, from `zenmesh access grant`: else $ZENMESH_CREDENTIALS."
+        "--credentials",
+        metavar="FILE",
+        help="The credentials file for --url, from `zenmesh access grant`. Default: $ZENMESH_CREDENTIALS.",
     ),
 ]
 MapPortOption = Annotated[
     bool | None,
-    typer.Option("--map-port/--no-map-port", help="Ask the router to forward the port, by NAT-PMP or UPnP."),
+    typer.Option("--map-port/--no-map-port", help="Ask the router to forward the port, using NAT-PMP or UPnP."),
 ]
-JsonOption = Annotated[bool, typer.Option("--json", help="Print one JSON object, also on failure.")]
+JsonOption = Annotated[bool, typer.Option("--json", help="Print the result, or any error, as JSON.")]
 WaitOption = Annotated[
-    bool, typer.Option("--wait", help="Return once it is decided: exit 0 if it was approved, 6 if it was not.")
+    bool, typer.Option("--wait", help="Wait for the decision. Exit with 0 if the proposal was approved, or 6 if not.")
 ]
 DeadlineOption = Annotated[
     str | None,
     typer.Option(
-        "--deadline", metavar="DURATION", help="How long people can vote: 6d, or 60s with --wait. 7d at most."
+        "--deadline",
+        metavar="DURATION",
+        help="How long voting stays open, up to 7d. Default: 6d, or 60s with --wait.",
     ),
 ]
 
@@ -68,7 +75,7 @@ def duration(text: str) -> float:
     """Parse a duration such as 90s, 24h or 7d into seconds. Raises ValueError."""
     found = _DURATION.fullmatch(text.strip())
     if found is None:
-        raise ValueError("not a duration: write a number with its unit (ms, s, m, h, d), such as 90s or 24h")
+        raise ValueError("invalid duration: expected a number and a unit (ms, s, m, h, d), such as 90s or 24h")
     return float(found[1]) * _SECONDS[found[2]]
 
 
@@ -79,5 +86,5 @@ def between(option: str, text: str, low: str, high: str) -> float:
     except ValueError as error:
         raise UsageError(f"{option} {text}: {error}") from None
     if not duration(low) <= seconds <= duration(high):
-        raise UsageError(f"{option} {text}: out of range: give a value from {low} to {high}")
+        raise UsageError(f"{option} {text}: out of range: must be between {low} and {high}")
     return seconds

@@ -1,7 +1,7 @@
 """Loads and runs a command or a node, without a traceback on Ctrl-C.
 
-While modules load, which is most of a command's time, Ctrl-C ends the process like any other program. Afterwards the
-command handles it.
+While modules are loading, which is most of a command's run time, Ctrl-C terminates the process with the default
+signal handler. After that, the command handles it.
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ from importlib import import_module
 
 from zenmesh_launcher import prefer_own_packages
 
-_WRONG_USAGE = 2  # the exit code for a wrong option or setting
-_YOUNG_OBJECTS = 50_000  # between two collections: a command lists every file of a repository, and keeps the list
+_WRONG_USAGE = 2  # the exit code for an invalid option or setting
+# Allocations between collections; a command may list every file in a repository and keep the list.
+_YOUNG_OBJECTS = 50_000
 
 
 def start(module: str, *arguments: str) -> int:
@@ -23,8 +24,8 @@ def start(module: str, *arguments: str) -> int:
     handler = signal.getsignal(signal.SIGINT)
     plain = signal.SIG_IGN if handler is signal.SIG_IGN else signal.SIG_DFL  # background jobs ignore SIGINT
     signal.signal(signal.SIGINT, plain)
-    gc.disable()  # loading makes little garbage
-    prefer_own_packages()  # services and scripts that earlier releases installed start here, without the launcher
+    gc.disable()  # importing creates little garbage
+    prefer_own_packages()  # services and scripts installed by earlier releases start here, bypassing the launcher
     run = import_module(f"frontends.cli.{module}").main
     if module == "main":  # not the node, which has its own settings
         gc.freeze()
@@ -33,9 +34,10 @@ def start(module: str, *arguments: str) -> int:
     signal.signal(signal.SIGINT, handler)
     code: int = run(*arguments)
     signal.signal(signal.SIGINT, plain)  # nothing is left to clean up
-    gc.freeze()  # or Python would search all objects for garbage before it exits
+    gc.freeze()  # skip the full garbage collection at exit
     if code == _WRONG_USAGE and os.environ.get("ZENMESH_LAUNCHD_PID") == str(os.getpid()):
-        return 0  # a wrong setting stays wrong, and only this code keeps launchd from restarting the node
+        # A restart cannot fix an invalid setting, and only exit code 0 stops launchd from restarting the node.
+        return 0
     return code
 
 

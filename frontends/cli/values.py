@@ -1,6 +1,6 @@
 """Skips Pydantic for options that need no validation: plain strings, defaults and missing values.
 
-typer hands every value to Pydantic, whose import takes longer than most commands.
+Typer passes every value to Pydantic, which takes longer to import than most commands take to run.
 """
 
 from __future__ import annotations

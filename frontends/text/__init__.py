@@ -1,1 +1,1 @@
-"""Text for people that both the commands and the chat show. Nothing here prints or asks."""
+"""Human-readable text shared by the CLI and the chat. Nothing here prints or prompts."""

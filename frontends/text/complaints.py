@@ -1,4 +1,4 @@
-"""Turns an error into one sentence and a kind of failure."""
+"""Converts an exception to a one-line message and a failure kind."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from zenmesh.codes import Coded
 from zenmesh.errors import StorageError, TaskFailed
 
 DEBUG = "ZENMESH_DEBUG"  # if set, an internal error is raised with its traceback
-KINDS: tuple[tuple[type[Exception], FailureKind], ...] = (  # the first row that fits
+KINDS: tuple[tuple[type[Exception], FailureKind], ...] = (  # the first matching row applies
     (NotMember, FailureKind.NOT_MEMBER),
     (Rejected, FailureKind.REJECTED),
     (UsageError, FailureKind.USAGE),
@@ -54,15 +54,15 @@ def complaint_of(error: Exception) -> Complaint:
             kind = next(kind for known, kind in KINDS if isinstance(error, known))
             return Complaint(kind=kind, message=error.coded_message, retry_after_s=error.retry_after_s)
         case FileNotFoundError(filename=None) if _cwd_is_removed():
-            return Complaint(kind=FailureKind.FAILED, message="this directory was removed: change into another one")
+            return Complaint(
+                kind=FailureKind.FAILED, message="the current directory no longer exists: change to another directory"
+            )
         case OSError(strerror=str(reason)):
             where = "" if error.filename is None else f"{error.filename}: "
             return Complaint(kind=FailureKind.FAILED, message=f"{where}{reason}")
     if os.environ.get(DEBUG):
         raise error
-    return Complaint(
-        kind=FailureKind.FAILED, message=unforeseen(error, f"set {DEBUG}=1 and run it again for a traceback")
-    )
+    return Complaint(kind=FailureKind.FAILED, message=unforeseen(error, f"rerun with {DEBUG}=1 to get a traceback"))
 
 
 def _cwd_is_removed() -> bool:
@@ -79,6 +79,6 @@ def is_foreseen(error: Exception) -> bool:
 
 
 def unforeseen(error: Exception, where: str) -> str:
-    """Return the sentence for an internal error; `where` tells how to see more."""
+    """Return the message for an internal error. `where` explains how to get the traceback."""
     what = f"{type(error).__name__}: {error}".strip(": ")
-    return f"an unexpected error ({what}); {where}, and report it"
+    return f"unexpected error ({what}); {where}, and report this as a bug"

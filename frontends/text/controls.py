@@ -9,7 +9,7 @@ _BIDI_CONTROLS = frozenset({"LRE", "RLE", "LRO", "RLO", "PDF", "LRI", "RLI", "FS
 
 
 def harmless(line: str) -> str:
-    """Replace the control characters of one line by question marks."""
+    """Replace the control characters in one line with question marks."""
     return line if line.isprintable() else "".join("?" if _is_control(one) else one for one in line)
 
 

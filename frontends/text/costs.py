@@ -13,7 +13,7 @@ def usd_text(usd: float | None) -> str | None:
 
 
 def usd_cell(cost: Mapping[str, Any] | None) -> str | None:
-    """Format a cost for a table. A plus sign says that some tokens have no price."""
+    """Format a cost for a table. A plus sign means that some tokens have no known price."""
     if not cost or cost["usd"] is None:
         return None
     return f"{usd_text(cost['usd'])}{'+' if cost['unpriced_tokens'] else ''}"
@@ -23,5 +23,5 @@ def cost_text(cost: Mapping[str, Any] | None) -> str | None:
     """Describe the estimated cost of a task, such as "about $0.12". Return None if it is unknown."""
     if not cost or cost["usd"] is None:
         return None
-    more = f", and {cost['unpriced_tokens']:,} tokens without a price" if cost["unpriced_tokens"] else ""
+    more = f", plus {cost['unpriced_tokens']:,} tokens with no known price" if cost["unpriced_tokens"] else ""
     return f"about {usd_text(cost['usd'])}{more}"

@@ -1,4 +1,4 @@
-"""Task events as lines for people: words, tool calls with the end of their output, diffs and to-do lists."""
+"""Formats task events for display: messages, tool calls with the end of their output, diffs and to-do lists."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ OUTPUT_LINES = 4
 FAILURE_LINES = 12
 DIFF_LINES = 24
 COMMAND_LINES = 6
-ANSWER_LINES = 24  # of another project
+ANSWER_LINES = 24  # for an answer from another project
 WIDTH = 240  # characters of one line of output or of a diff
-RUNNING_CALLS = 4  # the most running tool calls that are shown at once
-MAX_OPEN = 100  # open tool calls that are tracked; a lender might never end them
+RUNNING_CALLS = 4  # the maximum number of running tool calls shown at a time
+MAX_OPEN = 100  # the maximum number of open tool calls to track; a lender might never end them
 
 Row = tuple[tuple[str, str], ...]  # pieces of one line: text and style
 
-_AWAITED = {"setup": "the set-up", "model": "the model", "rate_limit": "a rate limit", "check": "the check"}
+_AWAITED = {"setup": "the setup", "model": "the model", "rate_limit": "a rate limit", "check": "the check"}
 _MARKS = {"pending": ("☐", "[ ]", ""), "in_progress": ("▸", "[>]", "bold"), "completed": ("✔", "[x]", "dim strike")}
 _PLANS = tuple(preset.dialect.plan_drafts for preset in PRESETS.values() if preset.dialect.plan_drafts)
 _SIGNS = {"+": "green", "-": "red", "@": "dim"}
@@ -45,9 +45,10 @@ class _Call:
 
 
 class EventView:
-    """Takes the events of one task in order, and returns the rows to print.
+    """Consumes one task's events in order, and returns the rows to print.
 
-    `styled` rows are for a terminal. With `live`, `running` returns a tool call until it ends; then it is printed.
+    `styled` rows are for a terminal. With `live`, a tool call is returned by `running` until it ends, and is printed
+    only then.
     """
 
     def __init__(self, *, styled: bool, live: bool = False) -> None:
@@ -75,18 +76,18 @@ class EventView:
         return rows
 
     def running(self) -> list[Row]:
-        """Return the rows that still change: running calls with their latest output, and thoughts."""
+        """Return the rows that are still changing: running calls with their latest output, and thoughts."""
         rows: list[Row] = []
         for call in list(self._calls.values())[-RUNNING_CALLS:]:
             rows += [(), (("● ", "dim"), (call.title, "bold")), *self._below(_output(call.output, OUTPUT_LINES))]
         return [*rows, *(((f"  {line}", "dim italic"),) for line in self._activity)]
 
     def status(self) -> list[str]:
-        """Return texts for the status line: what the task waits for, and what it has spent."""
+        """Return the parts of the status line: what the task is waiting for, and what it has spent."""
         return list(filter(None, (self.waits_for(), *self._cost)))
 
     def waits_for(self) -> str:
-        """Say what the task waits for, if anything."""
+        """Describe what the task is waiting for, if anything."""
         return next((f"waiting for {_AWAITED[what]}" for what in reversed(self._waits)), "")
 
     def _rows(self, event: TaskEvent) -> Iterator[Row]:
@@ -130,7 +131,7 @@ class EventView:
             case "restart":
                 yield from self.close()
                 yield from self._begin(event["seq"])
-                yield self._remark("notice", "the task goes on in another process")
+                yield self._remark("notice", "the task is continuing in another process")
 
     def _of_call(self, event: TaskEvent) -> Iterator[Row]:
         name, kind = event["call"], event["kind"]
@@ -160,7 +161,7 @@ class EventView:
         elif failed or lines or self._live:
             yield from self._head(name, call, "red" if failed else "green")
         if failed and (status or self._styled):
-            lines = [line for line in lines if line[0] != f"Exit code {status}"]  # some agents say it too
+            lines = [line for line in lines if line[0] != f"Exit code {status}"]  # some agents also print this
             lines.append((f"exit status {status}" if status else "failed", "red"))
         yield from self._below(lines)
 
@@ -172,20 +173,22 @@ class EventView:
             yield from ((("  ", ""), line) for line in question_lines(event))
             return
         if (approved := event.get("approved")) is not None:
-            lines = ["The plan is approved." if approved else "The plan is rejected.", *lines]
+            lines = ["The plan was approved." if approved else "The plan was rejected.", *lines]
         if lines:
             yield from self._begin(event["seq"])
             yield from ((("> " if self._styled else f"[{kind}] ", "cyan"), (line, "cyan")) for line in lines)
 
     def _asked(self, event: TaskEvent) -> Iterator[Row]:
-        """Show all of a question, since it has left for another team, and the beginning of its answer."""
+        """Show a question to another project in full, since it was sent to another team, and the start of its
+        answer.
+        """
         lines = event["text"].splitlines()
         yield from self._begin(event["seq"])
         yield self._title("project", asked_title(event), "red" if event["state"] == "failed" else "magenta")
         for line in lines if event["state"] == "asked" else _first(lines, ANSWER_LINES):
             yield ("  │ " if self._styled else "  | ", "dim"), (line, "")
         if event["state"] != "asked" and len(lines) > ANSWER_LINES:
-            yield self._remark("project", f"`zenmesh task wait {event['id'][:8]}` shows all of it")
+            yield self._remark("project", f"run `zenmesh task wait {event['id'][:8]}` to see the full answer")
 
     def _todos(self, event: TaskEvent) -> Iterator[Row]:
         items = [(_MARKS[item["status"]], item["text"]) for item in event["items"]]
@@ -249,7 +252,7 @@ class LastWords:
 
 
 def asked_title(event: TaskEvent) -> str:
-    """Return the line above a question to another project, or above its answer, with the commit and the cost."""
+    """Return the heading for a question to another project, or for its answer, with the commit and the cost."""
     project, tokens = event["project"], event["input_tokens"] + event["output_tokens"]
     if event["state"] == "asked":
         return f"Question to {project}"
@@ -258,7 +261,7 @@ def asked_title(event: TaskEvent) -> str:
         f"{tokens:,} tokens" if tokens else "",
         f"about {usd}" if (usd := usd_text(event["usd"])) else "",
     ]
-    title = f"Answer of {project}" if event["state"] == "answered" else f"No answer from {project}"
+    title = f"Answer from {project}" if event["state"] == "answered" else f"No answer from {project}"
     return f"{title} ({', '.join(filter(None, details))})" if any(details) else title
 
 
@@ -271,7 +274,7 @@ def is_note(event: TaskEvent) -> bool:
 def _output(event: TaskEvent | None, most: int) -> list[tuple[str, str]]:
     if event is None:
         return []
-    most += event["lines"] == most + 1  # show a single extra line instead of saying that one is hidden
+    most += event["lines"] == most + 1  # show a single extra line instead of a note that one is hidden
     lines = event["output"].split("\n")[-most:] if event["output"] else []
     hidden = event["lines"] - len(lines)
     count = f"… {counted(hidden, 'earlier line')}" if lines else counted(hidden, "line")

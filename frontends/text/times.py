@@ -1,4 +1,4 @@
-"""Formats durations and ages for people."""
+"""Formats durations and relative times for display."""
 
 from __future__ import annotations
 

@@ -13,10 +13,10 @@ _APPLIED = {True: "applied", False: "not applied", None: None}
 
 
 def last_turn_text(row: Mapping[str, Any]) -> str:
-    """Describe the last turn, such as "running", "asks you", "failed 3 h ago", or only "3 h ago" if it is done."""
+    """Describe the last turn, such as "running", "needs input", "failed 3 h ago", or "3 h ago" if it succeeded."""
     turn = row["last_turn"]
     if not turn["ended_ms"]:
-        return "asks you" if turn.get("question") else str(turn["state"]).lower()
+        return "needs input" if turn.get("question") else str(turn["state"]).lower()
     when = ago(row["updated_ms"])
     return when if turn["state"] == "DONE" else f"{turn['state'].lower()} {when}"
 
@@ -45,40 +45,43 @@ def size_text(review: Mapping[str, Any]) -> str:
 
 
 def review_text(task: Mapping[str, Any]) -> str | None:
-    """Return a sentence on the state of a task's review, or None if it has no review."""
+    """Describe the state of a task's review, or return None if it has no review."""
     if not (review := task.get("review")):
         return None
     owner = task["swarm"]
     return {
-        "accepted": f"{owner} has accepted the change, as the branch {review['branch']}",
-        "rejected": f"{owner} has rejected the change",
-        "sent_back": f"{owner} has sent the change back",
-        "expired": f"{owner} has not reviewed the change in time",
-        "replaced": "a later turn has replaced the change",
-    }.get(review["state"], f"the change waits for the review of {owner}")
+        "accepted": f"{owner} accepted the change as branch {review['branch']}",
+        "rejected": f"{owner} rejected the change",
+        "sent_back": f"{owner} sent the change back for more work",
+        "expired": f"{owner} did not review the change in time",
+        "replaced": "a later turn replaced the change",
+    }.get(review["state"], f"the change is awaiting review by {owner}")
 
 
 def review_lines(task: Mapping[str, Any]) -> list[str] | None:
-    """Return the review's state, the owner's comment and warnings. The comment is quoted: it imitates no state."""
+    """Return the review's state, the owner's comment and warnings.
+
+    The comment is quoted so it cannot spoof a state.
+    """
     if (text := review_text(task)) is None:
         return None
     review = task["review"]
     if review["state"] == "waiting":
         left_s = max(0, review["expires_ms"] / 1000 - time.time())
-        text += f" for up to {duration_text(left_s)}: {size_text(review)}"
+        text += f" (expires in {duration_text(left_s)}): {size_text(review)}"
     words = (review["comment"] or "").expandtabs().strip().splitlines()
     warnings = (f"warning: {' '.join(warning.split())}" for warning in review.get("warnings", ()))
     return [text, *(f"  | {line}".rstrip() for line in words), *filter(None, [review.get("note")]), *warnings]
 
 
 def answered_text(task: Mapping[str, Any]) -> str:
-    """Say who has answered a question, and about which commit."""
+    """Describe who answered a question, and about which commit."""
     about = f" about commit {commit_text(commit)}" if (commit := task.get("commit")) else ""
-    return f"{task['swarm']} has answered{about}"
+    return f"{task['swarm']} answered{about}"
 
 
 def commit_text(commit: str) -> str:
-    """Shorten the commit of a project."""
+    """Abbreviate a project's commit hash."""
     return commit[:8] + " with uncommitted changes" * commit.endswith("-dirty")
 
 
@@ -88,14 +91,14 @@ def request_lines(turn: Mapping[str, Any]) -> list[str]:
     if lines := review_lines(turn):
         return [f"{head}: {lines[0]}", *lines[1:]]
     if not turn["ended_ms"]:
-        text = f"{head} {'goes on as' if turn['continues'] else 'is'} task {short}"
+        text = f"{head} {'continues as' if turn['continues'] else 'is'} task {short}"
         return [": ".join(filter(None, (text, turn["reason"])))]
     if turn["state"] == "DONE":
-        return [f"{head} has led to no change: `zenmesh task wait {short}` shows the answer"]
+        return [f"{head} resulted in no change: run `zenmesh task wait {short}` to see the response"]
     why = " ".join(str(turn["error"]).split())
-    return [f"{head} has failed: {why}" if turn["state"] == "FAILED" else f"{head} is cancelled"]
+    return [f"{head} failed: {why}" if turn["state"] == "FAILED" else f"{head} was cancelled"]
 
 
 def has_decision(turn: Mapping[str, Any]) -> bool:
-    """Return True if the owner of a project has judged the change of this turn."""
+    """Return True if the project's owner has accepted, rejected or sent back this turn's change."""
     return (turn.get("review") or {}).get("state") in ("accepted", "rejected", "sent_back")

@@ -1,1 +1,1 @@
-"""Commands under "Get started" in `--help`."""
+"""Commands for getting started: `up`, `down`, `demo`, `chat` and `web`."""

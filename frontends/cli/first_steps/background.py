@@ -1,4 +1,4 @@
-"""`up --background` and `down`: a node that needs no terminal of its own."""
+"""`up --background` and `down`: start and stop a node that runs without a terminal."""
 
 from __future__ import annotations
 
@@ -24,16 +24,19 @@ _LOOK_S = 0.1
 def down(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """Stop the node. Its conversations and tasks are kept.
 
-    A service starts again at your next login, unless you run `zenmesh service uninstall`.
+    If the node is installed as a service, it starts again at your next login unless you run
+    `zenmesh service uninstall`.
     """
     check_format(path := locate(home).resolve())
     stopped = background.stop(path)
-    told = "Your node has stopped. `zenmesh up` starts it again." if stopped else "Your node does not run."
+    told = "Stopped your node. Run `zenmesh up` to start it again." if stopped else "Your node is not running."
     hand_over({"home": str(path), "stopped": stopped}, as_json, lambda _: say(told))
 
 
 def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -> Result:
-    """Save the given options, start the node, wait for the answer to a join, and return the node's status."""
+    """Save the given options, start the node, wait for the outcome of a pending join, and return the node's
+    status.
+    """
     from frontends.cli.node.start_screen import READY, follow, refusal
 
     save_options(home, {name: value for name, value in options.items() if value is not None})
@@ -42,23 +45,23 @@ def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -
     node = follow(lambda: client_of(home).call("status"), lambda _: None, until_ready=joins)
     if (reason := refusal(node)) is not None:
         background.stop(home.path)
-        raise Rejected(f"the federation refused: {reason}")
+        raise Rejected(f"the federation rejected the join request: {reason}")
     if joins and node["lifecycle"] != READY:
-        warn(f"the node goes on trying to join ({node['lifecycle_reason']}): see `zenmesh status`")
+        warn(f"the node is still trying to join ({node['lifecycle_reason']}): see `zenmesh status`")
     elif joins and not as_json:
         say(f"Joined the federation {node['federation_name']}.")
-    show_running(home, node, "Your node runs in the background. `zenmesh down` stops it.", as_json)
+    show_running(home, node, "Your node is running in the background. Run `zenmesh down` to stop it.", as_json)
     return node
 
 
 def show_running(home: Home, status: Result, told: str, as_json: bool) -> None:
-    """Print the result of an `up` that has no start screen, because its node is another process."""
+    """Print the result of `up` when the node runs in another process, so that there is no start screen."""
     result = {name: status[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
     hand_over({"home": str(home.path), **result}, as_json, lambda _: say(told))
 
 
 def _start(home: Home) -> Result:
-    """Start the node, unless another command just has, and wait until it answers. A service has its saved keys."""
+    """Start the node unless it is already starting, and wait until it responds. A service uses its saved keys."""
     process, log, deadline = None, home.path / background.LOG, time.monotonic() + START_S
     if holder_of(home.path) is None:
         if (service := service_of(home.path)).file.exists():
@@ -70,6 +73,6 @@ def _start(home: Home) -> Result:
             return client_of(home).call("status")
         if process is not None and process.poll() is not None and holder_of(home.path) is None:
             last = log.read_text(errors="replace").strip().rpartition("\n")[2]
-            raise ZenmeshError(f"the node did not start: {last.removeprefix('zenmesh: ')}")
+            raise ZenmeshError(f"the node failed to start: {last.removeprefix('zenmesh: ')}")
         time.sleep(_LOOK_S)
-    raise ZenmeshError(f"the node does not answer: see {log if process else '`zenmesh doctor`'}")
+    raise ZenmeshError(f"the node is not responding: see {log if process else '`zenmesh doctor`'}")

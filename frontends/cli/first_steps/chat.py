@@ -1,4 +1,4 @@
-"""`chat`: talk to a coding agent about this repository."""
+"""`zenmesh chat`: chat with a coding agent about the current repository."""
 
 from __future__ import annotations
 
@@ -30,23 +30,31 @@ if TYPE_CHECKING:
     from zenmesh import Conversation
     from zenmesh.conversation.opening import Wishes
 
-PIPE_S = 3.0  # the wait for piped input, if the command line has a prompt too
+PIPE_S = 3.0  # how long to wait for piped input if the command line also has a prompt
 
 
 @shared.with_task_options
 def chat(
     words: Annotated[
-        list[str] | None, typer.Argument(metavar="TEXT", help="The first prompt. With --resume, an id comes first.")
+        list[str] | None,
+        typer.Argument(
+            metavar="TEXT", help="The first prompt. With --resume, it may be preceded by a conversation ID."
+        ),
     ] = None,
-    last: Annotated[bool, typer.Option("--continue", "-c", help="Continue this branch's last conversation.")] = False,
-    resume: Annotated[bool, typer.Option("--resume", "-r", help="Pick a conversation, or give its id.")] = False,
-    print_: Annotated[bool, typer.Option("--print", "-p", help="Print the answer to TEXT, and exit.")] = False,
+    last: Annotated[
+        bool, typer.Option("--continue", "-c", help="Continue the latest conversation on this branch.")
+    ] = False,
+    resume: Annotated[
+        bool, typer.Option("--resume", "-r", help="Resume a conversation, by ID or from a list.")
+    ] = False,
+    print_: Annotated[bool, typer.Option("--print", "-p", help="Print the response to TEXT and exit.")] = False,
     type_: Annotated[
-        str | None, typer.Option("--type", metavar="TYPE", help="The kind of agent, if several are on offer.")
+        str | None, typer.Option("--type", metavar="TYPE", help="Use this agent type, if several are available.")
     ] = None,
     to: shared.ToOption = None,
     repo: Annotated[
-        str | None, typer.Option("--repo", metavar="DIR", help="Send this directory. Default: this whole repository.")
+        str | None,
+        typer.Option("--repo", metavar="DIR", help="Send this directory. Default: the whole current repository."),
     ] = None,
     plan: shared.PlanOption = False,
     model: shared.ModelOption = None,
@@ -58,29 +66,33 @@ def chat(
     setup: shared.SetupOption = None,
     check: shared.CheckOption = None,
     max_usd: shared.MaxUsdOption = None,
-    apply: Annotated[bool, typer.Option("--apply", help="With -p: merge the changes into your files.")] = False,
+    apply: Annotated[bool, typer.Option("--apply", help="Merge the changes into your files. Requires -p.")] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     no_settings: NoSettingsOption = False,
     from_: Annotated[
         str | None,
-        typer.Option("--from", metavar="AGENT[:ID]", help=f"Go on from a local {listed(MOVABLE)} conversation."),
+        typer.Option(
+            "--from", metavar="AGENT[:ID]", help=f"Import and continue a local {listed(MOVABLE)} conversation."
+        ),
     ] = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be sent.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="List what would be sent, without sending it.")] = False,
     *,
     options: TaskOptions,
     project: shared.ProjectOption = None,
 ) -> int:
-    """Talk to a coding agent about this repository."""
+    """Chat with a coding agent about this repository."""
     from zenmesh.conversation.opening import Wishes
 
     if last and resume:
-        raise UsageError("--continue and --resume exclude each other")
+        raise UsageError("--continue cannot be used with --resume")
     if from_ is not None and (last or resume):
-        raise UsageError("--from begins a new conversation, so it takes neither --continue nor --resume")
+        raise UsageError("--from starts a new conversation, so it cannot be used with --continue or --resume")
     if dry_run and as_json:
-        raise UsageError("--dry-run prints no JSON here: `zenmesh task submit --dry-run --json` does")
+        raise UsageError(
+            "--dry-run cannot be used with --json here: use `zenmesh task submit --dry-run --json` instead"
+        )
     words = list(words or ())
     id_ = "last" if last else words.pop(0) if resume and words and re.fullmatch("[0-9a-f]{4,32}", words[0]) else None
     options |= TaskOptions(
@@ -110,7 +122,9 @@ def chat(
     directory = directory_of(repo, needed=not (last or resume or only_words))
     is_interactive = sys.stdin.isatty() and sys.stdout.isatty() and not (print_ or as_json)
     if resume and id_ is None and (dry_run or not is_interactive):
-        raise UsageError("--resume needs an id here: see `zenmesh conversation list`")
+        raise UsageError(
+            "--resume requires a conversation ID in non-interactive mode: see `zenmesh conversation list`"
+        )
     if is_interactive and not dry_run:
         from frontends.cli.first_steps.first_chat import offer_agent, offer_node
 
@@ -122,7 +136,7 @@ def chat(
         if not only_words:
             offer_personal(settings, lambda: connect().status())
     options["checks"] = "always" if check and not is_interactive else "changes"  # a script relies on the exit code
-    if to:  # it passes the blocks of this moment, and no later one
+    if to:  # --to overrides the blocks that exist now, but not later ones
         options["despite_block"] = connect().status().get("blocked", [])
     wishes = Wishes(directory, type_, options, plan, files, only_words, settings, start_in=_start_in(directory))
     text = " ".join(words)
@@ -155,9 +169,9 @@ def chat(
 
 def _check_terminal(*, apply: bool) -> None:
     if apply:
-        raise UsageError("--apply needs -p; in the chat, /apply takes the changes")
+        raise UsageError("--apply requires -p. In an interactive chat, use /apply to apply the changes")
     if os.environ.get("TERM") in ("dumb", "unknown"):
-        raise UsageError("this terminal cannot move its cursor: use `zenmesh chat -p TEXT`")
+        raise UsageError("this terminal does not support cursor movement: use `zenmesh chat -p TEXT` instead")
 
 
 def _takes_only_words(home: str | None, credentials: str | None, type_: str, to: Sequence[str]) -> bool:
@@ -169,24 +183,26 @@ def _takes_only_words(home: str | None, credentials: str | None, type_: str, to:
 
 
 def directory_of(repo: str | None, *, needed: bool) -> Path:
-    """Return `repo` if given, else the top of the current git repository. A resumed conversation needs none."""
+    """Return `repo` if given, else the root of the current git repository. A resumed conversation needs neither."""
     from zenmesh.files import DirectoryError
     from zenmesh.files.git import git
 
     if repo == "":
-        raise UsageError("the name of the directory is empty; the current directory is '.'")
+        raise UsageError("the directory name is empty: use '.' for the current directory")
     named = Path(repo or ".").expanduser()
     try:
         top = git.top_of(named)
     except DirectoryError as error:
         if needed or repo:
-            raise UsageError(f"{error}. The chat works on a git repository: go to one, or run `git init`") from None
+            raise UsageError(
+                f"{error}. The chat requires a git repository: change to one, or run `git init`"
+            ) from None
         top = named
     return (named if repo else top).resolve()
 
 
 def _start_in(directory: Path) -> str:
-    """Return the path from `directory` down to the current one, or nothing."""
+    """Return the current directory relative to `directory`, or "" if there is no usable relative path."""
     with suppress(OSError, ValueError):
         path = "/".join(Path.cwd().relative_to(directory).parts)
         return path if path.isprintable() and len(path) <= 256 else ""
@@ -211,20 +227,20 @@ def _with_piped(text: str) -> str:
     if not (stat.S_ISFIFO(mode) or stat.S_ISREG(mode)):
         return text
     if not select.select([sys.stdin], [], [], PIPE_S)[0]:
-        warn(f"nothing came on standard input within {PIPE_S:g} s, so only the prompt is sent")
+        warn(f"no data arrived on standard input within {PIPE_S:g} s, so only the prompt is sent")
         return text
     return f"{text}\n\n{sys.stdin.buffer.read().decode(errors='replace')}".rstrip()
 
 
 def _send(node: Client, wishes: Wishes, id_: str | None, typed: str) -> str:
-    """Send `typed` and the piped input as a turn, and return its id. Without any, return that of the last turn."""
+    """Send `typed` and any piped input as a turn, and return its ID. With no text, return the last turn's ID."""
     if typed.split() in (["/pr"], ["/pr", "fix"]):
-        raise UsageError("a script has commands for that: `zenmesh pr show` and `zenmesh pr fix`")
+        raise UsageError("/pr works only in an interactive chat: use `zenmesh pr show` or `zenmesh pr fix` instead")
     text = _with_piped(typed)
     if id_ is not None:
         conversation = wishes.resumed(node, id_)
     elif not text:
-        raise UsageError("the prompt is missing: `zenmesh chat -p TEXT`. The chat itself needs a terminal")
+        raise UsageError("no prompt given: run `zenmesh chat -p TEXT`. An interactive chat requires a terminal")
     else:
         conversation = begin(node, wishes)
     if text and not wishes.only_words:
@@ -235,23 +251,23 @@ def _send(node: Client, wishes: Wishes, id_: str | None, typed: str) -> str:
 
 
 def begin(node: Client, wishes: Wishes) -> Conversation:
-    """Return a new conversation with the only coding agent that fits. Nobody can be asked here."""
+    """Start a conversation with the only matching coding agent, without prompting the user."""
     from zenmesh.conversation.offers import coding_offers
 
     types = sorted({offer.type for offer in coding_offers(node, wishes.type, several(wishes.options.get("to")))})
     if len(types) > 1:
-        raise UsageError(f"several coding agents are on offer: add --type with one of {', '.join(types)}")
+        raise UsageError(f"several coding agents are available: specify --type with one of {', '.join(types)}")
     return wishes.new(node, types[0])
 
 
 def _name_what_stays(conversation: Conversation, wishes: Wishes, typed: str) -> None:
-    """Nobody can be asked here. So follow her earlier answers, and name the files that a chat would offer."""
+    """Without prompting, apply the user's earlier answers and warn about files that a chat would offer to send."""
     from zenmesh.conversation.mentions import include_instructions, missing_files
 
     if conversation.id is not None and conversation.info()["directory"] != str(wishes.directory):
         return
     for name in include_instructions(conversation, wishes.directory):
-        warn(f"git ignores {name}, so it stays here: --include sends it")
+        warn(f"{name} is ignored by git and is not sent: use --include to send it")
     for path in missing_files(conversation, wishes.directory, typed):
         if path.resolve() not in map(Path.resolve, wishes.attach):
-            warn(f"the agent does not get {path}: --attach sends it")
+            warn(f"{path} is not sent to the agent: use --attach to send it")

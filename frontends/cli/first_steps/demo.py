@@ -1,4 +1,4 @@
-"""`zenmesh demo`: shows a federation at work on this machine, with real nodes in real processes."""
+"""`zenmesh demo`: run an example federation on this machine, with each node in its own process."""
 
 from __future__ import annotations
 
@@ -13,12 +13,15 @@ from frontends.cli.options import JsonOption
 
 
 def demo(
-    swarms: Annotated[int, typer.Option("--swarms", min=2, max=16, metavar="N", help="How many swarms.")] = 3,
-    keep: Annotated[bool, typer.Option("--keep", help="Keep the homes, and leave the nodes running.")] = False,
-    web: Annotated[bool, typer.Option("--web", help="Watch a plan in a browser, and review its change.")] = False,
+    swarms: Annotated[int, typer.Option("--swarms", min=2, max=16, metavar="N", help="The number of swarms.")] = 3,
+    keep: Annotated[bool, typer.Option("--keep", help="Keep the homes and leave the nodes running.")] = False,
+    web: Annotated[bool, typer.Option("--web", help="Watch a plan in the web UI and review its change.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """See a failing test become a branch, on real nodes. It needs no API key."""
+    """Run a demo federation on this machine.
+
+    An agent fixes a failing test on a new branch. No API key is required.
+    """
     from frontends.demo.story import run_demo, run_web_demo
 
     def ready(result: Result) -> None:
@@ -28,7 +31,8 @@ def demo(
     if web:
         run_web_demo(swarms, keep, aloud=not as_json, ready=ready)
         return
-    for number in (signal.SIGTERM, signal.SIGHUP):  # the nodes have their own sessions, so the demo must stop them
+    # The nodes run in their own process sessions, so the demo must stop them.
+    for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) is signal.SIG_DFL:
             signal.signal(number, lambda number, _: sys.exit(128 + number))
     ended = run_demo(swarms, keep, aloud=not as_json)
@@ -38,9 +42,9 @@ def demo(
 
 def _show_links(result: Result) -> None:
     if "review_link" in result:
-        print("\nOpen both links. Each logs you in once.")
+        print("\nOpen both login links. Each can be used once.")
         print(f"  As bob, watch the plan under Plans:       {result['link']}")
-        print(f"  As alice, decide on it under Reviews:     {result['review_link']}")
+        print(f"  As alice, review it under Reviews:        {result['review_link']}")
     else:
-        print(f"\nOpen this link. It logs you in once: {result['link']}")
-    print("Ctrl-C ends the demo.")
+        print(f"\nOpen this one-time login link: {result['link']}")
+    print("Press Ctrl-C to stop the demo.")

@@ -1,6 +1,6 @@
-"""Offers on a terminal what a chat lacks: a node, an agent, a key, and a pool for the user alone.
+"""Interactive setup of whatever a first chat is missing: a node, an agent, an API key and a private pool.
 
-It only asks. The steps are those of `up --background` and `lend --install`.
+This module only prompts. The steps themselves are those of `up --background` and `lend --install`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _AGENTS = tuple(name for name, preset in PRESETS.items() if not preset.needs_mod
 
 
 def offer_node(option: str | None) -> None:
-    """Offer to start the node of a home, unless it runs."""
+    """Offer to start the home's node if it is not running."""
     with suppress(NotRunning, ConfigError):
         ask(option, "status")
         return
@@ -35,14 +35,17 @@ def offer_node(option: str | None) -> None:
 
     is_new = not ((home := locate(option)) / FILE).exists()
     if is_new:
-        say("A chat needs your node. It keeps your conversations, and listens for teammates whom you let in.")
-        say("If you have a teammate's ticket, say no, and run `zenmesh up --background --join -`.")
+        say(
+            "Chatting requires a running node. It stores your conversations and accepts connections from teammates"
+            " you admit."
+        )
+        say("If you have a ticket from a teammate, answer no and run `zenmesh up --background --join -`.")
     if holder_of(home) is not None or _agrees("Start your node in the background?"):
         up_for_chat(option, _other_port() if is_new else None)
 
 
 def offer_agent(option: str | None, type_: str | None) -> None:
-    """Offer a coding agent of her own to a user who has neither such an agent nor teammates. Raises ZenmeshError."""
+    """Offer to set up a local coding agent if the user has neither one nor any teammates. Raises ZenmeshError."""
     if len(ask(option, "status")["members"]) != 1:
         return
     own = [row for row in ask(option, "agents")["agents"] if row["type"] != CHECKER]
@@ -54,29 +57,30 @@ def offer_agent(option: str | None, type_: str | None) -> None:
 
     if (sandbox := find_sandbox()).problem:
         raise UsageError(
-            f"nobody lends you an agent, and your own needs a sandbox ({sandbox.problem}): {sandbox.remedy}"
+            f"no agent is available to borrow, and running your own requires a sandbox ({sandbox.problem}):"
+            f" {sandbox.remedy}"
         )
-    say("Nobody lends you a coding agent yet. One can run here, in a sandbox, with your API key.")
+    say("No coding agent is available yet. You can run one locally, in a sandbox, with your own API key.")
     apis, home = {name: APIS[next(iter(PRESETS[name].apis))] for name in _AGENTS}, home_of(option)
     name = _choose(max(apis, key=lambda one: (apis[one].key_variable in os.environ, bool(shutil.which(one)))))
     _fetch(name)
     url, key, file = _server(apis[name]), _key(apis[name]), home.path / f"{name}.key"
-    _require(f"Keep the key in {file}, and lend {name} to you alone, with the model at {url}?")
+    _require(f"Save the key in {file} and set up {name} for your own use only, with the model server at {url}?")
     _write_private(file, key)
-    say("Trying the agent in its sandbox. That spends no tokens.")
+    say("Testing the agent in its sandbox. This uses no tokens.")
     given = {"preset": name, "key_file": str(file), "model_url": url, "lend_to": [""]}
     try:
         _, lent = change_pool(home, type_ or "coder", given)
     except UsageError as error:
-        file.unlink()  # it may hold a login or an admin key
-        raise UsageError(f"{error}. The key is not kept, and `zenmesh chat` asks again") from None
+        file.unlink()  # it may contain a login token or an admin key
+        raise UsageError(f"{error}. The key was not saved: run `zenmesh chat` to try again") from None
     for warning in lent["warnings"]:
         warn(warning)
-    say(f"It is ready. `zenmesh lend {lent['type']} --add NAME` would share it with a teammate.")
+    say(f"The agent is ready. To share it with a teammate, run `zenmesh lend {lent['type']} --add NAME`.")
 
 
 def _other_port() -> list[str] | None:
-    """Return addresses with a free port, if the usual one is taken, as by another user of this machine."""
+    """Return listen addresses with a free port if the default port is in use, for example by another user."""
     from bootstrap.home.config import DEFAULT_LISTEN, DEFAULT_PORT
 
     with suppress(OSError), socket.create_server(("", DEFAULT_PORT)):
@@ -101,12 +105,12 @@ def _fetch(name: str) -> None:
     try:
         find_preset(preset := PRESETS[name])
     except UsageError:
-        _require(f"Fetch {preset.package} from npm, and Node.js from conda-forge if it needs one?")
+        _require(f"Download {preset.package} from npm, and Node.js from conda-forge if required?")
         install_agent(preset, say)
 
 
 def _server(api: Api) -> str:
-    """Return the server that her own agent asks. Her key may be for that one, and not for the vendor."""
+    """Return the server that the user's own agent is configured for. The key may belong to it, not to the vendor."""
     variable = next(name for name, value in api.environment.items() if value.startswith("$url"))
     return os.environ.get(variable) or api.url
 
@@ -115,7 +119,9 @@ def _key(api: Api) -> str:
     if (key := os.environ.get(api.key_variable, "").strip()) and _agrees(f"Use the key in ${api.key_variable}?"):
         return key
     with suppress(EOFError):
-        if key := getpass.getpass("Paste your API key. It is not shown, and a subscription does not work: ").strip():
+        if key := getpass.getpass(
+            "Paste your API key (input is hidden; a subscription login does not work): "
+        ).strip():
             return key
     raise _declined()
 
@@ -144,4 +150,6 @@ def _require(question: str) -> None:
 
 
 def _declined() -> UsageError:
-    return UsageError("no coding agent is on offer: `zenmesh chat` asks again, and `zenmesh lend` has all options")
+    return UsageError(
+        "no coding agent is available: run `zenmesh chat` to try again, or set one up with `zenmesh lend`"
+    )

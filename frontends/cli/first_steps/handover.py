@@ -1,4 +1,4 @@
-"""`chat --from`: shows what of a local conversation would leave, and lets the user decide."""
+"""`chat --from`: show which parts of a local conversation would be sent, and ask for confirmation."""
 
 from __future__ import annotations
 
@@ -20,30 +20,30 @@ from zenmesh.presets import MOVABLE, PRESETS, listed
 
 
 def prepared(source: str, wishes: Wishes) -> Outbound:
-    """Read the conversation that `--from` names, as AGENT or AGENT:ID."""
+    """Read the conversation that `--from` specifies as AGENT or AGENT:ID."""
     preset, colon, id_ = source.partition(":")
-    if colon and not id_:  # an unset variable must not send another conversation
-        raise UsageError(f"--from {source} lacks the id; `--from {preset}` takes the newest conversation")
+    if colon and not id_:  # an unset shell variable must not cause a different conversation to be sent
+        raise UsageError(f"--from {source}: the ID is missing. Use `--from {preset}` for the latest conversation")
     exclude, include = several(wishes.options.get("exclude")), several(wishes.options.get("include"))
     return prepare(preset, wishes.directory, id_, exclude, include)
 
 
 def show_all(outbound: Outbound) -> None:
-    """Print each message as it would leave, and then the summary."""
+    """Print each message as it would be sent, followed by the summary."""
     _show_messages(outbound)
     for line in _summary(outbound):
         say(line)
 
 
 def agreed(node: Client, outbound: Outbound, wishes: Wishes, *, asks: bool) -> bool:
-    """Say what will leave and to whom, and add it to `wishes`. Return False if the user declines."""
+    """Show what will be sent and to whom, and add it to `wishes`. Return False if the user declines."""
     offers = _offers(node, outbound, wishes)
     swarms = sorted({offer.swarm for offer in offers})
     receiver = f"{offers[0].type} at {' or '.join(swarms)}"
     for line in _summary(outbound):
         (say if asks else warn)(line)
     if not asks:
-        warn(f"These messages go to {receiver}. --dry-run prints them")
+        warn(f"Sending these messages to {receiver}. Use --dry-run to preview them")
     elif not _confirmed(outbound, receiver):
         say("Nothing was sent.")
         return False
@@ -52,17 +52,19 @@ def agreed(node: Client, outbound: Outbound, wishes: Wishes, *, asks: bool) -> b
 
 
 def _offers(node: Client, outbound: Outbound, wishes: Wishes) -> list[Offer]:
-    """Return the offers of one type and one preset. The local program's own preset comes first."""
+    """Return offers that share one type and preset, preferring the local program's own preset."""
     offered = coding_offers(node, wishes.type, several(wishes.options.get("to")))
     for preset in (outbound.program.preset, *MOVABLE):
         offers = [offer for offer in offered if offer.preset == preset and not offer.works_on]
         if len(types := sorted({offer.type for offer in offers})) > 1:
-            raise UsageError(f"several coding agents are on offer: add --type with one of {', '.join(types)}")
+            raise UsageError(f"several coding agents are available: specify --type with one of {', '.join(types)}")
         if offers:
             return offers
     others = ", ".join(sorted({offer.type for offer in offered}))
     titles = listed(PRESETS[name].title for name in MOVABLE)
-    raise Rejected(f"only {titles} on your own files can take a conversation over, and not: {others}")
+    raise Rejected(
+        f"importing a conversation requires a {titles} agent that works on your own files. Available types: {others}"
+    )
 
 
 def _confirmed(outbound: Outbound, receiver: str) -> bool:
@@ -79,17 +81,19 @@ def _summary(outbound: Outbound) -> Iterator[str]:
     when = ago(path.stat().st_mtime_ns // 1_000_000)
     yield f'{outbound.program.title}, conversation {id_}, {when}: "{first_prompt(messages)}"'
     size = counted(sum(len(text) for _, text in messages), "character")
-    yield f"Leaves: {counted(len(messages), 'message')} with {size}"
+    yield f"To be sent: {counted(len(messages), 'message')} with {size}"
     if any(role is Role.SUMMARY for role, _ in messages):
-        yield "Among them: the agent's summary of earlier messages, which may quote what it has read"
+        yield "This includes the agent's summary of earlier messages, which may quote files that it read"
     older = f", the {counted(outbound.older, 'oldest message')}" * bool(outbound.older)
-    yield f"Stays here: tool calls and results, images, instructions, settings, account data{older}"
+    yield f"Not sent: tool calls and results, images, instructions, settings, account data{older}"
     if kinds := Counter(kind for kind, _ in outbound.kept):
-        yield "Of your own records, these stay: " + ", ".join(f"{kind} ({kinds[kind]:,})" for kind in sorted(kinds))
+        yield "Your own entries that are not sent: " + ", ".join(
+            f"{kind} ({kinds[kind]:,})" for kind in sorted(kinds)
+        )
     masked = ", ".join(f"{label} ({counted(count, 'time')})" for label, count in sorted(outbound.masked.items()))
-    yield f"Masked: {masked or 'nothing, as no known secret was found'}"
+    yield f"Masked: {masked or 'nothing (no known secrets found)'}"
     if outbound.damaged:
-        yield f"Damaged: {counted(outbound.damaged, 'line')} of its file, so messages may be missing"
+        yield f"Corrupt: {counted(outbound.damaged, 'line')} of the transcript, so messages may be missing"
 
 
 def _show_messages(outbound: Outbound) -> None:
@@ -97,4 +101,4 @@ def _show_messages(outbound: Outbound) -> None:
         show_text("\n".join(f"> {line}" for line in text.splitlines()) if role is Role.USER else text)
         say("")
     for kind, line in outbound.kept:
-        say(f"Stays: {kind}{': ' * bool(line)}{shortened(line, 70)}")
+        say(f"Not sent: {kind}{': ' * bool(line)}{shortened(line, 70)}")

@@ -1,4 +1,4 @@
-"""`zenmesh up`: runs the missing steps of `init`, `federation create` or `join`, and `run`."""
+"""`zenmesh up`: run whichever of `init`, `federation create` or `join`, and `run` are still needed."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ if TYPE_CHECKING:
 
 Tell = Callable[[str], None]
 _KEEPS_OPTIONS = (
-    "a running node keeps its --bootstrap, --listen, --mdns, --map-port, --secret-file and --expect. To change them,"
-    " stop it and run this again. If it is a service, add --service instead"
+    "--bootstrap, --listen, --mdns, --map-port, --secret-file and --expect have no effect on a running node. To"
+    " change them, stop the node and run this command again. If it runs as a service, add --service instead"
 )
 _MAX_NAME = 40
 
@@ -48,62 +48,84 @@ _MAX_NAME = 40
 def up(
     join: Annotated[
         str | None,
-        typer.Option("--join", metavar="TICKET", help="Join with this ticket; - reads it from standard input."),
+        typer.Option(
+            "--join",
+            metavar="TICKET",
+            help="Join a federation with this ticket. Use - to read it from standard input.",
+        ),
     ] = None,
     swarm: Annotated[
-        str | None, typer.Option("--swarm", metavar="NAME", help="The name of a new swarm. Default: USER-HOST.")
+        str | None, typer.Option("--swarm", metavar="NAME", help="The name of the new swarm. Default: USER-HOST.")
     ] = None,
     project: Annotated[
-        str | None, typer.Option("--project", metavar="NAME", help="Its project. Default: this directory's name.")
+        str | None,
+        typer.Option(
+            "--project", metavar="NAME", help="The new swarm's project. Default: the current directory's name."
+        ),
     ] = None,
     federation: Annotated[
         str | None,
-        typer.Option("--federation", metavar="NAME", help="The name of a new federation. Default: the project."),
+        typer.Option(
+            "--federation", metavar="NAME", help="The name of the new federation. Default: the project name."
+        ),
     ] = None,
     listen: Annotated[
         list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen on this address. Repeatable.")
     ] = None,
-    mdns: Annotated[bool | None, typer.Option("--mdns/--no-mdns", help="Find others on this LAN.")] = None,
+    mdns: Annotated[
+        bool | None, typer.Option("--mdns/--no-mdns", help="Discover other nodes on the LAN with mDNS.")
+    ] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
     relay: Annotated[
         list[str] | None,
         typer.Option(
-            "--relay", metavar="ADDRESS", help="Use this relay from now on; - reads it from standard input."
+            "--relay",
+            metavar="ADDRESS",
+            help="Save and use this relay. Use - to read the address from standard input.",
         ),
     ] = None,
     map_port: MapPortOption = None,
     as_service: Annotated[
-        bool, typer.Option("--service", help="Run it as a service, and save these options in config.toml.")
+        bool, typer.Option("--service", help="Run the node as a service, and save these options in config.toml.")
     ] = False,
     bootstrap: Annotated[
         list[str] | None,
         typer.Option(
             "--bootstrap",
             metavar="MULTIADDR",
-            help="Dial this member, and at first ask it to join. With a secret: or a host. Repeatable.",
+            help=(
+                "Connect to this member. On the first start, ask to join its federation. With --secret-file,"
+                " HOST[:PORT] is also accepted. Repeatable."
+            ),
         ),
     ] = None,
     background: Annotated[
-        bool, typer.Option("--background", help="Run it until `zenmesh down`, and save these options.")
+        bool,
+        typer.Option(
+            "--background", help="Run the node in the background until `zenmesh down`, and save these options."
+        ),
     ] = False,
     secret_file: SecretOption = None,
     expect: ExpectOption = None,
 ) -> None:
-    """Set up what is missing, and run the node. The first time, it makes a home and founds or joins a federation.
+    """Start the node, setting it up first if necessary. The first run creates a home and creates or joins a
+    federation.
 
-    If it finds a federation on this LAN then, it offers to ask a member to let you in.
+    If the first run discovers a federation on the LAN, it offers to send a join request to one of its members.
     """
     from consensus.tickets import parse_ticket
     from frontends.cli.node.start_screen import follow
     from frontends.cli.node_process import Order, become_node
 
     if join is not None and secret_file is not None:
-        raise UsageError("--join and --secret-file are two ways to join: give only one")
+        raise UsageError("--join cannot be used with --secret-file")
     line = None if join is not None else line_of(locate(home), secret_file, expect, federation, bootstrap or ())
     if line is None and (join is not None or bootstrap) and federation is not None:
         option = "--bootstrap" if join is None else "--join"
-        raise UsageError(f"--federation names a new federation, and {option} enters an existing one: give only one")
+        raise UsageError(
+            f"--federation creates a new federation, so it cannot be used with {option}, which joins an existing one"
+        )
     members = list(line.bootstrap) if line else [member_address("--bootstrap", text) for text in bootstrap or ()]
     relays = typed_relays(relay or [])
     if as_service:
@@ -114,9 +136,12 @@ def up(
     git_variables.save(found.path, from_shell=True)
     if relays:
         keep_relays(found, relays)
-        tell(f"Saved the relay {', '.join(one.name for one in relays)}. Once it is connected, new tickets name it.")
+        tell(
+            f"Saved the relay {', '.join(one.name for one in relays)}. Once it is connected, new tickets will"
+            " include it."
+        )
     if line is not None:
-        pass  # the node founds or joins by itself
+        pass  # the node creates or joins the federation on its own
     elif ticket is not None:
         _join(found, ticket, next(iter(members), None), as_json)
     elif members:
@@ -133,8 +158,8 @@ def up(
         joining = status["role"] == "applicant" and status["pending_join"] is not None
         if relays or joining:
             status = follow(lambda: client_of(found).call("status"), tell, until_ready=joining)
-        show_running(found, status, f"{status['swarm']} is up already, as process {status['pid']}.", as_json)
-        if not (relays or joining):  # `follow` has told it
+        show_running(found, status, f"{status['swarm']} is already running (PID {status['pid']}).", as_json)
+        if not (relays or joining):  # `follow` has already printed it
             _tell_how_to_join(status, tell)
         for warning in other_version(status):
             warn(warning)
@@ -142,7 +167,10 @@ def up(
         if has_options or (line is not None and line.differs_from(found.config())):
             warn(_KEEPS_OPTIONS)
         elif secret_file is not None and "fleet" not in status and not joining:
-            warn("this node runs without a secret. To give it one, stop it with `zenmesh down`, and run this again")
+            warn(
+                "this node is running without a secret. To set one, stop it with `zenmesh down` and run this command"
+                " again"
+            )
         return
     if background:
         _tell_how_to_join(up_in_background(found, options, as_json), tell)
@@ -150,12 +178,12 @@ def up(
     if line is not None:
         run = RunOptions(listen=tuple(listen or ()), bootstrap=tuple(members), mdns=mdns, map_port=map_port)
         become_node(Order(home=str(found.path), options=line.added_to(run), log_format=None, as_json=as_json))
-    tell("In another terminal: `zenmesh invite` brings in a teammate, and `zenmesh web` shows the federation.")
+    tell("In another terminal, run `zenmesh invite` to add a teammate, or `zenmesh web` to open the web UI.")
     nodes.run(listen=listen, bootstrap=members, mdns=mdns, home=home, as_json=as_json, map_port=map_port)
 
 
 def up_for_chat(home: str | None, listen: list[str] | None) -> None:
-    """Do what `up --background` does, without the address for teammates."""
+    """Run the steps of `up --background`, without printing the join command for teammates."""
     found = _home(home, None, None, listen or [], None, say)
     git_variables.save(found.path, from_shell=True)
     _pair_or_found(found, None, listen, None, as_json=False)
@@ -163,9 +191,10 @@ def up_for_chat(home: str | None, listen: list[str] | None) -> None:
 
 
 def _pair_or_found(home: Home, name: str | None, listen: list[str] | None, mdns: bool | None, as_json: bool) -> None:
-    """Find or found a federation for a home that needs one.
+    """Join or create a federation if the home has none.
 
-    Without a `name`, the members in config.toml are asked, or else the one on this LAN that the user picks.
+    Without a `name`, send a join request to the members listed in config.toml, or else to the LAN member that the
+    user selects.
     """
     from bootstrap.identity.founding import found_federation, genesis_of
 
@@ -186,14 +215,16 @@ def _pair_or_found(home: Home, name: str | None, listen: list[str] | None, mdns:
     name = name or name_from(config.project, config.swarm)
     found_federation(home, name, "ticket", _now_ms())
     if not as_json:
-        say(f"Founded the federation {name}.")
+        say(f"Created the federation {name}.")
     tell_of_others = warn if as_json else say
     for line in pairing.other_federations(home, nearby):
         tell_of_others(line)
 
 
 def _configured_members(home: Home) -> list[str]:
-    """Return the members that `bootstrap` in config.toml names. A list that names this node too is the founder's."""
+    """Return the members listed under `bootstrap` in config.toml, or [] if this node is listed, making it the
+    founder.
+    """
     from bootstrap.home.keyfiles import NODE, read_key
     from bootstrap.home.multiaddrs import parse_typed
 
@@ -212,7 +243,7 @@ def _tell_how_to_join(status: Result, tell: Tell) -> None:
     from frontends.cli.node.start_screen import join_command
 
     if command := join_command(status):
-        tell(f"A teammate asks to join with: {command}")
+        tell(f"Teammates can request to join with: {command}")
 
 
 def name_from(text: str, fallback: str) -> str:
@@ -232,7 +263,7 @@ def _default_swarm() -> str:
 def _home(
     option: str | None, swarm: str | None, project: str | None, listen: list[str], mdns: bool | None, tell: Tell
 ) -> Home:
-    """Open the home, or make one. A new home saves `listen` and `mdns`, so a later start announces nothing more."""
+    """Open or create the home. A new home saves `listen` and `mdns`, so that a later start does not expose more."""
     from bootstrap.home.home import Home
     from bootstrap.identity.founding import found_home, rename_swarm
 
@@ -242,7 +273,7 @@ def _home(
         swarm = swarm or str(given.get("swarm") or _default_swarm())
         project = project or str(given.get("project") or name_from(Path.cwd().name, "default"))
         home = found_home(path, swarm, project, "lan", listen, mdns)
-        tell(f"Made the swarm {swarm}. Its keys are in {home.keys}: keep a copy of root.key in a safe place.")
+        tell(f"Created the swarm {swarm}. Its keys are in {home.keys}. Keep a copy of root.key in a safe place.")
         return home
     home = Home.open(path)
     config = home.config()
@@ -251,12 +282,12 @@ def _home(
         _check_same(home, "swarm", swarm, config.swarm)
     elif swarm is not None and swarm != config.swarm:
         rename_swarm(home, swarm)
-        tell(f"The swarm {config.swarm} is in no federation yet, and is called {swarm} now.")
+        tell(f"Renamed the swarm {config.swarm} to {swarm}, as it has not joined a federation yet.")
     return home
 
 
 def _look(home: Home, listen: list[str] | None, mdns: bool | None) -> list[Found]:
-    """Return the members on the LAN, if this home's node will be on the LAN."""
+    """Discover members on the LAN, unless this home's node has mDNS disabled or listens only on loopback."""
     from bootstrap.home.config import override
 
     config = override(home.config(), listen=tuple(listen) if listen else None, mdns=mdns)
@@ -264,7 +295,7 @@ def _look(home: Home, listen: list[str] | None, mdns: bool | None) -> list[Found
 
 
 def _join(home: Home, ticket: Ticket, member: str | None, as_json: bool) -> None:
-    """Join with the ticket. A swarm that may leave its present federation does so if the user agrees."""
+    """Join with the ticket. If the swarm is able to leave its current federation, ask the user to confirm that."""
     from bootstrap.identity.founding import genesis_of
     from frontends.cli.node.switching import offer_switch, standing_of, switch_refusal
 
@@ -279,9 +310,10 @@ def _join(home: Home, ticket: Ticket, member: str | None, as_json: bool) -> None
 
 
 def _join_at(home: Home, members: list[str], as_json: bool) -> None:
-    """Ask these members to join, unless that is under way.
+    """Send a join request to these members, unless one is already pending.
 
-    A person at the terminal compares the code first. Otherwise the node starts at once, and does the asking.
+    An interactive user first compares the pairing code. Otherwise the node starts immediately and sends the request
+    itself.
     """
     from bootstrap.identity.founding import genesis_of
     from bootstrap.identity.identity import load_intent
@@ -297,7 +329,7 @@ def _join_at(home: Home, members: list[str], as_json: bool) -> None:
 
 
 def _switch_or_dial(home: Home, federation: str, member: str, as_json: bool) -> None:
-    """Offer the switch to a swarm that may leave its federation."""
+    """Offer to switch federations if the swarm is able to leave its current one."""
     from frontends.cli.node.switching import offer_switch, standing_of
 
     leaving = None
@@ -307,8 +339,9 @@ def _switch_or_dial(home: Home, federation: str, member: str, as_json: bool) -> 
     if leaving is not None and offer_switch(home, leaving, member, say):
         return
     warn(
-        f"this home belongs to the federation {federation!r}, so --bootstrap only dials. If you are alone there,"
-        f" `zenmesh join --switch {member}{home_option(home.path)}` takes you to another"
+        f"this home already belongs to the federation {federation!r}, so --bootstrap only connects and does not"
+        f" join. If you are its only member, run `zenmesh join --switch {member}{home_option(home.path)}` to switch"
+        " federations"
     )
 
 
@@ -324,7 +357,9 @@ def _ask(home: Home, join: Join) -> None:
 
 def _check_same(home: Home, option: str, named: str | None, actual: str) -> None:
     if named not in (None, actual):
-        raise UsageError(f"the {option} of {home.path} is {actual!r}: leave out --{option}, or name another --home")
+        raise UsageError(
+            f"the {option} of {home.path} is already {actual!r}: omit --{option}, or specify a different --home"
+        )
 
 
 def _now_ms() -> int:

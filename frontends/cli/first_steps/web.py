@@ -1,4 +1,4 @@
-"""`zenmesh web`: the page and the API for other hosts."""
+"""`zenmesh web`: serve the web UI and the API for remote clients."""
 
 from __future__ import annotations
 
@@ -14,19 +14,22 @@ from frontends.cli.options import HomeOption, JsonOption, between
 
 def web(
     listen: Annotated[
-        str, typer.Option("--listen", metavar="HOST:PORT", help="Where to listen. Other hosts need a certificate.")
+        str,
+        typer.Option(
+            "--listen", metavar="HOST:PORT", help="Listen on this address. Remote clients require a certificate."
+        ),
     ] = "127.0.0.1:7433",
     names: Annotated[
         list[str] | None,
-        typer.Option("--name", metavar="HOST", help="Another name or address of this host. Repeatable."),
+        typer.Option("--name", metavar="HOST", help="Also accept this name or address for this host. Repeatable."),
     ] = None,
     token_lifetime: Annotated[
-        str, typer.Option("--token-lifetime", metavar="DURATION", help="How long a token lasts, 1h at most.")
+        str, typer.Option("--token-lifetime", metavar="DURATION", help="How long a token is valid, up to 1h.")
     ] = "1h",
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the federation in a browser, and serve other hosts. It prints a link that logs you in once."""
+    """Serve the web UI and the API for remote clients. Prints a one-time login link."""
     import trio
 
     from frontends.web.server import serve
@@ -39,11 +42,11 @@ def web(
 
     def link_used(next_link: str) -> None:
         if on_terminal() and not as_json:  # never write a valid login link to a log
-            say(f"A browser logged in. For another one: {next_link}")
+            say(f"A browser logged in. New login link: {next_link}")
 
     trio.run(serve, home_of(home), listen, names or [], token_s, started, link_used)
 
 
 def _show(result: Result) -> None:
-    say(f"Open this link. It logs you in once: {result['link']}")
-    say(f"Programs connect to {result['api']} with a file from `zenmesh access grant`.")
+    say(f"Open this one-time login link: {result['link']}")
+    say(f"Programs can connect to {result['api']} with a credentials file from `zenmesh access grant`.")

@@ -1,1 +1,1 @@
-"""Commands under "Decide together" in `--help`."""
+"""Commands for membership, tickets, proposals and votes."""

@@ -1,4 +1,4 @@
-"""The common part of `propose`, `expel` and `reinstate`: make a proposal, and wait for its decision."""
+"""Code shared by `propose`, `expel` and `reinstate`: submit a proposal and wait for the decision."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from wire.errors import FailureKind, NoQuorum, NotRunning, UsageError, ZenmeshEr
 from zenmesh import Client
 
 GRACE_S = 30.0  # extra wait after the deadline; a proposal that is still open then has no quorum
-_WAIT_S = 30.0  # the timeout of one long poll: the node answers as soon as the proposal is decided
-_AWAITED_S = 60  # the deadline of a proposal for which a script waits
-_COUNTED_S = 3.0  # enough for a vote to be counted
+_WAIT_S = 30.0  # the timeout of one long poll; the node responds as soon as the proposal is decided
+_AWAITED_S = 60  # the default deadline with --wait
+_COUNTED_S = 3.0  # long enough for a vote to be counted
 
 POLICY = "FEDERATION_POLICY"
 OPEN = "OPEN"
@@ -31,7 +31,7 @@ APPROVED = "APPROVED"
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """A proposal that is on the chain."""
+    """A submitted proposal that has been committed to the chain."""
 
     client: Client
     proposal: str
@@ -60,7 +60,7 @@ class Asked:
 
 
 def deadline_of(typed: str | None, wait: bool) -> int:
-    """Return the seconds for which a proposal is open. People get days, unless the command waits for them."""
+    """Return how many seconds a proposal stays open. The default is days, or a minute if the command waits."""
     if typed is not None:
         return int(between("--deadline", typed, "1s", "7d"))
     return _AWAITED_S if wait else DEADLINE_FOR_PEOPLE_S
@@ -69,7 +69,7 @@ def deadline_of(typed: str | None, wait: bool) -> int:
 def approve(
     home: str | None, credentials: str | None, action: str, details: Mapping[str, object], as_json: bool
 ) -> int:
-    """Vote for a change of policy, and propose it first if nobody has. So every voter runs the same command."""
+    """Vote for a policy change, proposing it first if necessary, so that every voter can run the same command."""
     client = node_of(home, credentials)
     rows = (row for row in client.proposals() if (row["action"], row["details"]) == (action, details))
     if row := next((row for row in rows if row.get("left_s")), None):
@@ -80,11 +80,16 @@ def approve(
     result = asked.opened()
     with suppress(NoQuorum):  # it needs more votes
         result = client.call("decisions", {"proposal": asked.proposal, "wait_s": _COUNTED_S})
-    return _tell(asked, result, as_json, "You have voted for it. The other voters run the same command.")
+    return _tell(
+        asked,
+        result,
+        as_json,
+        "You voted to approve it. The other voters can approve it by running the same command.",
+    )
 
 
 def decide_alone(asked: Asked, as_json: bool, done: str) -> int:
-    """Cast the only vote on a proposal. Print `done` if it took effect, and otherwise the decision."""
+    """Approve a proposal as the only voter. Print `done` if it took effect, and the decision otherwise."""
     with suppress(UsageError):  # it is no longer open, because the voting policy has decided it
         asked.client.vote(asked.proposal, "approve")
     result = asked.client.call("decisions", {"proposal": asked.proposal, "wait_s": _COUNTED_S})
@@ -97,13 +102,13 @@ def decide_alone(asked: Asked, as_json: bool, done: str) -> int:
 def await_decision(asked: Asked) -> dict[str, Any]:
     """Wait until the proposal is decided, and return the decision with its proof.
 
-    Raises NoQuorum if nobody could close the proposal by the deadline, and NotRunning if the node has stopped. The
-    other members can still decide the proposal then.
+    Raises NoQuorum if the proposal could not be closed by its deadline, and NotRunning if the node has stopped. In
+    that case, the other members can still decide it.
     """
     if sys.stderr.isatty():
-        print(f"proposed {asked.proposal}: waiting for the queens, and for your own `zenmesh vote`", file=sys.stderr)
+        print(f"proposed {asked.proposal}: waiting for votes. Cast your own with `zenmesh vote`", file=sys.stderr)
     deadline = time.monotonic() + asked.deadline_s + GRACE_S
-    look = f"`zenmesh decisions --id {asked.proposal}` shows the outcome"
+    look = f"run `zenmesh decisions --id {asked.proposal}` to see the outcome"
     while True:
         wait_s = min(_WAIT_S, max(1.0, deadline - time.monotonic()))
         try:
@@ -117,13 +122,13 @@ def await_decision(asked: Asked) -> dict[str, Any]:
             raise
         if time.monotonic() >= deadline:
             why = "too few members could be reached in time"
-            raise NoQuorum(f"proposal {asked.proposal} is not decided: {why}; {look}", 5.0)
+            raise NoQuorum(f"proposal {asked.proposal} has not been decided: {why}; {look}", 5.0)
 
 
 def tell_decision(asked: Asked, wait: bool, as_json: bool) -> int:
     """Print the current or final outcome. Return 0 if the proposal is open, or was approved and took effect."""
     result = await_decision(asked) if wait else asked.opened()
-    advice = f"A proposal is not a vote. To cast yours: `zenmesh vote {asked.proposal[:8]} approve`"
+    advice = f"Proposing does not cast your vote. To approve it, run `zenmesh vote {asked.proposal[:8]} approve`"
     return _tell(asked, result, as_json, advice)
 
 
@@ -135,17 +140,17 @@ def _tell(asked: Asked, result: Result, as_json: bool, advice: str) -> int:
 
 def _show(asked: Asked, result: Result, advice: str) -> None:
     if result["status"] == OPEN:
-        say(f"proposed {result['proposal']}: `zenmesh proposals` shows its votes")
-        print(f"It is open for {duration_text(asked.deadline_s)}. {advice}", file=sys.stderr)
+        say(f"proposed {result['proposal']}: run `zenmesh proposals` to see its votes")
+        print(f"Voting is open for {duration_text(asked.deadline_s)}. {advice}", file=sys.stderr)
     else:
         facts(decision_facts(result, names_in(asked.client)))
 
 
 def details_of(home: str | None, text: str, credentials: str | None = None, subject: str = "") -> dict[str, object]:
-    """Parse `--details`. For a built-in action, replace the names of swarms by their ids. Raises UsageError."""
+    """Parse `--details`. For a built-in action, replace swarm names with their IDs. Raises UsageError."""
     details = parsed(text, "--details", 'quote it for the shell: \'{"kind": "task"}\'')
     if not isinstance(details, dict):
-        raise UsageError('--details is a JSON object, such as \'{"kind": "task"}\'')
+        raise UsageError('--details must be a JSON object, such as \'{"kind": "task"}\'')
     swarms = () if subject == CUSTOM else names_of_swarms(details)
     named = {name: value for name, value in details.items() if name in swarms and isinstance(value, str)}
     if any(not is_swarm_id(value) for value in named.values()):
@@ -155,7 +160,7 @@ def details_of(home: str | None, text: str, credentials: str | None = None, subj
 
 
 def swarm_id(rows: list[dict[str, Any]], swarm: str, *states: str) -> str:
-    """Return the id of the one swarm with this name or id, among `states` if given. Raises UsageError."""
+    """Resolve a swarm name or ID to a unique ID, among members in `states` if given. Raises UsageError."""
     if is_swarm_id(swarm):
         return swarm
     called = [row for row in rows if row["swarm"] == swarm]
@@ -166,9 +171,9 @@ def swarm_id(rows: list[dict[str, Any]], swarm: str, *states: str) -> str:
         return str(chosen[0]["swarm_id"])
     if len(chosen) > 1:
         ids = ", ".join(row["swarm_id"] for row in chosen)
-        raise UsageError(f"{len(chosen)} swarms were called {swarm!r}: name one by its id ({ids})")
+        raise UsageError(f"{len(chosen)} swarms have used the name {swarm!r}: specify one by ID ({ids})")
     if called:
         raise UsageError(
-            f"{swarm} is {called[0]['state']}: this command is for a member that is {' or '.join(states)}"
+            f"{swarm} is {called[0]['state']}, but this command requires a member that is {' or '.join(states)}"
         )
-    raise UsageError(f"no swarm is called {swarm!r}: `zenmesh members` lists them")
+    raise UsageError(f"swarm {swarm!r} not found: see `zenmesh members`")

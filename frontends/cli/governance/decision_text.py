@@ -1,4 +1,4 @@
-"""Formats proposals and decisions for people, with short ids, one-line details and the names of swarms."""
+"""Formats proposals and decisions for display, with short IDs, one-line details and swarm names."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from wire.text import shortened
 if TYPE_CHECKING:
     from zenmesh import Client
 
-Names = Mapping[str, str]  # swarm id to swarm name
+Names = Mapping[str, str]  # swarm ID to swarm name
 
 CUSTOM = "CUSTOM"
 _NAMED = ("swarm", "lender", "borrower", "inviter")  # details that name a swarm
-_ID_SHOWN = 8  # digits of an id on a terminal: `vote` and `decisions --id` accept a prefix
+_ID_SHOWN = 8  # ID digits shown on a terminal; `vote` and `decisions --id` accept a prefix
 _SHOWN = 48  # characters of one detail on a terminal
 
 
 def names_in(client: Client) -> Names:
-    """Return the names of all swarms that the node knows, or none if it does not answer."""
+    """Return the names of all swarms known to the node, or an empty mapping if the request fails."""
     try:
         return {row["swarm_id"]: row["swarm"] for row in client.call("members")["members"]}
     except ZenmeshError:
@@ -38,7 +38,7 @@ def decision_facts(result: Result, names: Names) -> dict[str, object]:
         "status": f"{result['status']} at height {result['height']}, {decided}",
         "weight": f"{tally['approve']} approve, {tally['reject']} reject, {tally['abstain']} abstain, "
         f"of {tally['total']}",
-        "void": result["void"] and f"it changed nothing: {result['void']}",
+        "void": result["void"] and f"the decision had no effect: {result['void']}",
         "subject": f"{result['subject']}, {result['action']}",
         "details": details_of_row(result, names, short=False),
         "proposer": names.get(proposer, proposer),
@@ -50,18 +50,18 @@ def _ballots(result: Result, names: Names) -> list[str] | str | None:
     if "votes" not in result:  # from an older node
         return None
     if result["votes"] is None:
-        return "their blocks are missing here: ask the node of another member"
+        return "this node does not have the blocks that contain them: query another member's node"
     return [ballot_text(ballot, names) for ballot in result["votes"]]
 
 
 def ballot_text(ballot: Result, names: Names) -> str:
-    """Return `bob: REJECT, "too early"`. The quotes set the voter's own words apart."""
+    """Format a ballot, for example `bob: REJECT, "too early"`. The quotes mark the text that the voter wrote."""
     reason = f", {json.dumps(ballot['reason'], ensure_ascii=False)}" if ballot["reason"] else ""
     return f"{names.get(ballot['voter_id'], ballot['voter_id'])}: {ballot['choice']}{reason}"
 
 
 def details_of_row(row: Result, names: Names, short: bool) -> str:
-    """Format the details of a proposal or a decision. Those of a custom action stay JSON: no field has a meaning."""
+    """Format the details of a proposal or decision. Details of a custom action are opaque, and are shown as JSON."""
     if row.get("subject") != CUSTOM:
         return details_text(row["details"], names, short)
     text = json.dumps(row["details"], ensure_ascii=False)
@@ -69,7 +69,7 @@ def details_of_row(row: Result, names: Names, short: bool) -> str:
 
 
 def details_text(details: Mapping[str, object], names: Names, short: bool) -> str:
-    """Format details on one line. Null values are left out, and a certificate is shown as the swarm that it names."""
+    """Format details on one line. Null values are omitted, and a certificate is shown as its swarm's name."""
     parts = {name: value if isinstance(value, str) else json.dumps(value) for name, value in details.items()}
     parts |= {name: names.get(part, part) for name, part in parts.items() if name in names_of_swarms(details)}
     if "certificate" in parts:
@@ -80,7 +80,7 @@ def details_text(details: Mapping[str, object], names: Names, short: bool) -> st
 
 
 def _named_in(certificate: str) -> str:
-    """Return the swarm that a certificate names, unverified. Text that is no certificate is returned as it is."""
+    """Return the swarm named in a certificate, without verifying it. Any other text is returned unchanged."""
     from consensus.certificates import peek_cert
 
     try:

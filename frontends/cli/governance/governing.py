@@ -1,4 +1,4 @@
-"""Commands for the queens' decisions: `propose`, `proposals`, `vote`, `decisions`, and the offline `verify`."""
+"""Governance commands: `propose`, `proposals`, `vote`, `decisions`, and the offline `verify`."""
 
 from __future__ import annotations
 
@@ -39,16 +39,27 @@ def propose(
         typer.Argument(
             metavar="SUBJECT",
             case_sensitive=False,
-            help="RESOURCE_ALLOCATION, PRIORITY_CHANGE or FEDERATION_POLICY; CUSTOM for an action of your own.",
+            help=(
+                "RESOURCE_ALLOCATION, PRIORITY_CHANGE, FEDERATION_POLICY, or CUSTOM for an application-defined"
+                " action."
+            ),
         ),
     ],
     action: Annotated[
-        str, typer.Option("--action", metavar="NAME", help=f"The action: {ACTIONS}. With CUSTOM, any other name.")
+        str,
+        typer.Option(
+            "--action", metavar="NAME", help=f"The action to propose: {ACTIONS}. With CUSTOM, use any other name."
+        ),
     ],
     details: Annotated[
         str,
         typer.Option(
-            "--details", metavar="JSON", help="A JSON object. '{}' lists the fields; - reads standard input."
+            "--details",
+            metavar="JSON",
+            help=(
+                "The action's parameters, as a JSON object. Pass '{}' to list its fields, or - to read standard"
+                " input."
+            ),
         ),
     ],
     deadline: DeadlineOption = None,
@@ -57,7 +68,7 @@ def propose(
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> int:
-    """Ask the queens of the federation to decide something."""
+    """Submit a proposal for the federation to vote on."""
     deadline_s = deadline_of(deadline, wait)
     text = typed_text(details)
     asked = Asked.of(home, subject, action, details_of(home, text, credentials, subject), deadline_s, credentials)
@@ -65,14 +76,14 @@ def propose(
 
 
 def proposals(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
-    """Show open proposals and their votes."""
+    """List open proposals and their votes."""
     client = node_of(home, credentials)
     hand_over(client.call("proposals"), as_json, lambda result: _show_proposals(result, names_in(client)))
 
 
 def _show_proposals(result: Result, names: Names) -> None:
     if not result["proposals"]:
-        say("nothing is open")
+        say("no open proposals")
         return
     short = on_terminal()
     rows = [
@@ -87,37 +98,40 @@ def _show_proposals(result: Result, names: Names) -> None:
     table(["proposal", *_COLUMNS, "voted", "time left"], rows)
     voted = [row for row in result["proposals"] if row.get("votes")]
     facts({shown_id(row["proposal"], short): [ballot_text(one, names) for one in row["votes"]] for row in voted})
-    say("`zenmesh vote PROPOSAL approve|reject|abstain` casts this queen's vote. A prefix of the id is enough.")
+    say("To vote, run `zenmesh vote PROPOSAL approve|reject|abstain`. A prefix of the ID is enough.")
 
 
 def vote(
-    proposal: Annotated[str, typer.Argument(metavar="ID", help="The proposal's id, or its first digits.")],
+    proposal: Annotated[str, typer.Argument(metavar="ID", help="The proposal ID, or a prefix of it.")],
     choice: Annotated[
         Literal["approve", "reject", "abstain"],
         typer.Argument(metavar="CHOICE", case_sensitive=False, help="approve, reject or abstain."),
     ],
     reason: Annotated[
-        str, typer.Option("--reason", metavar="TEXT", help="Your reason. All members can read it.")
+        str, typer.Option("--reason", metavar="TEXT", help="Give a reason for your vote. All members can read it.")
     ] = "",
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
     keep: Annotated[
-        bool, typer.Option("--keep", help="Without a quorum, store the vote until there is one.")
+        bool, typer.Option("--keep", help="If there is no quorum, save the vote and submit it when there is one.")
     ] = False,
 ) -> None:
-    """Vote on an open proposal, as this swarm's queen. A vote is final."""
+    """Vote on an open proposal on behalf of this swarm. A vote cannot be changed."""
     fields = given(proposal=_id(proposal), choice=choice, reason=reason, keep=keep or None)
     hand_over(node_of(home, credentials).call("vote", fields), as_json, _show_vote)
 
 
 def _show_vote(result: Result) -> None:
-    kept = "kept. It counts if this node runs together with a quorum before the deadline"
-    print(f"{result['choice']}: the vote on {result['proposal']} is {kept if result.get('kept') else 'cast'}.")
+    kept = "saved. It will count if this node is online together with a quorum before the deadline"
+    print(f"{result['choice']}: your vote on {result['proposal']} was {kept if result.get('kept') else 'cast'}.")
 
 
 def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> int:
-    """Vote for the newest rules. Once they are decided, nodes and relays that do not know them must be upgraded."""
+    """Vote to adopt the latest protocol rules.
+
+    Once approved, nodes and relays that do not support them must be upgraded.
+    """
     from consensus.governance.state import RULES, RULES_SINCE
     from mesh.protocol.features import release_number
 
@@ -127,44 +141,53 @@ def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: C
         return release_number(row.get("version") or "") < release_number(needed)
 
     if is_behind(status := node.status()):
-        raise node_too_old("the newest rules")
+        raise node_too_old("the latest protocol rules")
     consensus = status.get("consensus")
     if consensus and (rules := consensus["protocol_version"]) >= RULES:  # the earlier voters were a quorum
-        told = f"The federation has the newest rules already, of version {rules}."
+        told = f"The federation already uses the latest protocol rules (version {rules})."
         hand_over({"protocol_version": rules}, as_json, lambda _: say(told))
         return 0
     if behind := [row for row in node.call("members")["members"] if row["state"] not in GONE and is_behind(row)]:
         names = ", ".join(sorted(f"{row['swarm']} ({row['version'] or 'version unknown'})" for row in behind))
-        warn(f"under the new rules, a node stops until it has zenmesh {needed} or newer. Not seen with that: {names}")
-        if can_ask() and not as_json and not agrees("A vote is final. Vote for the new rules now?"):
+        warn(
+            f"the new rules require zenmesh {needed} or newer, and older nodes will stop until upgraded. Not known"
+            f" to be upgraded: {names}"
+        )
+        if can_ask() and not as_json and not agrees("A vote cannot be changed. Vote for the new rules now?"):
             raise Rejected("no vote was cast")
     return approve(home, credentials, "set_protocol_version", {"version": RULES}, as_json)
 
 
 def decisions(
     since: Annotated[
-        int, typer.Option("--since", metavar="HEIGHT", help="Show only decisions from this height on.", min=0)
+        int,
+        typer.Option("--since", metavar="HEIGHT", help="Show only decisions at or after this block height.", min=0),
     ] = 0,
     proposal: Annotated[
         str | None,
-        typer.Option("--id", metavar="ID", help="Show one decision with its proof, by id or prefix."),
+        typer.Option("--id", metavar="ID", help="Show one decision with its proof, by ID or ID prefix."),
     ] = None,
     output: Annotated[
         Path | None,
-        typer.Option("--output", metavar="FILE", help="Save the decision in this file, for `zenmesh verify`."),
+        typer.Option(
+            "--output", metavar="FILE", help="Save the decision to this file, for use with `zenmesh verify`."
+        ),
     ] = None,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
     follow: Annotated[
-        bool, typer.Option("--follow", help="Print a line for each decision, and wait for more, until Ctrl-C.")
+        bool, typer.Option("--follow", help="Print one line per decision and wait for new ones, until Ctrl-C.")
     ] = False,
 ) -> None:
-    """Show what was decided. --id shows one decision with its ballots, and --output saves its proof."""
+    """List the federation's decisions.
+
+    Use --id to show one decision with its ballots, and --output to save its proof.
+    """
     if follow and proposal is not None:
-        raise UsageError("--follow shows all decisions, and --id one: give only one of them")
+        raise UsageError("--follow cannot be used with --id")
     if output is not None and proposal is None:
-        raise UsageError("--output writes one decision: name it with --id")
+        raise UsageError("--output requires --id")
     client = node_of(home, credentials)
     if follow:
         for decision in client.follow_decisions(since):
@@ -186,7 +209,7 @@ def decisions(
 
 def _show_decisions(result: Result, names: Names) -> None:
     if not result["decisions"]:
-        say("nothing was decided" + (f" from height {result['since']} on" if result["since"] else ""))
+        say("no decisions" + (f" since height {result['since']}" if result["since"] else ""))
         return
     short = on_terminal()
     rows = [
@@ -212,17 +235,22 @@ def _show_decision(result: Result, names: Names) -> None:
     facts(decision_facts(result, names))
     if "file" in result:
         say("")
-        say(f"{result['file']} proves it to anyone: `zenmesh verify {result['file']} --genesis GENESIS`")
+        say(
+            f"Saved the proof to {result['file']}. Anyone can check it with `zenmesh verify {result['file']}"
+            " --genesis GENESIS`"
+        )
 
 
 def verify(
-    decision: Annotated[Path, typer.Argument(metavar="DECISION", help="The decision file.")],
+    decision: Annotated[
+        Path, typer.Argument(metavar="DECISION", help="A decision file from `zenmesh decisions --output`.")
+    ],
     genesis: Annotated[
-        Path, typer.Option("--genesis", metavar="FILE", help="The file from `zenmesh federation genesis`.")
+        Path, typer.Option("--genesis", metavar="FILE", help="The genesis file from `zenmesh federation genesis`.")
     ],
     as_json: JsonOption = False,
 ) -> None:
-    """Check a decision, on any machine. It needs no home, node or network."""
+    """Verify the proof of a decision offline. No home, node or network is required."""
     from bootstrap.client.verify import NotProven, verify
     from bootstrap.home.home import read_genesis
 
@@ -230,7 +258,7 @@ def verify(
     try:
         verified = verify(decision.read_bytes(), raw)
     except NotProven as error:
-        raise NotProven(f"{decision} proves nothing: {error}") from None
+        raise NotProven(f"{decision} failed verification: {error}") from None
     document = verified.document
     shown = {name: value for name, value in document.items() if name not in ("proof", "certificate")}
     result = {
@@ -245,18 +273,20 @@ def verify(
 
 
 def _show_verified(result: Result, names: Names) -> None:
-    say(f"{result['decision']} holds.")
+    say(f"{result['decision']} is valid.")
     say("")
     shown = {"federation": f"{result['federation_name']} {result['federation_id']}", **decision_facts(result, names)}
     facts({**shown, "certified by": ", ".join(result["signers"])})
     say("")
     blocks = result["blocks"]
-    say(f"It follows from the genesis by {blocks} certified block(s). The genesis itself is trusted.")
+    say(f"Verified {blocks} certified block(s) starting from the genesis. The genesis file itself is taken on trust.")
 
 
 def _id(text: str) -> str:
-    """Normalize a prefix of a proposal's id. Raises UsageError."""
+    """Validate and normalize a proposal ID prefix. Raises UsageError."""
     found = text.lower().rstrip("…")
     if not 1 <= len(found) <= 32 or not set(found) <= set("0123456789abcdef"):
-        raise UsageError(f"{text!r} is not a proposal id: up to 32 hexadecimal digits, as `zenmesh proposals` shows")
+        raise UsageError(
+            f"invalid proposal ID {text!r}: expected up to 32 hexadecimal digits, as shown by `zenmesh proposals`"
+        )
     return found

@@ -1,4 +1,4 @@
-"""Commands about membership: `members` shows it, `expel` and `reinstate` need a vote, and `leave` does not."""
+"""Membership commands: `members`, `expel` and `reinstate` (which require a vote), `demote` and `leave`."""
 
 from __future__ import annotations
 
@@ -37,15 +37,20 @@ GONE = ("LEFT", "EXPELLED")
 BELONGS = ("LEARNER", "ACTIVE", "SUSPENDED", "QUARANTINED", "TAKING_OVER", "EXPIRED")
 RETURNS = ("SUSPENDED", "QUARANTINED", "EXPELLED")
 
-Swarm = Annotated[str, typer.Argument(metavar="SWARM", help="Its name, or its id.")]
+Swarm = Annotated[str, typer.Argument(metavar="SWARM", help="The swarm's name or ID.")]
 AtOnce = Annotated[
     bool,
     typer.Option(
-        "--yes", "-y", help="As the only voter, decide at once and unasked. Otherwise a script only proposes."
+        "--yes",
+        "-y",
+        help=(
+            "If you are the only voter, approve immediately without a prompt. Without this, a script only submits the"
+            " proposal."
+        ),
     ),
 ]
 Reason = Annotated[
-    str, typer.Option("--reason", metavar="TEXT", help="Your reason. The others read it when they vote.")
+    str, typer.Option("--reason", metavar="TEXT", help="Give a reason, which the other voters will see.")
 ]
 
 
@@ -54,10 +59,13 @@ def members(
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
     verbose: Annotated[
-        bool, typer.Option("--verbose", "-v", help="Show weights and the quorum also where laptops have no vote.")
+        bool,
+        typer.Option(
+            "--verbose", "-v", help="Show weights and the quorum even if the federation has non-voting members."
+        ),
     ] = False,
 ) -> None:
-    """Show present and former members, with their health. It also shows versions, votes and the quorum."""
+    """List current and former members and their health. Also shows versions, voting weights and the quorum."""
     node = node_of(home, credentials)
 
     def show(result: Result) -> None:
@@ -70,12 +78,12 @@ def members(
 
 
 def _has_laptops(status: Result) -> bool:
-    """Return True if this swarm has no vote, or another one is meant to have none."""
+    """Return True if this swarm has no vote, or another member is intentionally non-voting."""
     return has_no_vote(status) or any(one.get("intended") for one in status.get("without_vote", ()))
 
 
 def _show_team(result: Result) -> None:
-    """Show the members in plain words: who is online, and who votes."""
+    """Print a simplified member list that shows who is online and who votes."""
     facts({"federation": f"{result['federation_name']} {result['federation_id']}"})
     say("")
     table(
@@ -92,7 +100,7 @@ def _show_team(result: Result) -> None:
         ],
     )
     if "decide" not in (quorum := result["quorum"])["can"]:
-        say(f"warning: nobody can join or leave now: {quorum['reason']}. To fix it, {quorum['remedy']}")
+        say(f"warning: members cannot currently join or leave: {quorum['reason']}. To fix this, {quorum['remedy']}")
     for warning in result["warnings"]:
         say(f"warning: {warning}")
 
@@ -124,7 +132,19 @@ def _show_members(result: Result) -> None:
     )
     say("")
     table(
-        ["swarm", "id", "state", "weight", "term", "in reach", "health", "invited by", "until", "version", "project"],
+        [
+            "swarm",
+            "id",
+            "state",
+            "weight",
+            "term",
+            "reachable",
+            "health",
+            "invited by",
+            "until",
+            "version",
+            "project",
+        ],
         [
             [
                 row["swarm"],
@@ -147,7 +167,7 @@ def expel(
     swarm: Swarm,
     reason: Reason,
     with_invited: Annotated[
-        bool, typer.Option("--with-invited", help="Also expel all swarms that it invited, directly or not.")
+        bool, typer.Option("--with-invited", help="Also expel all swarms that it invited, directly or indirectly.")
     ] = False,
     deadline: DeadlineOption = None,
     wait: WaitOption = False,
@@ -156,7 +176,10 @@ def expel(
     credentials: CredentialsOption = None,
     yes: AtOnce = False,
 ) -> int:
-    """Ask the queens to expel a member. That member has no vote on it. The only voter expels it at once."""
+    """Propose to expel a member.
+
+    That member cannot vote on it. If you are the only voter, it takes effect immediately.
+    """
     states = (*BELONGS, *GONE) if with_invited else BELONGS
     more: dict[str, object] = {"with_invited": True} if with_invited else {}
     return _ask(home, "expel", swarm, reason, states, deadline, wait, as_json, more, credentials, yes)
@@ -172,7 +195,7 @@ def reinstate(
     credentials: CredentialsOption = None,
     yes: AtOnce = False,
 ) -> int:
-    """Ask the queens to take a member back. It may be suspended, quarantined or expelled."""
+    """Propose to reinstate a member. This applies to suspended, quarantined and expelled members."""
     return _ask(home, "reinstate", swarm, reason, RETURNS, deadline, wait, as_json, None, credentials, yes)
 
 
@@ -212,32 +235,39 @@ def _decides_alone(node: Client, rows: list[Result], whom: str) -> bool:
 
 def _done_text(action: str, name: str, *, with_invited: bool) -> str:
     if action == "reinstate":
-        return f"{name} is a member again."
+        return f"Reinstated {name}."
     if with_invited:
-        return f"{name} and all whom it brought in are out: `zenmesh members` shows them."
-    return f"{name} is expelled. `zenmesh federation reinstate {name} --reason TEXT` takes it back."
+        return f"Expelled {name} and all swarms that it invited: see `zenmesh members`."
+    return f"Expelled {name}. To undo this, run `zenmesh federation reinstate {name} --reason TEXT`."
 
 
 def _confirm_loss_of_reviews(node: Client, name: str) -> None:
-    """Ask before an expulsion deletes changes that wait for this user's review. Raises Rejected."""
+    """Ask for confirmation if an expulsion would delete changes that are awaiting review. Raises Rejected."""
     if count := sum(row["swarm"] == name for row in node.call("review/list")["reviews"]):
-        say(f"This deletes {counted(count, 'change')} of {name} that you have not reviewed: `zenmesh review`")
+        say(
+            f"This will delete {counted(count, 'change')} from {name} that you have not reviewed: see `zenmesh"
+            " review`"
+        )
         if not agrees(f"Expel {name} now?"):
             raise Rejected("nobody was expelled")
 
 
 def demote(
     swarm: Annotated[
-        str | None, typer.Argument(metavar="SWARM", help="Another member. Its vote ends only if the voters agree.")
+        str | None,
+        typer.Argument(metavar="SWARM", help="The member to demote, if the voters agree. Default: this swarm."),
     ] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Give up this swarm's vote, or vote to remove another's. It still borrows, lends and shares memory."""
+    """Give up this swarm's vote, or vote to remove another's.
+
+    A non-voting member can still borrow, lend and share memory.
+    """
     status = ask(home, "status")
     if swarm is not None and swarm != status["swarm"]:
         if any(row["swarm"] == swarm and row.get("intended") for row in status["without_vote"]):
-            raise Rejected(f"{swarm} has no vote")
+            raise Rejected(f"{swarm} is already a non-voting member")
         whom = swarm_id(ask(home, "members")["members"], swarm, *BELONGS)
         return approve(home, None, "set_weight", {"swarm": whom, "weight": 0}, as_json)
     hand_over(ask(home, "resign"), as_json, _show_resigned)
@@ -246,17 +276,19 @@ def demote(
 
 def _show_resigned(result: Result) -> None:
     name = result["swarm"]
-    say(f"{name} has no vote now. The voters can give it one again: `zenmesh federation admit {name}`")
+    say(f"{name} is now a non-voting member. The voters can restore its vote with `zenmesh federation admit {name}`")
     if not result["others_know"]:
-        say("No voter has shown yet that it knows. Let this node run until one is back.")
+        say("No voter has acknowledged this yet. Keep this node running until one is back online.")
 
 
 def leave(
     home: HomeOption = None,
     as_json: JsonOption = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask first. A script is never asked.")] = False,
+    yes: Annotated[
+        bool, typer.Option("--yes", "-y", help="Skip the confirmation prompt. Scripts are never prompted.")
+    ] = False,
 ) -> None:
-    """Take this swarm out of the federation, for good. Returns when the members have confirmed it."""
+    """Leave the federation permanently. Waits until the members have confirmed it."""
     status = ask(home, "status")
     if can_ask() and not yes and not as_json and status["lifecycle"] != "INIT":
         _confirm_leaving(status)
@@ -266,19 +298,25 @@ def leave(
 
 
 def _confirm_leaving(status: Result) -> None:
-    """Say what leaving ends, and ask. Raises Rejected."""
-    say(f"{status['swarm']} would leave {status['federation_name']} for good: it can return only with a new home.")
-    say("Your tasks at other members end. They delete your workspaces, and your changes that wait for their review.")
-    say("Their tasks on your agents end too. To be away for a while, just stop the node.")
-    if not agrees("Leave for good?"):
+    """Explain the consequences of leaving, and ask for confirmation. Raises Rejected."""
+    say(f"{status['swarm']} will leave {status['federation_name']} permanently, and can rejoin only with a new home.")
+    say(
+        "Other members will stop your tasks, and delete your workspaces and any of your changes awaiting their"
+        " review."
+    )
+    say("Their tasks on your agents will also stop. To go offline temporarily, just stop the node instead.")
+    if not agrees("Leave permanently?"):
         raise Rejected(f"{status['swarm']} did not leave")
 
 
 def _show_leave(result: Result) -> None:
     say(f"{result['swarm']} has left the federation.")
     if result["others_know"]:
-        say("Its node can be stopped.")
+        say("You can now stop its node.")
     else:
-        say("No other member has shown yet that it knows, and they may need this node for that: let it run until one")
-        say("is back (see `zenmesh peers`).")
-    say("You can still read the data in this home, and take it into another federation: `zenmesh join --switch -`")
+        say(
+            "No other member has acknowledged this yet, and they may need this node to find out. Keep it running"
+            " until"
+        )
+        say("one of them is back online (see `zenmesh peers`).")
+    say("You can still read this home's data, or move it to another federation with `zenmesh join --switch -`")

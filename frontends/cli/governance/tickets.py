@@ -15,13 +15,13 @@ from frontends.text.times import ago, duration_text
 
 
 def list_(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Show the tickets of this node that can still admit a swarm."""
+    """List this node's tickets that can still be used."""
     hand_over(ask(home, "ticket/list"), as_json, _show_list)
 
 
 def _show_list(result: Result) -> None:
     if not result["tickets"]:
-        say("this node has no unused ticket")
+        say("this node has no unused tickets")
         return
     rows = [
         [
@@ -38,20 +38,25 @@ def _show_list(result: Result) -> None:
 def revoke(
     ticket: Annotated[
         str,
-        typer.Argument(metavar="TICKET", help="Its id, or the first digits. - reads the ticket from standard input."),
+        typer.Argument(
+            metavar="TICKET", help="The ticket ID, or a prefix of it. Use - to read the ticket from standard input."
+        ),
     ],
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make one unused ticket invalid. All other tickets stay valid."""
+    """Revoke an unused ticket. Other tickets remain valid."""
     text = typed_ticket(ticket).strip().rstrip("…")
     hand_over(ask(home, "ticket/revoke", {"ticket": text}), as_json, _show_revoked)
 
 
 def _show_revoked(result: Result) -> None:
-    say(f"The ticket {result['id'][:8]} is revoked.")
+    say(f"Revoked ticket {result['id'][:8]}.")
     if result["offline"]:
         names = ", ".join(result["offline"])
-        warn(f"these voters are offline, and accept the ticket until they hear of this: {names}. Let this node run")
+        warn(
+            f"these voters are offline and will accept the ticket until they learn of the revocation: {names}. Keep"
+            " this node running"
+        )
     if result["older"]:
-        warn(f"these voters accept the ticket until their zenmesh is upgraded: {', '.join(result['older'])}")
+        warn(f"these voters will accept the ticket until they upgrade zenmesh: {', '.join(result['older'])}")

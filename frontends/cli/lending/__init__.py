@@ -1,1 +1,1 @@
-"""Commands under "Lend agents" in `--help`."""
+"""Commands for lending agents, reviewing their changes and migrating their work."""

@@ -1,4 +1,4 @@
-"""`lent block` and `lent unblock`: shut a swarm out of all pools of this node. No other member has a say."""
+"""`lent block` and `lent unblock`: deny a swarm access to all of this node's pools, without a vote."""
 
 from __future__ import annotations
 
@@ -14,13 +14,14 @@ from wire.errors import UsageError
 if TYPE_CHECKING:
     from frontends.cli.lending.borrowers import Members
 
-SwarmArgument = Annotated[str, typer.Argument(metavar="SWARM", help="Its name or its id.")]
+SwarmArgument = Annotated[str, typer.Argument(metavar="SWARM", help="The swarm's name or ID.")]
 
 
 class Blocked(TypedDict):
-    """`types` are those that the swarm has lost or got back. `blocked` has all swarms that are blocked now.
+    """The result of `lent block` or `lent unblock`.
 
-    `tasks` are your own tasks that run at that swarm.
+    `types` lists the agent types that the swarm lost or regained access to. `blocked` lists all currently blocked
+    swarms. `tasks` lists your own tasks that are running on that swarm.
     """
 
     swarm: str
@@ -31,15 +32,15 @@ class Blocked(TypedDict):
 
 
 def block(swarm: SwarmArgument, home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Shut a swarm out of all your agents, and stop its tasks.
+    """Block a swarm from your agents and stop its tasks.
 
-    This needs no vote, and also holds for types that you lend later. The swarm stays a member.
+    This does not require a vote, and also applies to agent types that you lend later. The swarm remains a member.
     """
     hand_over(_change(home, swarm, blocks=True), as_json, _show_blocked)
 
 
 def unblock(swarm: SwarmArgument, home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Let a blocked swarm borrow your agents again."""
+    """Allow a blocked swarm to borrow your agents again."""
     hand_over(_change(home, swarm, blocks=False), as_json, _show_unblocked)
 
 
@@ -55,13 +56,16 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
         config = file.checked()
         others = members.without(config.blocked, swarm)
         if blocks and name == config.swarm:
-            raise UsageError(f"{name} is your own swarm: `zenmesh drain` stops all work on your agents")
+            raise UsageError(
+                f"cannot block {name}, which is your own swarm: use `zenmesh drain` to stop all work on your agents"
+            )
         if blocks and members.known and name not in members.others:
-            raise UsageError(f"no member of the federation is called {name}{near_miss(name, members.others)}")
+            raise UsageError(f"the federation has no member named {name}{near_miss(name, members.others)}")
         inherited = not blocks and _lift_inherited(option, swarm, members)
         if not blocks and not inherited and others == list(config.blocked):
-            raise UsageError(f"{name} is not blocked; you have blocked {', '.join(others) or 'nobody'}")
-        spellings = [one for one in config.blocked if one not in others]  # they stay, or the block would begin anew
+            raise UsageError(f"{name} is not blocked (currently blocked: {', '.join(others) or 'nobody'})")
+        # Keep these, or the block would count as a new one.
+        spellings = [one for one in config.blocked if one not in others]
         blocked = [*others, *dict.fromkeys([*spellings, swarm])] if blocks else others
         file.set_field("blocked", blocked or None)
         file.checked()
@@ -72,7 +76,7 @@ def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:
 
 
 def _lift_inherited(option: str | None, swarm: str, members: Members) -> bool:
-    """Lift the block that this node may have from an earlier queen. It is in the node's state, and in no file."""
+    """Lift a block inherited from a previous queen. It is stored in the node's state, not in config.toml."""
     return members.name(swarm) in members.blocked and ask(option, "lent/unblock", {"swarm": swarm})["lifted"]
 
 
@@ -83,17 +87,21 @@ def _running_at(option: str | None, name: str) -> list[str]:
 
 def _show_blocked(result: Result) -> None:
     swarm, types = result["swarm"], ", ".join(result["types"])
-    say(f"{swarm} is blocked" + (f", and loses {types}. Its tasks here stop" if types else ""))
-    say("Swarms that join through it from now on get only pools that name them. Check `zenmesh members` for others")
-    say("Your new tasks go to it, or to those swarms, only with a --to that you give from now on")
-    say(f"`zenmesh lent unblock {swarm}` undoes that")
+    say(
+        f"Blocked {swarm}"
+        + (f". It can no longer borrow {types}, and its tasks on this node will stop" if types else "")
+    )
+    say(
+        "Swarms that it invites from now on can use only pools that list them by name. Check `zenmesh members` for"
+        " earlier ones"
+    )
+    say("Your new tasks are sent to it, or to those swarms, only if you specify them with --to from now on")
+    say(f"To undo this, run `zenmesh lent unblock {swarm}`")
     for task in result["tasks"]:
-        warn(f"a task of yours still runs at {swarm}: `zenmesh task cancel {task[:8]}` ends it")
+        warn(f"one of your tasks is still running on {swarm}: run `zenmesh task cancel {task[:8]}` to cancel it")
     if not result["running"]:
-        warn("the node does not run, so it is not checked that a member has this name")
+        warn("the node is not running, so this name was not checked against the member list")
 
 
 def _show_unblocked(result: Result) -> None:
-    say(
-        f"{result['swarm']} is no longer blocked, and may borrow {', '.join(result['types']) or 'none of your types'}"
-    )
+    say(f"Unblocked {result['swarm']}. It can borrow {', '.join(result['types']) or 'none of your agent types'}")

@@ -1,4 +1,4 @@
-"""Edits a pool's list of borrowers, and names those who lose it."""
+"""Edits a pool's borrower list, and reports which swarms lose access."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from wire.errors import NotRunning, UsageError
 
 
 class Members:
-    """The other members, as the running node knows them. A user may call each by its name or by its id."""
+    """The other members according to the running node. Users can refer to each by name or ID."""
 
     def __init__(self, home: Home) -> None:
         try:
@@ -33,7 +33,7 @@ class Members:
         return [one for one in listed if self.name(one) != self.name(swarm)]
 
     def borrowers(self, pool: Pool | None) -> list[str]:
-        """Return those who may borrow a pool. Without a running node, its list is taken as it is written."""
+        """Return the swarms that may borrow a pool. If the node is not running, the configured list is used as is."""
         if pool is None:
             return []
         listed = list(map(self.name, pool.lend_to))
@@ -45,17 +45,17 @@ class Members:
 def edited(listed: Sequence[str], add: Sequence[str], remove: Sequence[str], members: Members) -> list[str]:
     """Return a list of borrowers after --add and --remove. Raises UsageError."""
     if "" in (*add, *remove):
-        raise UsageError("--add and --remove need the name of a swarm")
+        raise UsageError("--add and --remove require a swarm name")
     if both := sorted({*add} & {*remove}):
-        raise UsageError(f"{both[0]} is given to both --add and --remove")
+        raise UsageError(f"{both[0]} cannot be passed to both --add and --remove")
     kept = list(listed)
     for swarm in remove:
         if ANY_SWARM in listed and ANY_SWARM not in remove:
-            remedy = f"name the borrowers with --to, or run `zenmesh lent block {swarm}`"
+            remedy = f"list the borrowers with --to, or run `zenmesh lent block {swarm}`"
             raise UsageError(f"--remove {swarm}: this type is lent to every member; {remedy}")
         if members.without(listed, swarm) == list(listed):
             hint = near_miss(swarm, listed) or f"; it is lent to {', '.join(listed) or 'nobody'}"
-            raise UsageError(f"--remove {swarm}: that is no borrower of this type{hint}")
+            raise UsageError(f"--remove {swarm}: not a borrower of this type{hint}")
         kept = members.without(kept, swarm)
     return list(dict.fromkeys([*kept, *add]))
 
@@ -67,13 +67,16 @@ def losing(before: Pool | None, after: Pool | None, members: Members) -> list[st
 
 
 def access_warnings(type_: str, lost: Sequence[str], pool: Pool | None, members: Members) -> Iterator[str]:
-    """Name those who have lost a pool, and those whom its list names in vain."""
+    """Yield warnings about swarms that lost access to a pool, and about listed borrowers that are blocked."""
     if lost:
         who = "other members" if ANY_SWARM in lost else ", ".join(lost)
         options = " ".join(f"--add {name}" for name in lost)
-        undo = f". To undo it: zenmesh lend {type_} {options}" if pool and ANY_SWARM not in lost else ""
-        yield f"{who} can no longer borrow {type_}: running tasks finish, and no further turn starts here{undo}"
+        undo = f". To undo this, run: zenmesh lend {type_} {options}" if pool and ANY_SWARM not in lost else ""
+        yield (
+            f"{who} can no longer borrow {type_}: running tasks will finish, but no new turns will start on this"
+            f" node{undo}"
+        )
     if pool is not None:
         for name in map(members.name, pool.blocked):
             if name in map(members.name, pool.lend_to):
-                yield f"{name} is blocked, and gets no agent until `zenmesh lent unblock {name}`"
+                yield f"{name} is blocked and cannot borrow agents until you run `zenmesh lent unblock {name}`"

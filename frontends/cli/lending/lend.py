@@ -1,4 +1,4 @@
-"""`zenmesh lend` and `zenmesh reload`: change the agents of a node while it runs."""
+"""`zenmesh lend` and `zenmesh reload`: change a node's agents without restarting it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,9 @@ Texts = list[str] | None
 Number = int | None
 Switch = bool | None
 
-_TERMS = "a vendor may forbid paying for outsiders; see docs/start/coding-agents.md#whom-you-may-lend-to"
+_TERMS = (
+    "your vendor's terms may forbid paying for outsiders' usage; see docs/start/coding-agents.md#whom-you-may-lend-to"
+)
 _TRIED = {"preset", "key_file", "key_env", "model_api", "model_url", "models", "model_headers", "context_window"}
 
 
@@ -36,105 +38,165 @@ def _option(spelled: str, text: str) -> Any:
 
 
 def lend(
-    type_: Annotated[str, typer.Argument(metavar="TYPE", help="The name that borrowers ask for, such as coder.")],
+    type_: Annotated[
+        str, typer.Argument(metavar="TYPE", help="The agent type that borrowers request, such as coder.")
+    ],
     command: Annotated[Texts, typer.Argument(metavar="-- COMMAND...", help="The program and its arguments.")] = None,
-    preset: Annotated[Text, _option("--preset NAME", f"A coding agent: {listed(PRESETS)}.")] = None,
-    to: Annotated[Texts, _option("--to SWARM", "A borrower. Repeatable; it replaces the list.")] = None,
-    count: Annotated[Number, _option("--count N", "Tasks at once. Default: 1, for a coding agent 2.")] = None,
-    key_file: Annotated[Text, _option("--key-file FILE", "The file with your API key. No agent sees it.")] = None,
-    key_env: Annotated[Text, _option("--key-env NAME", "Or the node's environment variable with the key.")] = None,
-    model: Annotated[Texts, _option("--model NAME", "A model on offer. Repeatable, the default first.")] = None,
-    model_url: Annotated[Text, _option("--model-url URL", "Another model server, such as Ollama or vLLM.")] = None,
-    model_api: Annotated[Text, _option("--model-api API", "The server's API: anthropic, openai or gemini.")] = None,
-    tokens_per_day: Annotated[
-        Number, _option("--tokens-per-day N", "A limit in tokens for each borrower. 0 means no limit.")
+    preset: Annotated[Text, _option("--preset NAME", f"Lend this coding agent: {listed(PRESETS)}.")] = None,
+    to: Annotated[Texts, _option("--to SWARM", "Lend to this swarm, replacing the current list. Repeatable.")] = None,
+    count: Annotated[
+        Number, _option("--count N", "Run up to N tasks concurrently. Default: 1, or 2 for a coding agent.")
     ] = None,
-    knows: Annotated[Text, _option("--knows DIR", "A git repository that it and its borrowers may read.")] = None,
-    allow_host: Annotated[Texts, _option("--allow-host HOST", "A host that it may reach. Repeatable.")] = None,
+    key_file: Annotated[
+        Text, _option("--key-file FILE", "Read your API key from this file. Agents never see the key.")
+    ] = None,
+    key_env: Annotated[
+        Text, _option("--key-env NAME", "Read your API key from this environment variable of the node.")
+    ] = None,
+    model: Annotated[
+        Texts, _option("--model NAME", "Offer this model. Repeatable; the first is the default.")
+    ] = None,
+    model_url: Annotated[Text, _option("--model-url URL", "Use this model server, such as Ollama or vLLM.")] = None,
+    model_api: Annotated[
+        Text, _option("--model-api API", "The model server's API: anthropic, openai or gemini.")
+    ] = None,
+    tokens_per_day: Annotated[
+        Number, _option("--tokens-per-day N", "Limit each borrower to N tokens per day. 0 means no limit.")
+    ] = None,
+    knows: Annotated[
+        Text, _option("--knows DIR", "Let the agent and its borrowers read this git repository.")
+    ] = None,
+    allow_host: Annotated[
+        Texts, _option("--allow-host HOST", "Allow the agent to connect to this host. Repeatable.")
+    ] = None,
     vendor_tools: Annotated[
         Switch, _option("--vendor-tools/--no-vendor-tools", "Allow the vendor's tools, such as web search.")
     ] = None,
-    available: Annotated[Text, _option("--available WHEN", 'When others get it: "Mon-Fri 19:00-07:00".')] = None,
-    move_to: Annotated[Texts, _option("--move-to SWARM", "A swarm that its work may move to. Repeatable.")] = None,
-    mode: Annotated[Text, _option("--mode MODE", "How COMMAND takes tasks: once (default), lines or acp.")] = None,
-    runs_code: Annotated[bool, _option("--runs-code", "COMMAND executes what the borrower sends.")] = False,
-    open_: Annotated[Switch, _option("--open/--closed", "Give it your files and network. Default: closed.")] = None,
-    read: Annotated[Texts, _option("--read PATH", "One more path that it may read. Repeatable.")] = None,
-    env: Annotated[Texts, _option("--env NAME", "A variable of the node that it gets. Repeatable.")] = None,
-    max_duration: Annotated[
-        Text, _option("--max-duration DURATION", "The time limit of a task. Default: 2h.")
+    available: Annotated[
+        Text, _option("--available WHEN", 'Lend to others only at these times, for example "Mon-Fri 19:00-07:00".')
     ] = None,
+    move_to: Annotated[
+        Texts, _option("--move-to SWARM", "Allow its work to migrate to this swarm. Repeatable.")
+    ] = None,
+    mode: Annotated[Text, _option("--mode MODE", "How COMMAND receives tasks: once (default), lines or acp.")] = None,
+    runs_code: Annotated[
+        bool, _option("--runs-code", "Declare that COMMAND executes code sent by the borrower.")
+    ] = False,
+    open_: Annotated[
+        Switch, _option("--open/--closed", "Give the agent access to your files and network. Default: closed.")
+    ] = None,
+    read: Annotated[Texts, _option("--read PATH", "Also allow the agent to read this path. Repeatable.")] = None,
+    env: Annotated[
+        Texts, _option("--env NAME", "Pass this environment variable from the node to the agent. Repeatable.")
+    ] = None,
+    max_duration: Annotated[Text, _option("--max-duration DURATION", "The time limit per task. Default: 2h.")] = None,
     memory_mib: Annotated[
-        Number, _option("--memory-mib N", "Memory limit of each agent. Default if closed: 4096.")
+        Number, _option("--memory-mib N", "The memory limit per agent. Default for a closed sandbox: 4096.")
     ] = None,
     disk_mib: Annotated[
-        Number, _option("--disk-mib N", "Disk limit of each agent. Default if closed: 10240.")
+        Number, _option("--disk-mib N", "The disk limit per agent. Default for a closed sandbox: 10240.")
     ] = None,
     max_processes: Annotated[
-        Number, _option("--max-processes N", "Process limit of each agent. Default if closed: 512.")
+        Number, _option("--max-processes N", "The process limit per agent. Default for a closed sandbox: 512.")
     ] = None,
-    standby: Annotated[Number, _option("--standby N", "Spare processes that start in advance (mode lines).")] = None,
-    cost: Annotated[float | None, _option("--cost N", "The price of an hour, in a unit that you agree on.")] = None,
-    tag: Annotated[Texts, _option("--tag WORD", "A tag that borrowers see. Repeatable.")] = None,
-    stop: Annotated[bool, _option("--stop", "Remove the agents of this type. Running tasks finish.")] = False,
+    standby: Annotated[
+        Number, _option("--standby N", "Start N spare processes in advance (with --mode lines).")
+    ] = None,
+    cost: Annotated[
+        float | None, _option("--cost N", "The price per hour, in any unit that the members agree on.")
+    ] = None,
+    tag: Annotated[Texts, _option("--tag WORD", "Add a tag that borrowers can see. Repeatable.")] = None,
+    stop: Annotated[
+        bool, _option("--stop", "Remove the agents of this type. Running tasks are allowed to finish.")
+    ] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
     usd_per_day: Annotated[
-        float | None, _option("--usd-per-day N", "Dollars for each borrower. Default: 10. 0 means no limit.")
+        float | None,
+        _option("--usd-per-day N", "Limit each borrower to N dollars per day. Default: 10. 0 means no limit."),
     ] = None,
     price: Annotated[
         Texts,
-        _option("--price MODEL=RATES", "Dollars for a million tokens: IN,OUT,CACHE_READ,CACHE_WRITE. Repeatable."),
+        _option(
+            "--price MODEL=RATES",
+            "Set a model's price in dollars per million tokens: IN,OUT,CACHE_READ,CACHE_WRITE. Repeatable.",
+        ),
     ] = None,
     premium_tiers: Annotated[
         Switch, _option("--premium-tiers/--no-premium-tiers", "Allow the vendor's faster, more expensive tiers.")
     ] = None,
     model_header: Annotated[
-        Texts, _option("--model-header HEADER", 'A header for the server, as "name: value". Repeatable.')
+        Texts, _option("--model-header HEADER", 'Send this header to the model server, as "name: value". Repeatable.')
     ] = None,
     context_window: Annotated[
         Number, _option("--context-window N", "The context window of your server's model, in tokens.")
     ] = None,
-    index: Annotated[Texts, _option("--index KIND=URL", "Your own index for pypi, npm or go. Repeatable.")] = None,
-    tool: Annotated[Texts, _option("--tool NAME", "A program of your shell, such as cargo. Repeatable.")] = None,
+    index: Annotated[
+        Texts, _option("--index KIND=URL", "Use this package index for pypi, npm or go. Repeatable.")
+    ] = None,
+    tool: Annotated[
+        Texts,
+        _option(
+            "--tool NAME", "Make this program from your PATH, such as cargo, available to the agent. Repeatable."
+        ),
+    ] = None,
     keep_mib: Annotated[
-        Number, _option("--keep-mib N", "Disk for each borrower's workspaces. Default: 20480.")
+        Number, _option("--keep-mib N", "The disk limit for each borrower's workspaces. Default: 20480.")
     ] = None,
     try_: Annotated[
-        Switch, _option("--try/--no-try", "First try the model with one tiny turn. Default: ask on a terminal.")
+        Switch, _option("--try/--no-try", "Test the model first with one short turn. Default: ask if interactive.")
     ] = None,
     install: Annotated[
-        bool, _option("--install", "Fetch the preset's tested version, and Node.js if needed.")
+        bool, _option("--install", "Download the preset's tested version, and Node.js if needed.")
     ] = False,
-    warm_s: Annotated[Number, _option("--warm-s N", "Seconds that it waits for the next turn. Default: 300.")] = None,
-    effort: Annotated[Texts, _option("--effort LEVEL", "An effort on offer. Repeatable, the default first.")] = None,
-    works_on: Annotated[
-        Text, _option("--works-on REPO", "Your git repository. It answers questions, and you review its changes.")
+    warm_s: Annotated[
+        Number, _option("--warm-s N", "Keep the agent running for N seconds between turns. Default: 300.")
     ] = None,
-    base: Annotated[Text, _option("--base BRANCH", "With --works-on or --follow: not the default branch.")] = None,
-    about: Annotated[Text, _option("--about TEXT", "What it is for. Borrowers read this line.")] = None,
-    review_days: Annotated[Number, _option("--review-days N", "How long a change waits for you. Default: 7.")] = None,
-    notify: Annotated[Text, _option("--notify COMMAND", "Runs for each new review, with JSON on its input.")] = None,
+    effort: Annotated[
+        Texts, _option("--effort LEVEL", "Offer this effort level. Repeatable; the first is the default.")
+    ] = None,
+    works_on: Annotated[
+        Text,
+        _option(
+            "--works-on REPO",
+            "Have the agent work on this git repository of yours. It answers questions, and you review its changes.",
+        ),
+    ] = None,
+    base: Annotated[
+        Text, _option("--base BRANCH", "With --works-on or --follow, use this branch instead of the default branch.")
+    ] = None,
+    about: Annotated[Text, _option("--about TEXT", "Describe the agent in one line for borrowers.")] = None,
+    review_days: Annotated[
+        Number, _option("--review-days N", "Keep a change for N days while it awaits your review. Default: 7.")
+    ] = None,
+    notify: Annotated[
+        Text, _option("--notify COMMAND", "Run this command for each new review, with JSON on standard input.")
+    ] = None,
     index_token: Annotated[
-        Texts, _option("--index-token KIND=[URL,]FILE", "A token for reading an index. Repeatable.")
+        Texts,
+        _option(
+            "--index-token KIND=[URL,]FILE", "Authenticate to a package index with the token in FILE. Repeatable."
+        ),
     ] = None,
     allow_image: Annotated[
-        Texts, _option("--allow-image NAME", "A registry or image that projects may run on. Repeatable.")
+        Texts, _option("--allow-image NAME", "Allow projects to use this container image or registry. Repeatable.")
     ] = None,
-    images_mib: Annotated[Number, _option("--images-mib N", "Disk for all images. Default: 20480.")] = None,
-    add: Annotated[Texts, _option("--add SWARM", "One more borrower. Repeatable.")] = None,
-    remove: Annotated[Texts, _option("--remove SWARM", "One borrower less. Repeatable.")] = None,
-    add_host: Annotated[Texts, _option("--add-host HOST", "One more host. Repeatable.")] = None,
-    add_tool: Annotated[Texts, _option("--add-tool NAME", "One more program. Repeatable.")] = None,
-    project: Annotated[Text, _option("--project NAME", "Your project's name. Default: its directory's.")] = None,
+    images_mib: Annotated[
+        Number, _option("--images-mib N", "The disk limit for all container images. Default: 20480.")
+    ] = None,
+    add: Annotated[Texts, _option("--add SWARM", "Add a borrower. Repeatable.")] = None,
+    remove: Annotated[Texts, _option("--remove SWARM", "Remove a borrower. Repeatable.")] = None,
+    add_host: Annotated[Texts, _option("--add-host HOST", "Add an allowed host. Repeatable.")] = None,
+    add_tool: Annotated[Texts, _option("--add-tool NAME", "Add a tool. Repeatable.")] = None,
+    project: Annotated[Text, _option("--project NAME", "Your project's name. Default: its directory name.")] = None,
     follow: Annotated[
-        Switch, _option("--follow/--no-follow", "Read the newest commit of your project's remote.")
+        Switch, _option("--follow/--no-follow", "Use the latest commit from your project's remote.")
     ] = None,
 ) -> None:
     """Lend a coding agent or any other program.
 
-    The command tries the program in its sandbox, writes config.toml, and updates the running node. For a TYPE that
-    exists, it changes only the options that you give. An empty value, such as --available "", removes a setting.
+    This command tests the program in its sandbox, writes config.toml, and updates the running node. If TYPE already
+    exists, only the options that you specify are changed. An empty value, such as --available "", removes a setting.
     """
     from frontends.cli.lending.lend_change import change_pool, remove_pool
     from mesh.protocol.agent_io import Lack
@@ -190,9 +252,9 @@ def lend(
     }
     given = {name: value for name, value in fields.items() if value is not None}
     if to and (add or remove):
-        raise UsageError("--to replaces all borrowers, so it goes with neither --add nor --remove")
+        raise UsageError("--to replaces all borrowers, so it cannot be used with --add or --remove")
     if stop and (given or try_ or add or remove or add_host or add_tool):
-        raise UsageError("--stop removes all agents of the type, and takes no other options")
+        raise UsageError("--stop removes all agents of this type, so it cannot be used with other options")
     if install:
         _install(home, preset)
     if stop:
@@ -212,15 +274,15 @@ def lend(
         if not (problem and as_json):
             hand_over(lent, as_json, lambda result: _show_pool(pool, result))
         if problem:
-            raise UsageError(f"{pool.type} is lent, but with its model for hard tasks {problem}")
+            raise UsageError(f"{pool.type} is now lent, but with its model for hard tasks, {problem}")
         if try_ is None and not as_json and pool.model_api and _TRIED & given.keys():
             _offer_trial(home_of(home), pool)
 
 
 def reload(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Apply your edits of the agents in config.toml.
+    """Reload the agent settings from config.toml.
 
-    Running tasks go on. `notify` is applied too; the other settings of the file need a restart.
+    Running tasks continue. The `notify` setting is also reloaded. Changing any other setting requires a restart.
     """
     from frontends.cli.lending.lend_change import reload_pools
 
@@ -231,19 +293,19 @@ def _install(home: str | None, preset: str | None) -> None:
     from bootstrap.system.agents import install_agent
 
     if preset is None or preset not in PRESETS:
-        raise UsageError(f"--install needs --preset {'|'.join(PRESETS)}")
-    home_of(home)  # report a wrong home before the download starts
+        raise UsageError(f"--install requires --preset {'|'.join(PRESETS)}")
+    home_of(home)  # report an invalid home before the download starts
     install_agent(PRESETS[preset], warn)
 
 
 def _try_hard_work(home: Home, pool: Pool, lent: Lent) -> str:
-    """Try the second model of an agent that chooses between two. Return the failure, or ""."""
+    """Test the second model of an agent that chooses between two. Return the failure, or "" on success."""
     from frontends.cli.lending.model_trial import model_for_hard_work, try_model
 
     if not model_for_hard_work(pool):
         return ""
     tried = try_model(home, home.config(), pool.type)
-    lent["trial"] = f"{lent['trial']}; that of its model for hard tasks cost {tried.cost}"
+    lent["trial"] = f"{lent['trial']}; testing its model for hard tasks cost {tried.cost}"
     return str(tried) if tried.problem else ""
 
 
@@ -252,11 +314,11 @@ def _offer_trial(home: Home, pool: Pool) -> None:
 
     if not (sys.stdin.isatty() and console.on_terminal()):
         return
-    print("Try the model with one tiny turn? It may cost a few cents. [y/N] ", end="", flush=True)
+    print("Test the model with one short turn? This may cost a few cents. [y/N] ", end="", flush=True)
     if sys.stdin.readline().strip().lower() in ("y", "yes"):
         tried = try_model(home, home.config(), pool.type)
         if tried.problem:
-            raise UsageError(f"{pool.type} is lent, but {tried}")
+            raise UsageError(f"{pool.type} is now lent, but {tried}")
         console.say(tried)
 
 
@@ -276,10 +338,10 @@ def _show_pool(pool: Pool, result: Result) -> None:
     from mesh.agents.sandbox.sandbox import wants_closed
 
     borrowers = "every member" if "*" in pool.lend_to else ", ".join(pool.lend_to)
-    network = "only " + ", ".join(pool.allow_hosts) if pool.allow_hosts else "no network"
+    network = "network limited to " + ", ".join(pool.allow_hosts) if pool.allow_hosts else "no network"
     limits = {"MiB of memory": pool.memory_mib, "MiB of disk": pool.disk_mib, "processes": pool.max_processes}
-    serves = "answers questions" + ", and takes requests for changes" * bool(pool.works_on)
-    branch = (pool.base or "main") + ", as its remote has it" * pool.follow
+    serves = "answers questions" + " and accepts change requests" * bool(pool.works_on)
+    branch = (pool.base or "main") + ", from its remote" * pool.follow
     console.facts(
         {
             "type": f"{pool.type}, {counted(pool.count, 'agent')}",
@@ -288,7 +350,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "project": f"{pool.project}: it {serves}" if pool.project else None,
             "works on": f"{pool.works_on}, branch {branch}" if pool.works_on else None,
             "follows": f"branch {branch}" if pool.follow and not pool.works_on else None,
-            "reviews": f"wait {pool.review_days} days in `zenmesh review`" if pool.works_on else None,
+            "reviews": f"kept for {pool.review_days} days in `zenmesh review`" if pool.works_on else None,
             "notifies": shlex.join(pool.notify) or None,
             "lent to": borrowers or "only your own swarm; add others with --to SWARM",
             "blocked": ", ".join(pool.blocked) or None,
@@ -318,7 +380,7 @@ def _show_pool(pool: Pool, result: Result) -> None:
 
 
 def _show_removed(result: Result) -> None:
-    console.say(f"{result['type']} is no longer lent; running tasks finish")
+    console.say(f"Stopped lending {result['type']}. Running tasks will finish")
     for warning in result["warnings"]:
         warn(warning)
 

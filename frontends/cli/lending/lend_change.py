@@ -1,4 +1,4 @@
-"""The steps of `zenmesh lend`: change a pool, check and try it, save it, and tell the running node."""
+"""The steps of `zenmesh lend`: modify a pool, validate and test it, save it, and reload the running node."""
 
 from __future__ import annotations
 
@@ -69,7 +69,10 @@ _OPTIONS = {  # config field to option, where their names differ
 
 
 class Lent(TypedDict):
-    """The result of `lend`. `pool` is the saved table, null after --stop. `running`: a node applied the change."""
+    """The result of `lend`.
+
+    `pool` is the saved table, or null after --stop. `running` is true if a node applied it.
+    """
 
     type: str
     pool: dict[str, Any] | None
@@ -89,9 +92,9 @@ def change_pool(
     remove: Sequence[str] = (),
     more: Lack | None = None,
 ) -> tuple[Pool, Lent]:
-    """Add the pool, or change the `given` fields and borrowers of it. If this raises, config.toml is as it was."""
+    """Add a pool, or update its `given` fields and its borrowers. On error, config.toml is left unchanged."""
     if type_ == CHECKER and any(given.get("lend_to", add)):
-        raise UsageError(f"{CHECKER} runs your own checks, and cannot be lent: leave out --to")
+        raise UsageError(f"{CHECKER} runs your own checks and cannot be lent: omit --to")
     members = Members(home)
     with editing(home.config_file) as file:
         old = _configured(file, type_)
@@ -103,7 +106,8 @@ def change_pool(
             new |= {"command": list(BUILT_IN.command), "runs_code": True, "max_duration_s": BUILT_IN.max_duration_s}
             new |= {"lend_to": []}
         if "preset" in given or given.get("mode") == "acp":
-            new["count"] = 2  # a chat with an open question holds one, and a resting one has no process
+            # A chat with an unanswered question occupies one agent, and an idle agent has no process.
+            new["count"] = 2
         before = file.pool(type_)
         for name, added in {"allow_hosts": more.hosts, "tools": more.tools}.items() if more else ():
             if added:
@@ -136,13 +140,14 @@ def change_pool(
             raise UsageError(f"--allow-image: {problem} ({INSTALL})")
         for path in filter(None, given.get("readable", ())):
             if not os.path.exists(path):
-                raise UsageError(f"--read {path}: there is no such file or directory")
+                raise UsageError(f"--read {path}: no such file or directory")
         sandbox = sandbox_of(home, config)
         pools_of(home, config, sandbox)  # raises if the node could not start with this configuration
         warnings = list(_warnings(pool, sandbox))
         warnings += name_warnings(pool, config.agents)
         warnings += environment_warnings(pool, before.get("tools", ()))
-        if pool.engine is Engine.LOCAL and given.keys() != {"lend_to"}:  # a broken agent must not keep a borrower in
+        # A broken agent must not prevent removing a borrower.
+        if pool.engine is Engine.LOCAL and given.keys() != {"lend_to"}:
             warnings += try_pool(home, config, pool)
         warnings += read_warnings(table.get("readable", ()) if "readable" in given else ())
         warnings += _key_warnings(home, config.agents) if {"key_file", "readable"} & given.keys() else ()
@@ -153,16 +158,16 @@ def change_pool(
         running = save_and_reload(home, file)
     lost = losing(old, pool, members)
     warnings += [*access_warnings(type_, lost, pool, members), *(_strangers(home, pool) if running else ())]
-    if pool.model_headers:  # a proxy's header may hold a second key
+    if pool.model_headers:  # a proxy header may contain a second key
         table["model_headers"] = [f"{header.partition(':')[0]}: ***" for header in pool.model_headers]
     return pool, Lent(type=type_, pool=table, running=running, warnings=warnings, trial=trial, lost=lost)
 
 
 def remove_pool(home: Home, type_: str) -> Lent:
-    """Remove the pool. Its running tasks finish."""
+    """Remove the pool. Its running tasks are allowed to finish."""
     with editing(home.config_file) as file:
         if not file.pool(type_):
-            raise UsageError(f"this swarm has no agents of type {type_}; `zenmesh agents` lists them")
+            raise UsageError(f"this swarm has no agents of type {type_}: see `zenmesh agents`")
         lost = losing(_configured(file, type_), None, members := Members(home))
         file.set_pool(type_, {})
         running = save_and_reload(home, file)
@@ -171,7 +176,7 @@ def remove_pool(home: Home, type_: str) -> Lent:
 
 
 def _configured(file: ConfigFile, type_: str) -> Pool | None:
-    with suppress(ConfigError):  # the change may mend the file
+    with suppress(ConfigError):  # the change may fix the file
         return next((pool for pool in file.checked().agents if pool.type == type_), None)
     return None
 
@@ -179,10 +184,11 @@ def _configured(file: ConfigFile, type_: str) -> Pool | None:
 def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
     """Return the pool's table with the `given` fields changed.
 
-    A new model server drops the old key, headers and prices: they would leak to it, or make the quota wrong.
+    Changing the model server drops the old key, headers and prices, which would otherwise leak to the new server or
+    make the quota wrong.
     """
     if not {"command", "preset"} & {*old, *given}:
-        raise UsageError(f"name what to lend: --preset {'|'.join(PRESETS)}, or a command after --")
+        raise UsageError(f"specify what to lend: --preset {'|'.join(PRESETS)}, or a command after --")
     changed = {name for name in given if given[name] != old.get(name, "")}
     dropped = {name for name in given if given[name] in ("", [""])}
     if "preset" in changed or ("command" in given and "preset" in old and "preset" not in given):
@@ -201,17 +207,19 @@ def _merged(old: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
     if "readable" in given:
         kept = () if "preset" in changed or "" in given["readable"] else old.get("readable", ())
         table["readable"] = list(dict.fromkeys(filter(None, [*kept, *given["readable"]])))
-    if any(given.get("images", ())):  # they add up, so that the advice to a borrower takes nothing from others
+    # Images accumulate, so that allowing one for a borrower does not remove those of others.
+    if any(given.get("images", ())):
         kept = () if "" in given["images"] else old.get("images", ())
         table["images"] = list(dict.fromkeys(filter(None, [*kept, *given["images"]])))
-    table |= {name: [] for name in ("lend_to", "move_to") if given.get(name) == [""]}  # absent would mean everybody
+    # Omitting the field would allow every member.
+    table |= {name: [] for name in ("lend_to", "move_to") if given.get(name) == [""]}
     if given.get("closed") is False and table.get("runs_code"):
-        raise UsageError("--open: an agent that executes what borrowers send is always closed")
+        raise UsageError("--open cannot be used for an agent that executes code sent by borrowers")
     return table
 
 
 def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
-    """Set the pool and validate the file. Errors name the option, not its field."""
+    """Set the pool and validate the file. Errors refer to the command-line option instead of the config field."""
     file.set_pool(table["type"], table)
     try:
         config = file.checked()
@@ -224,18 +232,18 @@ def _checked(file: ConfigFile, table: Mapping[str, Any]) -> tuple[Config, Pool]:
 
 
 def _check_models(pool: Pool, names: Iterable[str]) -> None:
-    """Refuse a preset's model aliases if the pool uses the vendor's server. Other servers may have such models."""
+    """Reject a preset's model aliases if the pool uses the vendor's server. Other servers may use these names."""
     if pool.preset and APIS[pool.model_api].is_vendor(pool.model_url):
         for name in names:
             if any(fnmatchcase(name, alias) for alias in PRESETS[pool.preset].aliases):
                 raise UsageError(
-                    f"--model {name}: only {pool.preset} knows this name; use the vendor's id of the model"
+                    f"--model {name}: this is an alias that only {pool.preset} understands; use the vendor's model ID"
                 )
 
 
 def _trial(home: Home, config: Config, pool: Pool) -> str:
     if not pool.model_api:
-        raise UsageError(f"--try: agents of type {pool.type} have no model")
+        raise UsageError(f"--try: agents of type {pool.type} do not use a model")
     tried = try_model(home, config, pool.type, as_hard_work=False)
     if tried.problem:
         raise UsageError(f"nothing was changed, because {tried}")
@@ -244,9 +252,9 @@ def _trial(home: Home, config: Config, pool: Pool) -> str:
 
 def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
     if not wants_closed(pool):
-        yield "an open agent can use the network, and read and write all your files outside of the node's home"
+        yield "an open agent can use the network, and can read and write all your files outside the node's home"
     if sandbox.problem:
-        yield f"without a sandbox it can read the node's keys, too ({sandbox.problem}): {sandbox.remedy}"
+        yield f"without a sandbox, the agent can also read the node's keys ({sandbox.problem}): {sandbox.remedy}"
     if pool.knows:
         yield from knows_warnings(pool, sandbox)
     if pool.works_on:
@@ -254,7 +262,7 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
     elif private := [rule for rule in pool.images if "@" not in rule and has_login(rule)]:
         yield f"with your registry login, borrowers can read your private images in {', '.join(private)}"
     if pool.project and not pool.about:
-        yield 'tell borrowers what the project is: --about "TEXT"'
+        yield 'describe the project for borrowers with --about "TEXT"'
     if pool.index_tokens and pool.lend_to:
         yield "borrowers can download every package that your tokens can read"
     if pool.key_env:
@@ -262,8 +270,8 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
         yield f"the node must have been started with {pool.key_env} in its environment{unset}"
     for host in filter(is_loopback, pool.allow_hosts):
         if not is_bridged(host):
-            ports = f"a port from {FIRST_FREE_PORT} on, but not {GATEWAY_PORT}"
-            yield f"agents can reach your {host}, but only through their proxy: most programs need {ports}"
+            ports = f"a port of {FIRST_FREE_PORT} or higher, other than {GATEWAY_PORT}"
+            yield f"agents can reach your {host} only through their proxy: most programs need {ports}"
     yield from price_warnings(pool)
     yield from index_hints(pool)
     if pool.vendor_tools:
@@ -271,7 +279,10 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
 
 
 def _key_warnings(home: Home, pools: Sequence[Pool]) -> Iterator[str]:
-    """Name the key files in directories that closed agents see. The mount that hides one ends with its inode."""
+    """Warn about key files in directories visible to closed agents.
+
+    Replacing such a file drops the mount hiding it.
+    """
 
     def real(path: str | Path) -> Path:
         return Path(os.path.realpath(home.path / os.path.expanduser(path)))
@@ -279,11 +290,11 @@ def _key_warnings(home: Home, pools: Sequence[Pool]) -> Iterator[str]:
     seen = list(map(real, ("/usr", "/opt", *(path for pool in pools for path in pool.readable))))
     for key in dict.fromkeys(real(pool.key_file) for pool in pools if pool.key_file):
         if any(map(key.is_relative_to, seen)) and not key.is_relative_to(real(home.path)):
-            yield f"a running task can read {key} once an editor or `mv` replaces it: keep it in {home.path} instead"
+            yield f"a running task can read {key} if an editor or `mv` replaces the file: move it to {home.path}"
 
 
 def reload_pools(home: str | None) -> Result:
-    """Have the node read its pools anew, and warn if their agents cannot start."""
+    """Make the node reload its pools, and warn if their agents cannot start."""
     reloaded = ask(home, "agents/reload")
     if reloaded.get("needs_restart"):
         warn(RESTART)
@@ -291,7 +302,7 @@ def reload_pools(home: str | None) -> Result:
 
 
 def save_and_reload(home: Home, file: ConfigFile) -> bool:
-    """Save the file and tell the node to reload it. Return False if no node runs. Undo the save if that fails."""
+    """Save the file and reload the node, rolling back if the reload fails. Return False if no node is running."""
     file.save()
     try:
         reload_pools(str(home.path))
@@ -307,7 +318,7 @@ def save_and_reload(home: Home, file: ConfigFile) -> bool:
 
 
 def _strangers(home: Home, pool: Pool) -> list[str]:
-    """Warn of each name that means no member. A typo would lend to nobody, or to whoever takes that name."""
+    """Warn about borrower names that match no member. A typo would lend to nobody, or to whoever takes that name."""
     status = ask(str(home.path), "status")
     of_all_pools = (warning for warning in warnings_in(status) if warning.code == Code.POOL_NAMES_NOBODY)
     return [str(one) for one in of_all_pools if gaps_in("warning", Code.POOL_NAMES_NOBODY, one)[:1] == (pool.type,)]

@@ -1,4 +1,4 @@
-"""A lender's package indexes: the option for a token, and those that her own package managers use."""
+"""A lender's package indexes: parse `--index-token`, and detect the indexes that local package managers use."""
 
 from __future__ import annotations
 
@@ -26,13 +26,15 @@ def token_entry(given: str, indexes: Iterable[str]) -> str:
     if re.match("https?://", file):
         index, _, file = given.partition(",")
     path = os.path.abspath(os.path.expanduser(file))
-    if not (index and os.path.isfile(path)):  # the value is not quoted, because it may be the token itself
-        raise UsageError("--index-token takes KIND=FILE beside --index, or KIND=URL,FILE. The file must exist")
+    if not (index and os.path.isfile(path)):  # the error does not echo the value, which may be the token itself
+        raise UsageError(
+            "--index-token must be KIND=FILE (together with --index) or KIND=URL,FILE, and the file must exist"
+        )
     return f"{index},{path}"
 
 
 def allowed_indexes(hosts: Collection[str], indexes: Collection[str]) -> list[str]:
-    """Return the user's own indexes that lie on these `hosts`, except for the kinds that `indexes` has."""
+    """Return the user's own indexes that are hosted on `hosts`, skipping the kinds already present in `indexes`."""
     named = {index.partition("=")[0] for index in indexes}
     return [f"{kind}={url}" for kind, url in own_indexes().items() if kind not in named and allows_url(url, hosts)]
 
@@ -48,4 +50,7 @@ def index_hints(pool: Pool) -> Iterator[str]:
     ]
     if lacking:
         options = (word for index in (*pool.indexes, *lacking) for word in ("--index", index))
-        yield f"the sandbox does not use your own index yet: `{shlex.join(['zenmesh', 'lend', pool.type, *options])}`"
+        yield (
+            "the sandbox does not use your package index yet: run"
+            f" `{shlex.join(['zenmesh', 'lend', pool.type, *options])}`"
+        )

@@ -1,6 +1,6 @@
-"""Find the program that a person wants to lend, and what it must read in a closed sandbox.
+"""Locate the program to be lent, and the paths that it needs to read in a closed sandbox.
 
-The node may run with another PATH and in another directory than the person's shell, so all paths become absolute.
+The node may run with a different PATH and working directory than the user's shell, so all paths are made absolute.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from wire.errors import UsageError
 from zenmesh.presets.preset import Preset
 
 _PYTHON = re.compile(r"(python|pypy)[\d.]*")
-# Scripts that make an interpreter print its real paths, because the PATH may lead to a shim of pyenv, asdf or Volta.
+# Scripts that make an interpreter print its real paths, because PATH may resolve to a pyenv, asdf or Volta shim.
 _ASK_PYTHON = """
 import site, sys
 venv = [sys.prefix + name for name in ("/bin", "/pyvenv.cfg") if sys.prefix != sys.base_prefix]
@@ -33,7 +33,7 @@ print(sys.executable, *venv, sys.base_prefix + "/lib", *site.getsitepackages(), 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A command with absolute paths, and the non-system paths that its sandbox must show."""
+    """A command with absolute paths, and the non-system paths that its sandbox must expose."""
 
     command: list[str]
     readable: list[str]
@@ -47,14 +47,14 @@ def find_preset(preset: Preset) -> Found:
     if program is None or interpreter_of(program)[:1] == ["node"]:
         version = ask_program("node", "--version")[0] if shutil.which("node") else ""
         if int(re.sub(r"\D", "", version.partition(".")[0]) or 0) < preset.node:
-            have = f"this is {version}" if version else "it is not installed"
+            have = f"{version} is installed" if version else "it is not installed"
             raise UsageError(
-                f"{preset.command[0]} needs Node.js {preset.node} or newer, and {have}. Install it "
-                f"(with nvm: `nvm install --lts`), then run {_install(preset)}. Or add --install to fetch both"
+                f"{preset.command[0]} requires Node.js {preset.node} or newer, but {have}. Install it (with nvm:"
+                f" `nvm install --lts`), then run {_install(preset)}. Alternatively, add --install to download both"
             )
     if program is None:
         raise UsageError(
-            f"{preset.command[0]} is not installed, or not on the PATH: run {_install(preset)}, or add --install"
+            f"{preset.command[0]} is not installed or not on PATH: run {_install(preset)}, or add --install"
         )
     if _is_placeholder(program):
         raise UsageError(
@@ -65,7 +65,7 @@ def find_preset(preset: Preset) -> Found:
 
 
 def _is_placeholder(program: str) -> bool:
-    """Return True for a text without a #! line. No system can start it."""
+    """Return True if the program is a text file without a #! line, which cannot be executed."""
     with suppress(OSError), open(program, "rb") as file:
         beginning = file.read(1024)
         return not beginning.startswith(b"#!") and b"\0" not in beginning
@@ -77,7 +77,7 @@ def _install(preset: Preset, *options: str) -> str:
 
 
 def find_command(given: Sequence[str], *, scripts: Path | None = None) -> Found:
-    """Resolve a command. Its script is looked for in the current directory and in `scripts`.
+    """Resolve a command, searching for its script in the current directory and in `scripts`.
 
     If `scripts` is None, the borrower sends the script. Raises UsageError.
     """
@@ -86,7 +86,7 @@ def find_command(given: Sequence[str], *, scripts: Path | None = None) -> Found:
         kept = scripts / command[place]
         command[place] = os.path.abspath(kept if kept.exists() and not os.path.exists(given[place]) else given[place])
         if not os.path.exists(command[place]):
-            raise UsageError(f"there is no file {given[place]}. If the borrower sends it, add --runs-code")
+            raise UsageError(f"file not found: {given[place]}. If the borrower sends this file, add --runs-code")
     if problem := obstacle(*command):
         raise UsageError(problem)
     command[0] = os.path.abspath(shutil.which(command[0]) or command[0])
@@ -128,10 +128,11 @@ def _installation(program: str) -> list[str]:
     real = Path(os.path.realpath(program))
     if not is_below(Path(program), (*SYSTEM, *needs)):
         if real.name != os.path.basename(program) and is_below(real, SYSTEM):
-            return [program, *needs]  # BusyBox and Nix's coreutils act by the link's name. The sandbox gets the link
+            # BusyBox and Nix's coreutils dispatch on the symlink's name, so keep the symlink.
+            return [program, *needs]
         program = str(real)
     link = program
-    while os.path.islink(link):  # each step of a chain of links must exist in the sandbox
+    while os.path.islink(link):  # every symlink in the chain must exist in the sandbox
         link = os.path.normpath(os.path.join(os.path.dirname(link), os.readlink(link)))
         needs.append(link)
     return [program, str(real), *needs]

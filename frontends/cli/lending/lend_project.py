@@ -1,4 +1,4 @@
-"""`lend --works-on` and `--knows`: checks the repository, and says what borrowers will get of it."""
+"""`lend --works-on` and `--knows`: validate the repository, and report what borrowers will be able to read."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from zenmesh.project.project_file import FILE
 
 
 def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the pool's derived `base` and `notify` fields. The base is saved, so that it never changes unseen."""
+    """Return the pool's derived `base` and `notify` fields. The base is saved so that it never changes silently."""
     fields: dict[str, Any] = {}
     source = "works_on" if table.get("works_on") else "knows" if table.get("follow") else ""
     if table.get(source) and not table.get("base"):
@@ -43,23 +43,23 @@ def project_fields(table: Mapping[str, Any], given: Mapping[str, Any]) -> dict[s
 def _base(pool: Pool, repository: OwnRepository) -> tuple[str, str]:
     """Return the branch that a pool's agents read, and its commit. Raises DirectoryError."""
     ref = pool.start_ref(branch := pool.base or repository.default_branch())
-    if pool.follow and not repository.commit_of(ref):  # from now on the node fetches
+    if pool.follow and not repository.commit_of(ref):  # the node handles later fetches
         repository.fetch(branch, ref)
     return branch, repository.tip(ref)
 
 
 def knows_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
     """Return the warnings for a pool with `knows`. Raises UsageError if its repository cannot be used."""
-    top, allowed = Path(pool.knows).expanduser(), "that your rules do not keep at home"
+    top, allowed = Path(pool.knows).expanduser(), "that your ignore rules do not exclude"
     try:
         if pool.works_on or not pool.follow:
             count = len(known_files(top, sandbox.hidden))
-            return [f"borrowers can read every file in {pool.knows} {allowed} (now {count:,})"]
+            return [f"borrowers can read every file in {pool.knows} {allowed} (currently {count:,})"]
         branch, commit = _base(pool, repository := OwnRepository(top))
-        rows_of(repository, commit, sandbox.hidden)  # it raises what each task would
+        rows_of(repository, commit, sandbox.hidden)  # raises the same errors that every task would hit
     except DirectoryError as error:
         raise UsageError(f"--knows: {error}") from None
-    return [f"borrowers can read every file that is pushed to {branch}, and {allowed}"]
+    return [f"borrowers can read every file pushed to {branch} {allowed}"]
 
 
 def project_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
@@ -74,28 +74,33 @@ def project_warnings(pool: Pool, sandbox: Sandbox) -> list[str]:
         raise UsageError(f"--works-on: {error}") from None
     paths = [row.path for row in rows if row.kind is not Kind.DIRECTORY]
     warnings.append(
-        f"borrowers can read every file that is committed on {branch} in {pool.works_on} (now {len(paths):,}), "
-        "but no history, other branch or uncommitted file"
+        f"borrowers can read every file committed on {branch} in {pool.works_on} (currently {len(paths):,}), but not"
+        " the history, other branches or uncommitted files"
     )
     if pool.follow:
-        warnings.append(f"whoever can push to {branch} changes those files, the set-up and the check")
+        warnings.append(f"anyone who can push to {branch} can change those files, the setup command and the check")
     if names := _excluded_on_disk(repository.top, paths):
-        warnings.append(f"borrowers can also read {names}, until you commit your {IGNORE_FILE} on {branch}")
+        warnings.append(f"borrowers can also read {names} until you commit your {IGNORE_FILE} on {branch}")
     if names := some([shown(path) for path in filter(Rules(own_excludes()).exclusion(), paths)]):
-        warnings.append(f"borrowers can also read {names}, despite your settings: commit a {IGNORE_FILE} on {branch}")
+        warnings.append(
+            f"borrowers can also read {names}, although your settings exclude them: commit a {IGNORE_FILE} on"
+            f" {branch}"
+        )
     if withheld:
-        warnings.append(f"agents get no submodules and no files with keys: {some(list(map(shown, withheld)))}")
+        warnings.append(
+            f"submodules and files that contain keys are not sent to agents: {some(list(map(shown, withheld)))}"
+        )
     if not project.check:
         warnings.append(
-            f'changes will come unchecked: commit a {FILE} on {branch}, with a line such as check = "make test"'
+            f'changes will not be checked: commit a {FILE} on {branch} with a line such as check = "make test"'
         )
     return warnings
 
 
 def name_warnings(pool: Pool, pools: Iterable[Pool]) -> list[str]:
-    """Warn if another repository or branch has the name of this pool's project. Borrowers would find only one."""
+    """Warn if another repository or branch uses this pool's project name, since borrowers would find only one."""
     return [
-        f"the project of {other.type} is called {pool.project} too: give this one another name with --project NAME"
+        f"{other.type} also uses the project name {pool.project}: choose a different name with --project NAME"
         for other in pools
         if other.project == pool.project != ""
         and ((other.works_on or other.knows) != (pool.works_on or pool.knows) or "" != other.base != pool.base != "")
@@ -103,7 +108,7 @@ def name_warnings(pool: Pool, pools: Iterable[Pool]) -> list[str]:
 
 
 def _excluded_on_disk(top: Path, paths: list[bytes]) -> str:
-    """Name the paths that the ignore files of the working tree exclude. A pool follows only those of its base."""
+    """List the paths that the working tree's ignore files exclude. A pool obeys only those on its base branch."""
     with suppress(DirectoryError, OSError):  # a bare repository has no working tree
         is_excluded = Survey(top.resolve(), repo=True, note=False).rules.exclusion()
         return some([shown(path) for path in paths if is_excluded(path)])

@@ -18,7 +18,7 @@ _GIVE_A_MODEL = ("preset", "model_api", "model_url")
 
 
 def with_quota(table: dict[str, Any], before: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Return `table`, with the default quota if the pool gets its first model. A given limit replaces the default."""
+    """Return `table`, adding the default quota when the pool first gets a model. An explicit limit overrides it."""
     had_model, has_model = (any(map(one.get, _GIVE_A_MODEL)) for one in (before, table))
     has_default = all(before.get(name) == value for name, value in DEFAULT_QUOTA.items())
     if has_default and (not has_model or given.keys() & _NAMED):
@@ -29,21 +29,21 @@ def with_quota(table: dict[str, Any], before: Mapping[str, Any], given: Mapping[
 def quota_text(pool: Pool) -> str:
     limits = [dollars(micro_usd(pool.usd_per_day))] * bool(pool.usd_per_day)
     limits += [f"{pool.tokens_per_day:,} tokens"] * bool(pool.tokens_per_day)
-    text = f"{' and '.join(limits)} a day for each borrower" if limits else "no limit"
+    text = f"{' and '.join(limits)} per borrower per day" if limits else "no limit"
     unpriced = pool.unpriced_quota
-    return f"{text}; {unpriced:,} tokens of models without a price" if unpriced else text
+    return f"{text}; {unpriced:,} tokens for models with no known price" if unpriced else text
 
 
 def price_warnings(pool: Pool) -> Iterator[str]:
     """Yield a warning for each model that has no price. Raises UsageError if the gateway would refuse the model."""
     for model in unpriced_models(pool) if pool.usd_per_day else ():
         remedy = (
-            "fetch newer prices with `zenmesh lent update`, "
-            f"or name its dollars for a million tokens with --price {model}=INPUT,OUTPUT,CACHE_READ,CACHE_WRITE"
+            "download newer prices with `zenmesh lent update`, or specify dollars per million tokens with --price"
+            f" {model}=INPUT,OUTPUT,CACHE_READ,CACHE_WRITE"
         )
         if not pool.unpriced_quota:
             raise UsageError(f"--usd-per-day: no price is known for the model {model}; {remedy}")
-        yield f"no price is known for {model}, so its quota is in tokens; to count dollars, {remedy}"
+        yield f"no price is known for {model}, so its quota is measured in tokens; to measure it in dollars, {remedy}"
 
 
 def unpriced_models(pool: Pool) -> list[str]:
@@ -57,12 +57,13 @@ def unpriced_models(pool: Pool) -> list[str]:
 
 
 def cache_warnings(prices: Iterable[str]) -> Iterator[str]:
-    """Say which rates are assumed where a price lacks those of the cache. Most input of an agent comes from there."""
+    """Report the cache rates assumed for prices that omit them. Most of an agent's input is read from the cache."""
     for price in (named_price(text) for text in prices if text.rpartition("=")[2].count(",") == 1):
         if price.input:
             yield (
-                f"{price.model} counts ${price.cache_read.normalize():f} for a million cache reads, and "
-                f"${price.cache_write.normalize():f} for cache writes, or ${price.cache_write_1h.normalize():f} "
-                "if they last an hour. If your vendor bills other rates, use "
-                f"--price {price.model}={price.input},{price.output},CACHE_READ,CACHE_WRITE,CACHE_WRITE_1H"
+                f"{price.model} is assumed to cost ${price.cache_read.normalize():f} per million tokens for cache"
+                f" reads and ${price.cache_write.normalize():f} for cache writes"
+                f" (${price.cache_write_1h.normalize():f} for the one-hour cache). If your vendor charges different"
+                " rates, use --price"
+                f" {price.model}={price.input},{price.output},CACHE_READ,CACHE_WRITE,CACHE_WRITE_1H"
             )

@@ -1,4 +1,4 @@
-"""`lend --tool` and `--read`: try a program in the sandbox, and warn of what a path shows."""
+"""`lend --tool` and `--read`: test a program in the sandbox, and warn about what a path exposes."""
 
 from __future__ import annotations
 
@@ -21,39 +21,47 @@ _TOKEN_FILES = ("credentials.toml", "credentials", ".npmrc", "etc/npmrc", ".pypi
 
 
 def try_tools(home: Home, config: Config, pool: Pool) -> Iterator[str]:
-    """Ask each tool for its version in the sandbox, and yield warnings. Raises UsageError if one cannot start."""
+    """Run each tool's version command in the sandbox, and yield warnings. Raises UsageError if one cannot start."""
     for tool in map(os.path.expanduser, pool.tools if wants_closed(pool) else ()):
         name = os.path.basename(tool)
         found = run_in_sandbox(home, config, pool, ("/bin/sh", "-c", 'command -v "$0"', name), TRY_S).output.strip()
         if found and os.path.realpath(found) != os.path.realpath(tool):
-            yield f"in the sandbox, {name} is {found} and not {tool}: name the tool that should win first"
+            yield f"in the sandbox, {name} resolves to {found} instead of {tool}: list the preferred tool first"
         ran = run_in_sandbox(home, config, pool, ("/bin/sh", "-c", _ASKS_VERSION, tool), TRY_S)
         if ran.status in (126, 127) or (ran.status and MISSING.search(ran.errors)):
             advice = "If it needs another program, add --tool NAME; if it needs more files, add --read PATH"
             raise UsageError(f"--tool {name} does not work in the sandbox: {ran.complaint}. {advice}")
         if ran.status != 0:
-            yield f"{name} starts in the sandbox, but does not tell its version: {ran.complaint}"
+            yield f"{name} starts in the sandbox, but failed to report its version: {ran.complaint}"
 
 
 def environment_warnings(pool: Pool, earlier: Sequence[str]) -> Iterator[str]:
-    """Name each environment that new tools open. On a terminal, ask instead. Raises UsageError if she says no."""
+    """Warn about each environment that new tools expose, or prompt if interactive. Raises UsageError if declined."""
     known = needs_of(map(os.path.expanduser, earlier)).places
     for place in needs_of(map(os.path.expanduser, pool.tools)).places:
         if place in known or not is_environment(place):
             continue
-        opened = f"--tool opens {place}: all tasks of {pool.type} can read every package in it"
+        opened = f"--tool exposes {place}: all {pool.type} tasks can read every package in it"
         if not can_ask():
             yield opened
-        elif not agrees(f"{opened}. Go on?"):
-            raise UsageError("nothing was changed. `uv tool install NAME` gives a tool an environment of its own")
+        elif not agrees(f"{opened}. Continue?"):
+            raise UsageError(
+                "nothing was changed. Use `uv tool install NAME` to install the tool in its own environment"
+            )
 
 
 def read_warnings(paths: Sequence[str]) -> Iterator[str]:
-    """Warn of `--read` directories that hold tokens, or hold shims or a rustup that may fail in the sandbox."""
+    """Warn about `--read` directories that contain tokens, or shims or a rustup that may fail in the sandbox."""
     for path in map(Path, paths):
         if any(os.path.exists(path / name) for name in ("rustup", "bin/rustup")) and not rustup_home(paths):
-            yield f"--read {path}: rustup finds no toolchain in the sandbox. Use --tool cargo"
+            yield f"--read {path}: rustup will not find a toolchain in the sandbox. Use --tool cargo instead"
         elif path.name == "shims" or os.path.isdir(path / "shims"):
-            yield f"--read {path}: shims may not work in the sandbox. --tool NAME finds the program behind one"
+            yield (
+                f"--read {path}: shims may not work in the sandbox. Use --tool NAME, which resolves a shim to the"
+                " real program"
+            )
         for file in (path / name for name in _TOKEN_FILES if os.path.isfile(path / name)):
-            yield f"--read {path}: borrowers can read {file}, which may hold a token. --tool NAME shows only code"
+            yield (
+                f"--read {path}: borrowers can read {file}, which may contain a token. Use --tool NAME to expose only"
+                " the code"
+            )

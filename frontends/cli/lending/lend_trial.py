@@ -1,4 +1,4 @@
-"""Try a pool's program in its sandbox before it is lent. The trial has no gateway, so it spends no tokens."""
+"""Test a pool's program in its sandbox before lending it. The test has no gateway, so it uses no tokens."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ MISSING = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Ran:
-    """The exit status and the output of a trial."""
+    """The exit status and output of a test run."""
 
     status: int | None  # None if the program was still running at the timeout
     output: str
@@ -36,14 +36,14 @@ class Ran:
 
     @property
     def complaint(self) -> str:
-        """Return the most informative line of its errors."""
+        """Return the most informative line of standard error."""
         missing = MISSING.search(self.errors)
-        return (missing[0] if missing else self.errors.strip().rpartition("\n")[2])[:300] or "it printed no error"
+        return (missing[0] if missing else self.errors.strip().rpartition("\n")[2])[:300] or "no error output"
 
 
 def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
-    """Start a closed pool's agent once, and return warnings. Raises UsageError or ConfigError if it cannot work."""
-    if not wants_closed(pool):  # an open agent sees the user's files, and a trial could change them
+    """Start a closed pool's agent once, and return warnings. Raises UsageError or ConfigError if it is unusable."""
+    if not wants_closed(pool):  # an open agent can access the user's files, so a test run could modify them
         return []
     ran = run_in_sandbox(home, config, pool, (), PATIENCE_S[pool.mode])
     if pool.mode is Mode.ACP:
@@ -52,14 +52,16 @@ def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
             raise _failed(f"{answer.get('message', 'the agent did not start')} ({ran.complaint})")
     elif pool.mode is Mode.LINES and not _READY.search(ran.output):
         if ran.status is None:
-            return [f"the agent was not ready after {PATIENCE_S[pool.mode]:.0f} s; watch it with `zenmesh agents`"]
-        raise _failed(f'it exited before it wrote {{"op": "ready"}} ({ran.complaint})')
+            return [
+                f"the agent was not ready after {PATIENCE_S[pool.mode]:.0f} s: check its state with `zenmesh agents`"
+            ]
+        raise _failed(f'it exited before writing {{"op": "ready"}} ({ran.complaint})')
     elif pool.mode is Mode.ONCE and _READY.search(ran.output):
-        raise UsageError("this program speaks JSON lines: add --mode lines")
+        raise UsageError("this program uses the JSON lines protocol: add --mode lines")
     elif pool.mode is Mode.ONCE and ran.status:
         if not pool.runs_code and (ran.status in (126, 127) or MISSING.search(ran.errors)):
             raise _failed(ran.complaint)
-        return [f"a trial without input, files and model ended with exit status {ran.status}: {ran.complaint}"]
+        return [f"a test run with no input, files or model exited with status {ran.status}: {ran.complaint}"]
     return []
 
 

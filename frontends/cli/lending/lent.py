@@ -1,4 +1,4 @@
-"""`lent …`: what ran on this node's agents, and stopping one task."""
+"""`zenmesh lent`: list, inspect and cancel the tasks that ran on this node's agents."""
 
 from __future__ import annotations
 
@@ -16,22 +16,29 @@ from wire.text import shortened
 
 BRIEF = 40  # characters of an input in the list
 
-TaskArgument = Annotated[str, typer.Argument(metavar="ID", help="The task, or the beginning of its id.")]
-SwarmOption = Annotated[str | None, typer.Option("--swarm", metavar="SWARM", help="Only this borrower's tasks.")]
+TaskArgument = Annotated[str, typer.Argument(metavar="ID", help="The task ID, or a prefix of it.")]
+SwarmOption = Annotated[
+    str | None, typer.Option("--swarm", metavar="SWARM", help="Consider only this borrower's tasks.")
+]
 
 
 def list_(
     swarm: SwarmOption = None,
-    type_: Annotated[str | None, typer.Option("--type", metavar="TYPE", help="Only tasks of this type.")] = None,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, max=1000, help="Only the newest N.")] = 50,
+    type_: Annotated[
+        str | None, typer.Option("--type", metavar="TYPE", help="Show only tasks of this agent type.")
+    ] = None,
+    limit: Annotated[
+        int, typer.Option("--limit", metavar="N", min=1, max=1000, help="Show only the N most recent tasks.")
+    ] = 50,
     before: Annotated[
-        int | None, typer.Option("--before", metavar="N", help="Show older tasks. The previous page prints N.")
+        int | None,
+        typer.Option("--before", metavar="N", help="Show older tasks. N is printed at the end of the previous page."),
     ] = None,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """List who ran what on your agents, and at what cost."""
+    """List the tasks that ran on your agents, and their cost."""
     fields = {"swarm": swarm, "type": type_, "limit": limit, "before": before}
     hand_over(node_of(home, credentials).call("lent/list", fields), as_json, _show_list)
 
@@ -43,36 +50,37 @@ def show(
     node = node_of(home, credentials)
     try:
         result = node.call("lent/show", {"task": task})
-    except (Rejected, UsageError):  # a login without the scope admin, or an older node; any other error recurs
+    # The login lacks the admin scope, or the node is older; any other error is raised again below.
+    except (Rejected, UsageError):
         result = node.call("lent/list", {"task": task})
     if not result["runs"]:
-        raise UsageError(f"no task {task} is recorded here: see `zenmesh lent list`")
+        raise UsageError(f"this node has no record of task {task}: see `zenmesh lent list`")
     hand_over(result, as_json, _show_runs)
 
 
 def stop(
     task: TaskArgument,
     reason: Annotated[
-        str, typer.Option("--reason", metavar="TEXT", help="The reason, which its borrower reads.")
+        str, typer.Option("--reason", metavar="TEXT", help="Give a reason, which the borrower will see.")
     ] = "",
     swarm: SwarmOption = None,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """Cancel a task that works on your agents. Its borrower is told."""
+    """Cancel a task that is running on your agents. The borrower is notified."""
     stopped = node_of(home, credentials).call("lent/stop", {"task": task, "reason": reason, "swarm": swarm})
-    hand_over(stopped, as_json, lambda run: say(f"task {run['task'][:8]} stops, and {run['borrower']} is told"))
+    hand_over(stopped, as_json, lambda run: say(f"cancelling task {run['task'][:8]} and notifying {run['borrower']}"))
 
 
 def _show_list(result: Result) -> None:
     if not result["runs"]:
-        say("nothing to list; the node records the tasks of agents that have a model, allowed hosts or a project")
+        say("no tasks to list. Tasks are recorded only for agents that have a model, allowed hosts or a project")
         return
     columns = ["task", "began", "borrower", "type", "state", "models", "est. cost", "hosts", "input"]
     table(columns, map(_row, result["runs"]))
     if result["next"] is not None:
-        warn(f"there are older tasks: add --before {result['next']}")
+        warn(f"to see older tasks, add --before {result['next']}")
 
 
 def _row(run: Result) -> list[object]:
@@ -86,7 +94,7 @@ def _row(run: Result) -> list[object]:
         ", ".join(run["models"]) or None,
         usd_cell(run["cost"]),
         run.get("counts", {}).get("hosts", len(run["hosts"])) or None,
-        "asks: " * run.get("read_only", False) + (words or "(deleted)" * run.get("deleted", False)),
+        "question: " * run.get("read_only", False) + (words or "(deleted)" * run.get("deleted", False)),
     ]
 
 
@@ -114,7 +122,7 @@ def _show_runs(result: Result) -> None:
                 "changed": _listed(run, "files"),
                 "hosts": _listed(run, "hosts"),
                 "refused": _listed(run, "refused_hosts"),
-                "deleted": "its borrower has removed it or has left; only counts remain"
+                "deleted": "the borrower removed the task or left the federation; only counts remain"
                 if run.get("deleted")
                 else None,
             }
@@ -122,7 +130,7 @@ def _show_runs(result: Result) -> None:
 
 
 def _listed(run: Result, kind: str, mark: str = "") -> list[str] | None:
-    """Return the lines of a list, and the number of its items that are not kept. Later lines are indented."""
+    """Format a list, ending with the number of items that were not stored. Continuation lines are indented."""
     texts = run.get(kind, ())
     lines = [line for text in texts for line in (mark + text).expandtabs(4).replace("\n", "\n  ").split("\n")]
     if (more := run.get("counts", {}).get(kind, 0) - len(texts)) > 0:

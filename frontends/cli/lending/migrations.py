@@ -1,4 +1,4 @@
-"""`migrate`, `migration …` and `drain`: move working agents to other nodes."""
+"""`migrate`, `migration` and `drain`: move running agents to other nodes."""
 
 from __future__ import annotations
 
@@ -13,18 +13,19 @@ from frontends.cli.console import clean, facts, say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from wire.errors import FailureKind, UsageError
 
-LOOK_S = 0.5  # between two polls of the node, while it moves agents
-_VERBS = {"MOVING": "moves to", "DONE": "has moved to", "UNCERTAIN": "is not confirmed by"}
+LOOK_S = 0.5  # the polling interval during a drain
+_VERBS = {"MOVING": "is moving to", "DONE": "has moved to", "UNCERTAIN": "has not been confirmed by"}
 
-MigrationArgument = Annotated[str, typer.Argument(metavar="ID", help="The migration, or the beginning of its id.")]
+MigrationArgument = Annotated[str, typer.Argument(metavar="ID", help="The migration ID, or a prefix of it.")]
 
 
 def migrate(
-    agent: Annotated[
-        str, typer.Argument(metavar="AGENT", help="An agent of this node, or the id of a conversation.")
-    ],
-    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="To this swarm only.")] = None,
-    wait: Annotated[bool, typer.Option("--wait", help="Wait for the end: exit 0 if it moved, 6 if not.")] = False,
+    agent: Annotated[str, typer.Argument(metavar="AGENT", help="An agent on this node, or a conversation ID.")],
+    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Migrate only to this swarm.")] = None,
+    wait: Annotated[
+        bool,
+        typer.Option("--wait", help="Wait for the migration to finish. Exit with 0 if it succeeded, or 6 if not."),
+    ] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
@@ -36,7 +37,7 @@ def migrate(
 
 
 def list_(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
-    """List the moves away from this node."""
+    """List migrations from this node."""
     hand_over(node_of(home, credentials).call("migrations"), as_json, _show_list)
 
 
@@ -46,10 +47,10 @@ def show(
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """Show how far a migration is, or how it ended."""
+    """Show the progress or outcome of a migration."""
     rows = node_of(home, credentials).call("migrations", {"move": migration})["migrations"]
     if len(rows) != 1:
-        raise UsageError(f"{len(rows) or 'no'} migrations begin with {migration}: see `zenmesh migration list`")
+        raise UsageError(f"{len(rows) or 'no'} migrations match the ID {migration}: see `zenmesh migration list`")
     hand_over(rows[0], as_json, _show_one)
 
 
@@ -59,33 +60,36 @@ def cancel(
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """Keep the agent here. Possible until it was handed over."""
+    """Cancel a migration and keep the agent on this node. This is possible until the cutover."""
     hand_over(node_of(home, credentials).call("migration/cancel", {"move": migration}), as_json, _show_one)
 
 
 def reclaim(
     migration: MigrationArgument,
     stopped: Annotated[
-        bool, typer.Option("--stopped", help="Confirm that the other node is lost and the agent has stopped.")
+        bool, typer.Option("--stopped", help="Confirm that the other node is lost and that the agent has stopped.")
     ] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """Give up an agent that moved to a node that is lost. Its task starts again."""
+    """Restart the task of an agent that moved to a lost node. The migrated agent is abandoned."""
     if not stopped:
-        raise UsageError("this node cannot know whether the agent has stopped: confirm it with --stopped")
+        raise UsageError("this node cannot tell whether the agent has stopped: pass --stopped to confirm that it has")
     hand_over(node_of(home, credentials).call("migration/reclaim", {"move": migration}), as_json, _show_one)
 
 
 def drain(
-    wait: Annotated[bool, typer.Option("--wait", help="Return once no agent works here.")] = False,
-    undo: Annotated[bool, typer.Option("--undo", help="Take work again.")] = False,
+    wait: Annotated[bool, typer.Option("--wait", help="Wait until no agent is running a task on this node.")] = False,
+    undo: Annotated[bool, typer.Option("--undo", help="Resume accepting tasks.")] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """Take no new work, and move agents and conversations away. It lasts until --undo."""
+    """Stop accepting tasks and migrate work to other nodes.
+
+    This moves agents and conversations, and lasts until you run it with --undo.
+    """
     node = node_of(home, credentials)
     result = node.call("drain", {"undo": undo})
     told: list[str] = []
@@ -101,7 +105,7 @@ def drain(
 
 def _show_started(row: Result) -> None:
     if row["state"] == "MOVING":
-        say(f"{_subject(row)} moves to {row['to']}: `zenmesh migration show {row['id'][:8]}`")
+        say(f"{_subject(row)} is moving to {row['to']}: see `zenmesh migration show {row['id'][:8]}`")
     else:
         _show_one(row)
 
@@ -122,7 +126,7 @@ def _show_one(row: Result) -> None:
 def _show_list(result: Result) -> None:
     rows: list[dict[str, Any]] = result["migrations"]
     if not rows:
-        say("none: `zenmesh migrate AGENT` moves an agent that works")
+        say("no migrations. Use `zenmesh migrate AGENT` to move a running agent")
         return
     table(
         ["migration", "agent", "to", "state", "step", "cause"],
@@ -132,25 +136,32 @@ def _show_list(result: Result) -> None:
 
 def _show_drained(result: Result) -> None:
     if not result["draining"]:
-        say("this node takes work again")
+        say("this node is accepting tasks again")
         return
     left = result["working"]
-    say(f"no new work; {left} agent(s) still work here" if left else "no new work, and no agent works here")
+    say(
+        f"not accepting new tasks; {left} agent(s) still running on this node"
+        if left
+        else "not accepting new tasks; no agents are running on this node"
+    )
     for row in result["migrations"]:
         if row["state"] in _VERBS:
             say(f"{_subject(row)} {_VERBS[row['state']]} {row['to']}")
     for row in result.get("staying", ()):
         say(_stays(row))
     if result.get("results"):
-        say(f"{result['results']} result(s) wait here; their borrowers can fetch them only while this node runs")
+        say(
+            f"{result['results']} result(s) not yet delivered; borrowers can fetch them only while this node is"
+            " running"
+        )
 
 
 def _tell_waiting(line: str) -> None:
-    sys.stderr.write(clean(f"{line}. Waiting until its task ends.") + "\n")
+    sys.stderr.write(clean(f"{line}. Waiting for its task to finish.") + "\n")
 
 
 def _stays(row: Result) -> str:
-    return f"{_subject(row)} stays: {row['cause']}"
+    return f"{_subject(row)} was not moved: {row['cause']}"
 
 
 def _subject(row: Result) -> str:

@@ -1,8 +1,8 @@
-"""Try a pool's model with one tiny turn, for `lend --try` and `doctor --models`. It needs no running node.
+"""Test a pool's model with one short turn, for `lend --try` and `doctor --models`. No running node is required.
 
-A coding agent takes the turn itself, in its sandbox, so the server gets the requests that a borrower's task causes.
-The input of another program is unknown, so its pool is tried with the smallest request of its API.
-`lent update` tries a new agent in the same way, with a scripted model in place of the server.
+A coding agent runs the turn itself, in its sandbox, so the server receives the same requests as for a borrower's
+task. The input format of other programs is unknown, so their pools are tested with the smallest valid API request.
+`lent update` tests a new agent version in the same way, with a scripted model in place of the server.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ PROMPT = "This is a test of the connection. Use no tools. Answer with the word O
 TURN_S = 300  # a model on a CPU needs minutes to read an agent's instructions
 START_S = 60
 MAX_TOKENS = 100_000
-COMMAND, OUTPUT, ANSWER = "echo trial-$((6 * 7))", "trial-42", "The command has run."  # of the scripted turn
+COMMAND, OUTPUT, ANSWER = "echo trial-$((6 * 7))", "trial-42", "The command has run."  # used in the scripted turn
 
 _PATHS = {
     "anthropic": "/v1/messages",
@@ -59,20 +59,21 @@ except urllib.error.HTTPError as error:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Tried:
-    """The result of a trial. `problem` is empty if the model answered."""
+    """The result of a model test. `problem` is empty if the model responded."""
 
     problem: str = ""
     remedy: str = ""
     usage: Usage = NO_USAGE
     answer: str = ""
-    other_variables: tuple[str, ...] = ()  # the service has other values of them, so its tasks may still fail
+    # Environment variables whose values differ in the service, so its tasks may still fail.
+    other_variables: tuple[str, ...] = ()
 
     @property
     def cost(self) -> str:
         used = self.usage
         if not used.total:
             return "nothing"
-        tokens = f"{used.input_tokens:,} tokens in and {used.output_tokens:,} out"
+        tokens = f"{used.input_tokens:,} input and {used.output_tokens:,} output tokens"
         return (
             f"{tokens}, about {dollars(used.micro_usd)}" if used.priced_tokens else f"{tokens}, at an unknown price"
         )
@@ -80,22 +81,24 @@ class Tried:
     @property
     def caveat(self) -> str:
         names = ", ".join(self.other_variables)
-        return f". It used this shell's {names}; the service's {FILE} differs" if names else ""
+        return f". It used {names} from this shell; the service has different values in {FILE}" if names else ""
 
     def __str__(self) -> str:
         if not self.problem:
-            return f"the model answers; the trial cost {self.cost}{self.caveat}"
-        remedy = f". To fix it: {self.remedy}" if self.remedy else ""
-        return f"the trial failed, and cost {self.cost}: {self.problem}{remedy}"
+            return f"the model responded; the test cost {self.cost}{self.caveat}"
+        remedy = f". To fix this: {self.remedy}" if self.remedy else ""
+        return f"the test failed (it cost {self.cost}): {self.problem}{remedy}"
 
 
 def model_for_hard_work(pool: Pool) -> str:
-    """Return the model that the pool's agent chooses for hard work, if it takes another for a tiny prompt."""
+    """Return the model that the pool's agent uses for hard tasks, if it would use a different one for a short
+    prompt.
+    """
     return PRESETS[pool.preset].trial_model if pool.preset and not pool.models else ""
 
 
 def try_model(home: Home, config: Config, type_: str, *, as_hard_work: bool = True) -> Tried:
-    """Send one tiny prompt to the model of the pool `type_`, and return the outcome. Raises ConfigError."""
+    """Send one short prompt to the model of pool `type_`, and return the outcome. Raises ConfigError."""
     sandbox = sandbox_of(home, config)
     pool = next(pool for pool in pools_of(home, config, sandbox) if pool.type == type_)
     if problem := key_problem(pool):
@@ -103,14 +106,14 @@ def try_model(home: Home, config: Config, type_: str, *, as_hard_work: bool = Tr
     pool = replace(pool, count=1, engine=Engine.LOCAL, knows="")
     if pool.mode is not Mode.ACP:
         if not pool.models:
-            return Tried(problem="the pool names no model to try", remedy="name one with --model")
+            return Tried(problem="the pool does not specify a model to test", remedy="specify one with --model")
         pool = replace(pool, mode=Mode.ONCE, command=_one_request(pool), runs_code=False)
     tried = _try(pool, sandbox, model_for_hard_work(pool) if as_hard_work else "")
     return replace(tried, other_variables=tuple(other_in_service(home.path, pool.key_env)))
 
 
 def try_agent(home: Home, config: Config, type_: str) -> str:
-    """Have a coding agent run a command for a scripted model, without key or hosts. Return its problem, or ""."""
+    """Check that a coding agent runs a scripted model's command, with no key or hosts. Return the failure, or ""."""
     sandbox = sandbox_of(home, config)
     pool = next(pool for pool in pools_of(home, config, sandbox) if pool.type == type_)
     pool = replace(pool, key_file="", key_env="", model_headers=(), allow_hosts=(), indexes=(), index_tokens=())
@@ -167,7 +170,7 @@ async def _take_turn(pool: Pool, sandbox: Sandbox, scratch: Path, model: str) ->
                 case RunUsage():
                     usage = report.usage
                 case AgentGone() if not begun:
-                    tried = Tried(problem=f"the agent cannot start: {report.reason}")
+                    tried = Tried(problem=f"the agent failed to start: {report.reason}")
                     break
                 case RunEnded():
                     tried = _result(report, agents, pool)

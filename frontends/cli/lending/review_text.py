@@ -20,7 +20,7 @@ BRIEF = 48  # characters of a request in the list
 def show_reviews(result: Result) -> None:
     """Print reviews as a table."""
     if not (reviews := result["reviews"]):
-        say("no change waits for your review")
+        say("no changes are awaiting your review")
         return
     rows = [
         [
@@ -35,24 +35,26 @@ def show_reviews(result: Result) -> None:
         ]
         for row in reviews
     ]
-    table(["review", "asked by", "type", "state", "change", "check", "cost", "request"], rows)
+    table(["review", "requested by", "type", "state", "change", "check", "cost", "request"], rows)
     if waiting := [row for row in reviews if row["state"] == "waiting"]:
         say("")
         for row in waiting:
             for warning in warnings_of(row):
                 say(f"{row['id'][:8]}: {warning}")
-        say(f"`zenmesh review show {waiting[0]['id'][:8]}` shows the diff")
+        say(f"run `zenmesh review show {waiting[0]['id'][:8]}` to see the diff")
 
 
 def show_review(row: Result) -> None:
     """Print a review without its diff."""
     left_s = max(0, row["expires_ms"] / 1000 - time.time()) if row["state"] == "waiting" else None
-    no_check = f"none: the base has no check in {FILE}"  # unless it was deleted, together with the requests
+    no_check = (
+        f"none: {FILE} on the base branch defines no check"  # unless it was deleted, together with the requests
+    )
     facts(
         {
             "review": row["id"],
             "state": state_text(row) + ("" if left_s is None else f", expires in {duration_text(left_s)}"),
-            "asked by": row["swarm"],
+            "requested by": row["swarm"],
             "type": row["type"],
             "project": row["repo"],
             "change": size_text(row),
@@ -87,13 +89,13 @@ def show_commit(number: int, message: str) -> None:
 def last_words(row: Result, is_cut: bool) -> Iterator[str]:
     """Yield the lines that follow the diff."""
     if is_cut and row["diff"]:
-        yield "this is only the start of the diff"
+        yield "the diff is truncated"
     if row["state"] == "waiting":
         short = row["id"][:8]
         yield from (f"warning: {warning}" for warning in warnings_of(row))
         if row.get("commits"):
-            yield f"`zenmesh review show {short} --commits` shows the diff of each commit"
-        yield f"to decide: `zenmesh review accept {short}`, or `reject`, or `send-back` with --comment TEXT"
+            yield f"run `zenmesh review show {short} --commits` to see the diff of each commit"
+        yield f"next, run `zenmesh review accept {short}`, or use `reject`, or `send-back` with --comment TEXT"
 
 
 def state_text(row: Result) -> str:
@@ -103,12 +105,14 @@ def state_text(row: Result) -> str:
 
 
 def warnings_of(row: Result) -> list[str]:
-    """Return all that the owner should know before she trusts the diff and the check."""
+    """Return the warnings that the owner should read before trusting the diff and the check."""
     warnings = []
     if row["project_file"]:
-        warnings.append(f"it changes {FILE}. Your own set-up and check ran, not the new ones")
+        warnings.append(
+            f"this change modifies {FILE}. Your existing setup and check commands were run, not the modified ones"
+        )
     if changed := [path for path in row["tests"] if path not in row.get("added_tests", ())]:
-        warnings.append(f"it changes tests, or how they run: {', '.join(changed)}")
+        warnings.append(f"this change modifies tests or how they run: {', '.join(changed)}")
     return [*warnings, *row.get("warnings", ()), *(row["check"] or {}).get("warnings", ())]
 
 

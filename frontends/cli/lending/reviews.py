@@ -1,4 +1,4 @@
-"""`review …`: decide on the changes that others have asked for in your project."""
+"""`zenmesh review`: accept or reject the changes that other members have requested in your project."""
 
 from __future__ import annotations
 
@@ -23,26 +23,29 @@ from zenmesh.common.coded_rows import warning_fields, warnings_in
 if TYPE_CHECKING:
     from zenmesh.files.project.proposal import Proposal
 
-ReviewArgument = Annotated[str, typer.Argument(metavar="ID", help="The review, or the beginning of its id.")]
+ReviewArgument = Annotated[str, typer.Argument(metavar="ID", help="The review ID, or a prefix of it.")]
 CommentOption = Annotated[
-    str | None, typer.Option("--comment", "-m", metavar="TEXT", help="For the borrower; - reads standard input.")
+    str | None,
+    typer.Option(
+        "--comment", "-m", metavar="TEXT", help="Add a comment for the borrower. Use - to read standard input."
+    ),
 ]
 
 
 def list_(
-    all_: Annotated[bool, typer.Option("--all", help="Also those that are decided.")] = False,
+    all_: Annotated[bool, typer.Option("--all", help="Include completed reviews.")] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """List the changes that wait for you. `zenmesh review` alone does the same."""
+    """List the changes that are awaiting your review. This is the default subcommand of `zenmesh review`."""
     hand_over(node_of(home, credentials).call("review/list", {"all": all_}), as_json, review_text.show_reviews)
 
 
 def show(
     review: Annotated[
         str | None,
-        typer.Argument(metavar="ID", help="The review, or the beginning of its id. Default: the oldest that waits."),
+        typer.Argument(metavar="ID", help="The review ID, or a prefix of it. Default: the oldest pending review."),
     ] = None,
     patch: Annotated[bool, typer.Option("--patch", help="Print only the diff, for `git apply`.")] = False,
     home: NodeOption = None,
@@ -52,23 +55,23 @@ def show(
         bool, typer.Option("--commits", help="Print each of the agent's commits with its own diff.")
     ] = False,
 ) -> None:
-    """Show the request, check, cost, commits and diff."""
+    """Show a review's request, check, cost, commits and diff."""
     from zenmesh.files.project.proposal import Proposal
 
     if commits and (patch or as_json):
-        raise UsageError("--commits goes with neither --patch nor --json")
+        raise UsageError("--commits cannot be used with --patch or --json")
     node, notes = node_of(home, credentials), list[str]()
     row = node.call("review/show", {"review": _oldest_waiting(node) if review is None else review})
     proposal = Proposal.of_review(row, session_of(node).chunks(), notes.append)
     notes += proposal.unreadable() if proposal else []
-    row |= warning_fields(dict.fromkeys([*warnings_in(row), *notes]))  # an older node has stored none
+    row |= warning_fields(dict.fromkeys([*warnings_in(row), *notes]))  # an older node does not store these warnings
     row["commits"] = [commit.message for commit in proposal.commits] if proposal else []
     if commits:
         _show_commits(row, proposal)
         return
     diff, is_cut = (proposal.diff(), False) if proposal else ((row["diff"] or "").encode(), row["diff_cut"])
     if patch and (is_cut or not diff):
-        raise UsageError(f"review {row['id'][:8]} is {review_text.state_text(row)}, and its diff is no longer kept")
+        raise UsageError(f"review {row['id'][:8]} is {review_text.state_text(row)}, and its diff is no longer stored")
     if as_json:
         print_json({**row, "diff": diff.decode(errors="surrogateescape") or None, "diff_cut": is_cut})
     elif patch:
@@ -87,7 +90,8 @@ def show(
 def accept(
     review: ReviewArgument,
     branch: Annotated[
-        str | None, typer.Option("--branch", metavar="NAME", help="The new branch. Default: zenmesh/SWARM-ID.")
+        str | None,
+        typer.Option("--branch", metavar="NAME", help="The name of the new branch. Default: zenmesh/SWARM-ID."),
     ] = None,
     comment: CommentOption = None,
     home: NodeOption = None,
@@ -98,31 +102,35 @@ def accept(
     pr_allow: pulls.AllowOption = None,
     pr_draft: pulls.DraftOption = False,
 ) -> None:
-    """Make a new branch of the change. Your files and your other branches stay as they are."""
+    """Accept a change and create a branch for it. Your files and other branches are not modified."""
     if branch == "":
-        raise UsageError("--branch: the name is empty")
+        raise UsageError("--branch must not be empty")
     fields = given(review=review, branch=branch, comment=comment and typed_text(comment))
     node = node_of(home, credentials)
     if not (publisher := pulls.Publisher.of(pr, branch, pr_base, pr_allow, pr_draft)):
         hand_over(node.call("review/accept", fields), as_json, _show_accepted)
         return
     if credentials or not is_home(home):
-        raise UsageError("--pr pushes from the project's repository: run it on the machine of the node")
+        raise UsageError("--pr pushes from the project's repository, so it must be run on the node's machine")
     row = node.call("review/show", {"review": review})
     pool = next((pool for pool in home_of(home).config().agents if pool.type == row["type"]), None)
     base = pool.base if pool else ""
     publisher.check_review(row, base)
-    if row["state"] == "accepted":  # then --branch names only the branch on the forge
+    if row["state"] == "accepted":  # the local branch exists, so --branch names only the remote branch
         fields.pop("branch", None)
     try:
         row = node.call("review/accept", {**fields, "inert": True})
     except UsageError as error:
         if error.error_code != Code.UNKNOWN_FIELD:
             raise
-        row = node.call("review/accept", fields)  # an older node keeps the messages, and the push asks about them
+        # An older node keeps the commit messages, and the push prompts about them.
+        row = node.call("review/accept", fields)
     hand_over({**row, "pull_request": publisher.review(row, base)}, as_json, _show_accepted)
     if pool and not (pool.follow or as_json):
-        say(f"{pool.type} gets it once you pull the merge, or by itself after `zenmesh lend {pool.type} --follow`")
+        say(
+            f"{pool.type} will see this change once you pull the merge, or automatically after `zenmesh lend"
+            f" {pool.type} --follow`"
+        )
 
 
 def reject(
@@ -132,11 +140,11 @@ def reject(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Refuse the change. Tasks that need it do not start."""
+    """Reject a change. Tasks that depend on it will not start."""
     row = node_of(home, credentials).call(
         "review/reject", given(review=review, comment=comment and typed_text(comment))
     )
-    hand_over(row, as_json, lambda row: say(f"review {row['id'][:8]} of {row['swarm']} is rejected"))
+    hand_over(row, as_json, lambda row: say(f"rejected review {row['id'][:8]} from {row['swarm']}"))
 
 
 def send_back(
@@ -146,9 +154,9 @@ def send_back(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Have the agent work on it again. Your comment is its next turn."""
+    """Send a change back to the agent for more work. Your comment becomes the prompt for its next turn."""
     if not (comment and comment.strip()):
-        raise UsageError('say what must change: --comment "TEXT"')
+        raise UsageError('a comment is required: describe what to change with --comment "TEXT"')
     row = node_of(home, credentials).call("review/send-back", {"review": review, "comment": typed_text(comment)})
     hand_over(row, as_json, _show_sent_back)
 
@@ -157,16 +165,16 @@ def _oldest_waiting(node: Client) -> str:
     for row in node.call("review/list", {"all": False})["reviews"]:
         if row["state"] == "waiting":
             return str(row["id"])
-    raise UsageError("no change waits for your review: `zenmesh review --all` lists the decided ones")
+    raise UsageError("no changes are awaiting your review: run `zenmesh review --all` to list completed reviews")
 
 
 def _show_commits(row: Result, proposal: Proposal | None) -> None:
     if proposal is None:
         raise UsageError(
-            f"review {row['id'][:8]} is {review_text.state_text(row)}, and its commits are no longer kept"
+            f"review {row['id'][:8]} is {review_text.state_text(row)}, and its commits are no longer stored"
         )
     if not proposal.commits:
-        say("the branch gets none of the agent's commits, only one with the diff")
+        say("the branch will contain a single commit with the whole diff, instead of the agent's commits")
     for number, (message, diff) in enumerate(proposal.commit_diffs(), 1):
         review_text.show_commit(number, message)
         if diff:
@@ -174,21 +182,21 @@ def _show_commits(row: Result, proposal: Proposal | None) -> None:
 
 
 def _show_accepted(row: Result) -> None:
-    say(f"review {row['id'][:8]} of {row['swarm']} is accepted")
-    say(f"{row['repo']} has the new branch {row['branch']} ({row['commit'][:8]})")
+    say(f"accepted review {row['id'][:8]} from {row['swarm']}")
+    say(f"created branch {row['branch']} ({row['commit'][:8]}) in {row['repo']}")
     for one in row.get("builds_on", ()):
-        say(f"it includes {one['branch']} ({one['commit'][:8]}), which you accepted before")
+        say(f"it includes {one['branch']} ({one['commit'][:8]}), which you accepted earlier")
     for warning in review_text.warnings_of(row):
         warn(f"warning: {warning}")
     if "pull_request" in row:
         pulls.show_pull_request(row["pull_request"])
     else:
-        say("nothing is merged or pushed. Run your tests on the branch. Then open its pull request, or merge it:")
+        say("nothing was merged or pushed. Run your tests on the branch, then open a pull request or merge it:")
         say(f"  zenmesh review accept {row['id'][:8]} --pr")
         say(f"  {shlex.join(['git', '-C', row['repo'], 'merge', row['branch']])}")
 
 
 def _show_sent_back(row: Result) -> None:
-    say(f"review {row['id'][:8]} of {row['swarm']} is sent back to the agent. Its work comes as a new review")
+    say(f"sent review {row['id'][:8]} from {row['swarm']} back to the agent. The result will arrive as a new review")
     if row.get("note"):
         warn(row["note"])

@@ -1,4 +1,4 @@
-"""`lent update`: fetch newer prices and coding agents, without a newer zenmesh."""
+"""`lent update`: download newer model prices and coding agents without upgrading zenmesh."""
 
 from __future__ import annotations
 
@@ -13,23 +13,27 @@ from frontends.cli.options import HomeOption, JsonOption
 
 def update(
     type_: Annotated[
-        str | None, typer.Argument(metavar="TYPE", help="Only the agent of this type. Default: all.")
+        str | None, typer.Argument(metavar="TYPE", help="Update only the agent of this type. Default: all.")
     ] = None,
     agent: Annotated[
         str | None,
-        typer.Option("--agent", metavar="VERSION", help="Change only the agent, to this version or latest."),
+        typer.Option("--agent", metavar="VERSION", help="Update only the agent, to this version or to latest."),
     ] = None,
     prices: Annotated[
         str | None,
-        typer.Option("--prices", metavar="VERSION", help="Change only the prices, to this genai-prices or latest."),
+        typer.Option(
+            "--prices",
+            metavar="VERSION",
+            help="Update only the prices, to this version of genai-prices or to latest.",
+        ),
     ] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Fetch the latest prices of models, and coding agents.
+    """Update model prices and coding agents.
 
-    A new agent first takes a turn with a scripted model, which costs nothing. Whatever fails stays as it was, and the
-    exit code is 1. Running tasks finish with the old versions.
+    A new agent version is first tested against a scripted model, at no cost. If an update fails, the previous version
+    is kept and the exit code is 1. Running tasks finish on the old versions.
     """
     from frontends.cli.lending.update_steps import LATEST, update_all
 
@@ -44,8 +48,8 @@ def _show(result: Result) -> None:
     for row in result["updates"]:
         old = " ".join(filter(None, (row["package"], row["before"])))
         if row["version"] != row["before"]:
-            say(f"{row['type'] or 'prices'}: {old} is now {row['version']}")
+            say(f"{row['type'] or 'prices'}: updated {old} to {row['version']}")
         else:
-            say(f"{row['type'] or 'prices'}: {old} stays" + (f", because {row['problem']}" if row["problem"] else ""))
+            say(f"{row['type'] or 'prices'}: kept {old}" + (f", because {row['problem']}" if row["problem"] else ""))
         for note in row["notes"]:
             say(f"  {note}")

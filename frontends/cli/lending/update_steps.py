@@ -1,4 +1,4 @@
-"""The steps of `zenmesh lent update`. Each fetches a version, tries it, and only then writes config.toml."""
+"""The steps of `zenmesh lent update`. Each downloads a version, tests it, and only then writes config.toml."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ LATEST = "latest"
 
 
 class Update(TypedDict):
-    """The agent of a type, or the prices if `type` is null. With a `problem`, the version from `before` stays."""
+    """The update of one agent type, or of the prices if `type` is null. If `problem` is set, `before` was kept."""
 
     type: str | None
     package: str
@@ -42,25 +42,27 @@ class Updated(TypedDict):
 
 
 def update_all(home: Home, type_: str | None, agent: str | None, prices: str | None) -> Updated:
-    """Update to these versions; None keeps one. Raises UsageError before anything is fetched."""
+    """Update to the given versions, skipping any that is None. Raises UsageError before anything is downloaded."""
     for option, version in (("--agent", agent), ("--prices", prices)):
         if version is not None and version != LATEST and not agents.VERSION.fullmatch(version):
-            raise UsageError(f"{option} {version}: write a version such as 1.2.3, or {LATEST}")
+            raise UsageError(f"{option} {version}: expected a version such as 1.2.3, or {LATEST}")
     pools = [pool for pool in home.config().agents if type_ in (None, pool.type)]
     if type_ is not None and not pools:
-        raise UsageError(f"this swarm has no agents of type {type_}; `zenmesh agents` lists them")
+        raise UsageError(f"this swarm has no agents of type {type_}: see `zenmesh agents`")
     pools = [pool for pool in pools if pool.preset]
     if not pools and (prices is None or agent not in (None, LATEST)):
-        raise UsageError("--agent: only a type that is lent with --preset has a version")
+        raise UsageError("--agent applies only to agent types that are lent with --preset")
     if agent not in (None, LATEST) and len({pool.preset for pool in pools}) > 1:
-        raise UsageError(f"--agent {agent}: name its type, which is one of {', '.join(one.type for one in pools)}")
+        raise UsageError(
+            f"--agent {agent}: specify which type to update, one of {', '.join(one.type for one in pools)}"
+        )
     updates = [_update_prices(home, prices)] if prices else []
     return {"updates": updates + [_update_agent(home, pool, agent) for pool in pools if agent]}
 
 
 @contextmanager
 def _step(type_: str | None, package: str, before: str) -> Iterator[Update]:
-    """Yield the row of a step. An error becomes its problem, so that the other steps go on."""
+    """Yield a step's result row. An error is recorded as its `problem`, so that the other steps can continue."""
     row = Update(type=type_, package=package, before=before, version=before, problem=None, notes=[])
     try:
         yield row
@@ -74,7 +76,7 @@ def _update_prices(home: Home, wanted: str) -> Update:
         table = "" if wanted == own else str(agents.install_prices(None if wanted == LATEST else wanted, warn))
         version = version_in(table)
         if wanted == LATEST and agents.is_newer(row["before"], version):
-            row["notes"].append(f"your index has only {version}")
+            row["notes"].append(f"the latest version on your package index is {version}")
             return row
         models = [(pool, model) for pool in config.agents for model in pool.models]
         rates = rates_in(table, [(pool.model_url, model) for pool, model in models])
@@ -89,9 +91,13 @@ def _update_prices(home: Home, wanted: str) -> Update:
 def _price_note(pool: Pool, model: str, rates: Rates) -> str:
     is_named = any(named_price(price).model in (model, "*") for price in pool.prices)
     if rates is None:
-        return f"{model} is not in the table" + (", so your --price counts" if is_named else ": name its --price")
-    listed = "{} costs ${:g} in, ${:g} out, ${:g} from the cache and ${:g} into it".format(model, *rates)
-    return listed + f", but your own price counts until `zenmesh lend {pool.type} --price ''`" * is_named
+        return f"{model} is not in the price table" + (
+            ", so your --price applies" if is_named else ": specify its price with --price"
+        )
+    listed = "{} costs ${:g} for input, ${:g} for output, ${:g} for cache reads and ${:g} for cache writes".format(
+        model, *rates
+    )
+    return listed + f", but your own price applies until you run `zenmesh lend {pool.type} --price ''`" * is_named
 
 
 def _update_agent(home: Home, pool: Pool, wanted: str) -> Update:
@@ -101,37 +107,42 @@ def _update_agent(home: Home, pool: Pool, wanted: str) -> Update:
         if pool.engine is Engine.RAY:
             raise UsageError("it runs on Ray: update it on the workers")
         if old is None:
-            remedy = f"`zenmesh lend {pool.type} --preset {pool.preset} --install` changes to zenmesh's copy"
-            raise UsageError(f"its command is not from that package: {remedy}")
+            remedy = (
+                f"run `zenmesh lend {pool.type} --preset {pool.preset} --install` to switch to a copy managed by"
+                " zenmesh"
+            )
+            raise UsageError(f"its command was not installed from that package: {remedy}")
         version = agents.latest_version(preset, warn) if wanted == LATEST else wanted
         if version == old.version or (wanted == LATEST and agents.is_newer(old.version, version)):
-            row["notes"].append("npm has no newer one" if wanted == LATEST else "it has that version already")
+            row["notes"].append(
+                "npm has no newer version" if wanted == LATEST else "that version is already installed"
+            )
             return row
         with agents.on_trial(new := replace(preset, version=version), warn):
             _switch(home, pool, new, old)
         row["version"] = version
-        row["notes"].append("it has passed a turn with the scripted model")
+        row["notes"].append("it passed a test turn with the scripted model")
         if old.version:
-            row["notes"].append(f"to go back: zenmesh lent update {pool.type} --agent {old.version}")
+            row["notes"].append(f"to roll back, run: zenmesh lent update {pool.type} --agent {old.version}")
     return row
 
 
 def _switch(home: Home, pool: Pool, preset: Preset, old: agents.Installation) -> None:
-    """Give a pool this version of its agent, if that passes the trial. Raises ZenmeshError."""
+    """Switch a pool to this version of its agent if it passes the test. Raises ZenmeshError."""
     found = find_command(
         [*(agents.installed_command(replace(preset, command=preset.command[:1])) or ()), *old.arguments]
     )
     with editing(home.config_file) as file:
         if (table := file.pool(pool.type)).get("preset") != pool.preset:
-            raise ZenmeshError("its pool was changed meanwhile")
+            raise ZenmeshError("its pool was modified during the update")
         readable = dict.fromkeys([*found.readable, *_without_agent(table.get("readable", ()), old)])
         file.set_pool(pool.type, table | {"command": found.command, "readable": list(readable)})
-        warn(f"trying {preset.version} for {pool.type} with a scripted model")
+        warn(f"testing {preset.version} for {pool.type} with a scripted model")
         if problem := try_agent(home, file.checked(), pool.type):
-            raise ZenmeshError(f"{preset.version} failed its trial: {problem}")
+            raise ZenmeshError(f"{preset.version} failed its test: {problem}")
         save_and_reload(home, file)
 
 
 def _without_agent(readable: Sequence[str], old: agents.Installation) -> list[str]:
-    """Return the paths of a sandbox without those of the old agent, so that its copy can be deleted."""
+    """Return the sandbox's readable paths without those of the old agent, so that its copy can be deleted."""
     return [path for path in readable if not ("node_modules" in path and old.program.is_relative_to(path))]

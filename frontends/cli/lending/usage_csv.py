@@ -12,7 +12,7 @@ from wire.text import clean
 _NAMES = ("swarm", "type", "model")
 _TOKENS = ("input_tokens", "output_tokens")
 _PARTS = ("cache_read_tokens", "cache_write_tokens", "unpriced_tokens")
-# Many spreadsheets begin a cell at each semicolon, whatever the quotes say.
+# Many spreadsheets start a new cell at each semicolon, even inside quotes.
 _NO_WORD = re.compile(r"(?:^|(?<=[;,]))(?=[^A-Za-z])")
 
 
@@ -28,5 +28,7 @@ def print_csv(result: Result) -> None:
 
 
 def as_text(name: str) -> str:
-    """Put an apostrophe before all that begins with no letter. A spreadsheet would read a formula or a number."""
+    """Prefix an apostrophe to text that does not start with a letter, or a spreadsheet may read a formula or
+    number.
+    """
     return _NO_WORD.sub("'", clean(name))

@@ -1,1 +1,1 @@
-"""Commands under "Maintain and repair" in `--help`, with `init` and `version`."""
+"""Commands for maintaining and repairing a node, plus `init` and `version`."""

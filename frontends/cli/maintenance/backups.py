@@ -1,4 +1,4 @@
-"""Commands for a queen's backups: `backup add`, `backup list`, `backup rm`, on the node of the queen."""
+"""`backup add`, `backup list` and `backup rm`: manage a queen's backups. They run on the queen's node."""
 
 from __future__ import annotations
 
@@ -18,26 +18,33 @@ from wire.text import counted
 if TYPE_CHECKING:
     from zenmesh import Client
 
-_NO_COPY = {"too_old": f"no copy: it needs {needed_for(Feature.TAKEOVERS)}", "expired": "no copy: it has expired"}
-_STATES = {"unreachable": "unreachable", "copying": "copying ended tasks"}
+_NO_COPY = {
+    "too_old": f"no copy: requires {needed_for(Feature.TAKEOVERS)}",
+    "expired": "no copy: the backup has expired",
+}
+_STATES = {"unreachable": "unreachable", "copying": "copying finished tasks"}
 _FIRST_COPY_S, _LOOK_S = 15, 0.2
 
 
 def add(
     request: Annotated[
-        Path, typer.Argument(metavar="REQUEST", resolve_path=True, help="The file `backup.request` of its home.")
+        Path,
+        typer.Argument(
+            metavar="REQUEST", resolve_path=True, help="The `backup.request` file from the backup's home."
+        ),
     ],
     root_key: RootOption = None,
     rank: Annotated[
-        int | None, typer.Option("--rank", min=0, metavar="N", help="0 takes over first. A new one comes last.")
+        int | None,
+        typer.Option("--rank", min=0, metavar="N", help="The failover order; 0 takes over first. Default: last."),
     ] = None,
     expires: Annotated[
-        str, typer.Option("--expires", metavar="DURATION", help="How long it stays a backup, 365d at most.")
+        str, typer.Option("--expires", metavar="DURATION", help="How long it remains a backup, up to 365d.")
     ] = "365d",
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Name a backup of this swarm's queen. Waits up to 15 s for it to get a copy of her work."""
+    """Add a backup for this swarm's queen. Waits up to 15 s for the backup to receive a copy of the queen's work."""
     from bootstrap.identity.backup_request import read_request
     from bootstrap.identity.backups import named
     from mesh.runtime import clock
@@ -50,29 +57,34 @@ def add(
         time.sleep(_LOOK_S)
     _report(row, copies, as_json)
     if _awaits_copy(copies.get(asked.peer)) and not as_json:
-        say("\nThe backup has none of the work yet. Start it with `zenmesh up`, and see `zenmesh backup list`.")
+        say(
+            "\nThe backup has not received any work yet. Start it with `zenmesh up`, then check `zenmesh backup"
+            " list`."
+        )
 
 
 def remove(
-    peer: Annotated[str, typer.Argument(metavar="PEER_ID", help="Its peer id, or a prefix or suffix of it.")],
+    peer: Annotated[
+        str, typer.Argument(metavar="PEER_ID", help="The backup's peer ID, or a prefix or suffix of it.")
+    ],
     root_key: RootOption = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Remove a backup. Returns when the members have confirmed it."""
+    """Remove a backup. Waits until the members have confirmed it."""
     from bootstrap.identity.backups import without
 
     _report(reissue(home, root_key, lambda row, fed: without(row, peer)), {}, as_json)
 
 
 def list_(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
-    """Show who takes over from the queen, and how far behind each is."""
+    """List the queen's backups and their replication lag."""
     row, _ = own_row(home, credentials)
     _report(row, _copies(node_of(home, credentials)), as_json)
 
 
 def _copies(node: Client) -> Result:
-    """Return how far behind each backup is, by peer id. Only the queen knows."""
+    """Return each backup's replication lag, by peer ID. Only the queen reports this."""
     copies: Result = node.call("status").get("backups", {})
     return copies
 
@@ -91,7 +103,7 @@ def _show(result: Result) -> None:
     facts({"swarm": result["swarm"], "queen": f"{result['queen']}, in term {result['term']}"})
     say("")
     if not result["backups"]:
-        say("No backup: if this queen fails, the swarm is offline until the queen returns.")
+        say("No backups. If this queen fails, the swarm will be offline until it returns.")
         return
     header = ["rank", "backup", "until"]
     rows = [
@@ -105,12 +117,12 @@ def _show(result: Result) -> None:
 
 
 def copy_text(copy: Result) -> str:
-    """Say how far a backup is behind its queen, such as "up to date" or "unreachable, 3 changes behind (12 s)"."""
+    """Describe a backup's replication lag, such as "up to date" or "unreachable, 3 changes behind (12 s)"."""
     if copy["state"] in _NO_COPY:
         return _NO_COPY[copy["state"]]
     parts = [_STATES[copy["state"]]] if copy["state"] in _STATES else []
     if copy["changes"] is None:
-        parts.append("nothing confirmed since this node's start")
+        parts.append("nothing acknowledged since this node started")
     elif copy["changes"]:
         parts.append(f"{counted(copy['changes'], 'change')} behind ({copy['behind_s']:,.0f} s)")
     elif copy["state"] != "copying":

@@ -1,4 +1,4 @@
-"""`renew`, and the code that has the root key sign a new certificate for this swarm."""
+"""`zenmesh renew`, and shared code that signs a new certificate for this swarm with the root key."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 RootOption = Annotated[
     Path | None,
     typer.Option(
-        "--root-key", metavar="FILE", resolve_path=True, help="The file of the root key, if it is not in the home."
+        "--root-key",
+        metavar="FILE",
+        resolve_path=True,
+        help="Read the root key from this file, if it is not in the home.",
     ),
 ]
 
@@ -28,12 +31,12 @@ RootOption = Annotated[
 def renew(
     root_key: RootOption = None,
     expires: Annotated[
-        str, typer.Option("--expires", metavar="DURATION", help="How long it is valid, 365d at most.")
+        str, typer.Option("--expires", metavar="DURATION", help="How long the certificate is valid, up to 365d.")
     ] = "365d",
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Replace this swarm's certificate by one that ends later. This works after it has ended, too. Backups stay."""
+    """Renew this swarm's certificate. This also works after it has expired. Backups are kept."""
     from bootstrap.identity.backups import backups_of
     from mesh.runtime import clock
 
@@ -49,8 +52,9 @@ def reissue(
     backups: Callable[[Result, str], list[Backup]],
     until_ms: int | None = None,
 ) -> Result:
-    """Sign and submit a certificate with these backups, and return this swarm's new row. Without `until_ms` it is
-    valid for a year. It never expires before the one that it replaces.
+    """Sign and submit a certificate with these backups, and return this swarm's updated member row.
+
+    Without `until_ms`, the certificate is valid for a year. It never expires before the one that it replaces.
     """
     from bootstrap.identity.backups import certified, root_key
     from mesh.runtime import clock
@@ -65,7 +69,7 @@ def reissue(
 
 
 def own_row(home: str | None, credentials: str | None = None) -> tuple[Result, str]:
-    """Return this swarm's row from the operation `members`, and the federation's id."""
+    """Return this swarm's row from the `members` operation, and the federation ID."""
     node = node_of(home, credentials)
     status, federation = node.call("status"), node.call("members")
     for row in federation["members"]:
@@ -76,6 +80,6 @@ def own_row(home: str | None, credentials: str | None = None) -> tuple[Result, s
 
 def _show(result: Result, until_ms: int) -> None:
     until = time.strftime("%Y-%m-%d", time.gmtime(result["expires_ms"] / 1000))
-    say(f"The certificate of {result['swarm']} in term {result['term']} holds until {until}.")
+    say(f"The certificate of {result['swarm']} (term {result['term']}) is valid until {until}.")
     if result["expires_ms"] > until_ms:
-        say("That is later than --expires asks: no certificate ends before the one that it replaces.")
+        say("This is later than --expires requested, because a certificate cannot expire before the one it replaces.")

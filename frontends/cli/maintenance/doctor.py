@@ -1,4 +1,4 @@
-"""`zenmesh doctor`: look at everything that can be wrong with a node, and say what to do about it."""
+"""`zenmesh doctor`: diagnose problems with a node and suggest fixes."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from frontends.cli.options import HomeOption, JsonOption
 from wire.errors import FailureKind
 
 _MARKS = {"ok": "ok  ", "warning": "note", "failed": "FAIL"}
-_ModelsOption = Annotated[bool, typer.Option("--models", help="Also try each lent model. That costs a few tokens.")]
+_ModelsOption = Annotated[bool, typer.Option("--models", help="Also test each lent model. This costs a few tokens.")]
 
 
 def doctor(home: HomeOption = None, as_json: JsonOption = False, models: _ModelsOption = False) -> int:
-    """Check config, keys, clock, ports, mDNS and disk. Exit 1 if something must be fixed."""
+    """Check config, keys, clock, ports, mDNS and disk. Exits with 1 if anything needs to be fixed."""
     from bootstrap.home.home import Home
     from frontends.cli.maintenance.doctor_checks import examine
 

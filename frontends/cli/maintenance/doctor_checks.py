@@ -1,7 +1,7 @@
-"""The checks of `zenmesh doctor`: each is one function that looks at one thing and never changes it.
+"""The checks of `zenmesh doctor`. Each is a function that inspects one thing without modifying it.
 
-A check that raises an error is reported as failed. If the node runs, the checks read its status for what only it
-knows (clock offsets to peers, read-only, addresses); if it does not run, they try to bind its ports.
+A check that raises an error is reported as failed. If the node is running, the checks read its status for information
+that only it has (clock offsets to peers, read-only state, addresses). Otherwise they try to bind its ports.
 """
 
 from __future__ import annotations
@@ -58,9 +58,9 @@ from zenmesh.images.names import allows
 FREE_BYTES = 256 * 1024 * 1024
 CLOCK_MS = 1_000
 _ISOLATIONS = {
-    "closed": "closed. Its agents see the system's programs and their own directories, and have no network",
-    "open": "open. Its agents do not see this home, but can read and write all your other files",
-    "none": "none. Agents can read the keys of this node, and closed pools are not lent",
+    "closed": "closed. Agents can access only system programs and their own directories, and have no network access",
+    "open": "open. Agents cannot access this home, but can read and write all your other files",
+    "none": "none. Agents can read this node's keys, and closed pools are not lent",
 }
 
 
@@ -74,7 +74,7 @@ class State(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Check:
-    """The result of one check: its name, its state, what it found, and how to fix that."""
+    """The result of one check: its name, its state, what it found, and a suggested fix."""
 
     name: str
     state: State
@@ -89,7 +89,7 @@ class Check:
 class _Subject:
     home: Home
     status: dict[str, Any] | None  # of the running node
-    silence: str = ""  # the error if the node runs but does not answer
+    silence: str = ""  # the error, if the node is running but not responding
 
 
 def examine(path: Path, *, models: bool = False) -> list[Check]:
@@ -107,7 +107,7 @@ def examine(path: Path, *, models: bool = False) -> list[Check]:
     checks: dict[str, Check] = {}
     for examination in (*EXAMINATIONS, *([_models] if models else [])):
         for check in _carefully(examination, subject):
-            checks.setdefault(check.found, check)  # report a cause once, also if it fails several checks
+            checks.setdefault(check.found, check)  # report a cause only once, even if it fails several checks
     return list(checks.values())
 
 
@@ -135,7 +135,7 @@ def _config(subject: _Subject) -> Iterator[Check]:
     config = subject.home.config()
     yield Check(name="config", state=State.OK, found=f"swarm {config.swarm}, profile {config.profile}")
     if config.hook.program:
-        yield Check(name="hook", state=State.OK, found=f"{find_program(config)} is asked how to vote")
+        yield Check(name="hook", state=State.OK, found=f"{find_program(config)} decides how to vote")
 
 
 def _keys(subject: _Subject) -> Iterator[Check]:
@@ -144,7 +144,7 @@ def _keys(subject: _Subject) -> Iterator[Check]:
         yield Check(
             name="federation",
             state=State.WARNING,
-            found="this home belongs to no federation yet",
+            found="this home does not belong to a federation yet",
             advice=_way_in(subject),
         )
         return
@@ -154,21 +154,24 @@ def _keys(subject: _Subject) -> Iterator[Check]:
         yield Check(
             name="root key",
             state=State.WARNING,
-            found=f"{subject.home.keys / ROOT.file} is still here",
-            advice="move it to a safe place offline: anyone who has it owns the swarm, and the node runs without it",
+            found=f"{subject.home.keys / ROOT.file} is still on this machine",
+            advice=(
+                "move it to safe offline storage: anyone who has it controls the swarm, and the node does not need it"
+                " to run"
+            ),
         )
 
 
 def _way_in(subject: _Subject) -> str:
     if subject.home.pending_join():
-        return "it asks to join one: see `zenmesh status`. `zenmesh join -` replaces its ticket"
+        return "a join request is pending: see `zenmesh status`. To use a different ticket, run `zenmesh join -`"
     if subject.home.config().secret_file or (subject.status or {}).get("pending_join"):
-        return "its node founds or joins one by its secret: `zenmesh status` says for whom it waits"
-    return "`zenmesh up` founds one, and `zenmesh up --join -` joins one with a ticket"
+        return "the node will create or join one using its secret: run `zenmesh status` to see who it is waiting for"
+    return "run `zenmesh up` to create one, or `zenmesh up --join -` to join one with a ticket"
 
 
 def _secret(subject: _Subject) -> Iterator[Check]:
-    """Check the secret file. A running node knows best: its line may name the file, and it may be another user."""
+    """Check the secret file. Prefer a running node's report: it may use --secret-file, or run as another user."""
     if subject.status is None:
         warnings = SecretFile(subject.home.config().secret_file).warnings()
     else:
@@ -181,46 +184,49 @@ def _secret(subject: _Subject) -> Iterator[Check]:
 def _files(subject: _Subject) -> Iterator[Check]:
     path = next(out_of_reach(subject.home.path), None)
     if path is not None:
-        user = f"the user of this node (number {os.geteuid()})"
+        user = f"the node's user (UID {os.geteuid()})"
         yield Check(
             name="files",
             state=State.FAILED,
-            found=f"{path} cannot be read and written by {user}",
-            advice=f"give the home to that user: sudo chown -R {os.geteuid()} {shlex.quote(str(subject.home.path))}",
+            found=f"{path} is not readable and writable by {user}",
+            advice=(
+                f"make that user the owner of the home: sudo chown -R {os.geteuid()}"
+                f" {shlex.quote(str(subject.home.path))}"
+            ),
         )
 
 
 def _disk(subject: _Subject) -> Iterator[Check]:
     if os.statvfs(subject.home.path).f_flag & os.ST_RDONLY:
         advice = (
-            "the system does that when a disk fails (see `dmesg`): `zenmesh home export` saves the home elsewhere"
+            "this can indicate a failing disk (see `dmesg`): use `zenmesh home export` to save the home elsewhere"
         )
-        yield Check(name="disk", state=State.FAILED, found="it is read-only", advice=advice)
+        yield Check(name="disk", state=State.FAILED, found="the file system is read-only", advice=advice)
         return
     free = shutil.disk_usage(subject.home.path).free
     enough = free >= FREE_BYTES
     yield Check(
         name="disk",
         state=State.OK if enough else State.FAILED,
-        found=f"{free // (1024 * 1024)} MiB are free",
-        advice="" if enough else "free some space: a node stops when it cannot write",
+        found=f"{free // (1024 * 1024)} MiB free",
+        advice="" if enough else "free up some space: the node stops if it cannot write",
     )
     if enough:
         yield from _disk_speed(subject)
 
 
 def _disk_speed(subject: _Subject) -> Iterator[Check]:
-    """Time a write now, since the node may be stopped or stuck. The node knows how slow the disk was before."""
-    advice = f"the node answers nobody during a write, which looks like a bad network: {SLOW_DISK_ADVICE}"
+    """Time a write now, since the node may be stopped or stuck. Earlier slow writes come from the node's status."""
+    advice = f"the node cannot respond during a write, which looks like a network problem: {SLOW_DISK_ADVICE}"
     if _sync_s(subject.home) >= SLOW_S and (again := _sync_s(subject.home)) >= SLOW_S:
-        yield Check(name="disk", state=State.FAILED, found=f"it takes {again:.1f} s for one write", advice=advice)
+        yield Check(name="disk", state=State.FAILED, found=f"a single write takes {again:.1f} s", advice=advice)
     elif lately := (subject.status or {}).get("slow_sync_s"):
-        found = f"it took up to {lately} s for one write in the last minutes"
+        found = f"a single write took up to {lately} s in the last few minutes"
         yield Check(name="disk", state=State.WARNING, found=found, advice=advice)
 
 
 def _sync_s(home: Home) -> float:
-    """Return the seconds that the home's disk takes to make one block durable."""
+    """Return how many seconds it takes to write and fsync one block in the home."""
     with tempfile.TemporaryFile(dir=home.path, prefix=".", suffix=".tmp", buffering=0) as file:
         file.write(bytes(4096))
         began = time.monotonic()
@@ -234,7 +240,7 @@ def _node(subject: _Subject) -> Iterator[Check]:
         yield Check(name="node", state=State.FAILED, found=subject.silence)
         return
     if status is None:
-        yield Check(name="node", state=State.WARNING, found="it does not run", advice="start it with `zenmesh up`")
+        yield Check(name="node", state=State.WARNING, found="not running", advice="start it with `zenmesh up`")
         return
     state = State.OK if status["lifecycle"] == "OPERATIONAL" else State.WARNING
     yield Check(name="node", state=state, found=f"{status['lifecycle']}: {status['lifecycle_reason']}")
@@ -245,7 +251,7 @@ def _node(subject: _Subject) -> Iterator[Check]:
 
 
 def _clones(subject: _Subject) -> Iterator[Check]:
-    """Warn of clones. Any member or neighbour on the LAN can claim one, so that must not fail a health check."""
+    """Warn about clones. Any member or LAN host can claim that one exists, so this must not fail a health check."""
     for clone in (subject.status or {}).get("clones", ()):
         yield Check(name="clone", state=State.WARNING, found=clone["reason"], advice=CLONE_ADVICE)
 
@@ -257,17 +263,17 @@ def _quorum(subject: _Subject) -> Iterator[Check]:
     home = subject.home
     if status["lifecycle"] == "INIT":
         advice = (
-            f"to take this home into another, run {_with_root_key(home, 'join --switch -')} with a ticket, or"
-            f" {_with_root_key(home, 'federation create --switch --name NAME')}"
+            f"to move this home to another federation, run {_with_root_key(home, 'join --switch -')} with a ticket,"
+            f" or {_with_root_key(home, 'federation create --switch --name NAME')}"
         )
         yield Check(
-            name="quorum", state=State.WARNING, found="this swarm is no member of its federation", advice=advice
+            name="quorum", state=State.WARNING, found="this swarm is not a member of its federation", advice=advice
         )
     elif "decide" not in status["quorum"]["can"]:
         advice = (
-            f"{quorum_remedy(status)}. If voters are lost for good, one member runs"
-            f" {_with_root_key(home, 'federation create --abandon --name NAME')} and invites the others,"
-            " who run `zenmesh join --abandon -`. Pools, conversations, usage and own entries stay"
+            f"{quorum_remedy(status)}. If voters are permanently lost, have one member run"
+            f" {_with_root_key(home, 'federation create --abandon --name NAME')} and invite the others, who then run"
+            " `zenmesh join --abandon -`. Pools, conversations, usage and each swarm's own memory entries are kept"
         )
         errors = [f"{peer['swarm']}: {peer['error']}" for peer in status["peers"] if peer["swarm"] and peer["error"]]
         found = "; ".join([status["quorum"]["reason"], *errors[:MAX_NAMED]])
@@ -293,14 +299,14 @@ def _agents(subject: _Subject) -> Iterator[Check]:
         missing = missing or (key_problem(pool) if pool.key_file else "")  # only the node sees key_env
         missing = missing or token_problem(pool.index_tokens) or mirror_problem(pool.indexes)
         if missing:
-            advice = "fix that, or name another in config.toml"
+            advice = "fix this, or change the setting in config.toml"
             yield Check(name="agents", state=State.FAILED, found=missing, advice=advice)
         else:
             yield _pool(subject, pool)
     for warning in warnings_in(subject.status or {}):  # the node has its own proxy and certificates
         if warning.code in (Code.POOL_TROUBLE, Code.NOTIFY_FAILED):
             yield Check(name="agents", state=State.WARNING, found=str(warning))
-    running = (subject.status or {}).get("pools")  # a service may have fewer rights than this shell
+    running = (subject.status or {}).get("pools")  # a service may have fewer permissions than this shell
     for row in running or [status_of(pool, sandbox) for pool in pools]:
         found = f"{row['type']}: {_ISOLATIONS[row['isolation']]}"
         if row["problem"]:
@@ -312,12 +318,12 @@ def _agents(subject: _Subject) -> Iterator[Check]:
 
 
 def _pool(subject: _Subject, pool: Pool) -> Check:
-    """Check a pool. Only the running node knows whether its agents start, and whether a cluster has room."""
+    """Check a pool. Only the running node can report whether its agents start and whether a cluster has capacity."""
     found, on_ray = f"{pool.count} of type {pool.type}", pool.engine is Engine.RAY
     rows = _ask(subject.home, "agents")["agents"] if subject.status else []
     rows = [row for row in rows if row["type"] == pool.type]
     if on_ray and pool.count and not rows:
-        found += f"; the Ray cluster at {pool.address} is not checked until the node runs this pool"
+        found += f"; the Ray cluster at {pool.address} cannot be checked until the node is running this pool"
         return Check(name="agents", state=State.WARNING, found=found)
     problems = [row["problem"] for row in rows if row.get("problem")]
     if not problems:
@@ -327,12 +333,12 @@ def _pool(subject: _Subject, pool: Pool) -> Check:
         name="agents",
         state=State.FAILED if failures and len(problems) == len(rows) else State.WARNING,
         found=f"{found}, {len(problems)} not ready: {(failures or problems)[0]}",
-        advice="`zenmesh agents` shows each agent" + ", and `ray status` the cluster" * on_ray,
+        advice="run `zenmesh agents` to see each agent" + ", and `ray status` to see the cluster" * on_ray,
     )
 
 
 def _images(subject: _Subject) -> Iterator[Check]:
-    """Check the pools that allow images. A node that runs knows best whether it finds the programs for them."""
+    """Check the pools that allow images. Prefer a running node's report on whether the required programs exist."""
     running = {row["type"]: row["images"] for row in (subject.status or {}).get("pools", ()) if "images" in row}
     stored = stored_in(subject.home.agents / ".private" / IMAGES).values()
     for pool in (pool for pool in subject.home.config().agents if pool.images):
@@ -340,10 +346,14 @@ def _images(subject: _Subject) -> Iterator[Check]:
         row = running.get(pool.type) or images_of(pool, own, offered=not missing_programs())
         found = f"{pool.type} allows {', '.join(row['allowed'])}"
         if row["problem"]:
-            yield Check(name="images", state=State.FAILED, found=f"{found}, but offers none", advice=row["problem"])
+            yield Check(
+                name="images", state=State.FAILED, found=f"{found}, but cannot run any images", advice=row["problem"]
+            )
         else:
             size = f"{sum(row['stored'].values()):,} of {row['limit_mib']:,} MiB"
-            yield Check(name="images", state=State.OK, found=f"{found}; {len(row['stored'])} on this disk, in {size}")
+            yield Check(
+                name="images", state=State.OK, found=f"{found}; {len(row['stored'])} stored locally, using {size}"
+            )
 
 
 def _lending(subject: _Subject) -> Iterator[Check]:
@@ -359,10 +369,10 @@ def _models(subject: _Subject) -> Iterator[Check]:
     config = subject.home.config()
     pools = [pool for pool in config.agents if pool.model_api]
     if not pools:
-        yield Check(name="model", state=State.OK, found="no agent has one")
+        yield Check(name="model", state=State.OK, found="no agent uses a model")
     for pool in pools:
         tried = try_model(subject.home, config, pool.type)
-        found = f"{pool.type}: {tried.problem or 'it answers'}. The trial cost {tried.cost}{tried.caveat}"
+        found = f"{pool.type}: {tried.problem or 'the model responded'}. The test cost {tried.cost}{tried.caveat}"
         yield Check(name="model", state=State.FAILED if tried.problem else State.OK, found=found, advice=tried.remedy)
 
 
@@ -374,15 +384,17 @@ def _clock(subject: _Subject) -> Iterator[Check]:
         if peer["clock_offset_ms"] is not None and is_measured(peer["clock_offset_ms"], peer.get("rtt_ms") or 0)
     }
     if not offsets:
-        yield Check(name="clock", state=State.WARNING, found="no linked peer to compare it with")
+        yield Check(name="clock", state=State.WARNING, found="no connected peer to compare with")
         return
     swarm, worst = max(offsets.items(), key=lambda item: abs(item[1]))
     fine = abs(worst) <= CLOCK_MS
     yield Check(
         name="clock",
         state=State.OK if fine else State.FAILED,
-        found=f"differs from {swarm}'s by {_offset_text(abs(worst))} at most",
-        advice="" if fine else "set up NTP on both machines: others delay the writes of a node whose clock is ahead",
+        found=f"differs from {swarm}'s clock by at most {_offset_text(abs(worst))}",
+        advice=""
+        if fine
+        else "set up NTP on both machines: other nodes delay writes from a node whose clock is ahead",
     )
 
 
@@ -396,16 +408,24 @@ def _ports(subject: _Subject) -> Iterator[Check]:
         peers = subject.status["peers"]
         carried = {peer["carried_by"] for peer in peers} & {member["swarm"] for member in subject.status["members"]}
         if not addresses:
-            yield Check(name="ports", state=State.FAILED, found="not listening on any address that others can dial")
+            yield Check(
+                name="ports", state=State.FAILED, found="not listening on any address that other nodes can reach"
+            )
         elif carried and not any(peer["inbound"] and not peer["carried_by"] for peer in peers):
             yield Check(
                 name="ports",
                 state=State.WARNING,
-                found=f"listening at {addresses}, but no member has connected there; {carried.pop()} carries links",
-                advice="if others are to dial this node, open its port in the firewall, or forward it in the router",
+                found=(
+                    f"listening on {addresses}, but no member has connected directly; connections are relayed by"
+                    f" {carried.pop()}"
+                ),
+                advice=(
+                    "to allow direct connections to this node, open its port in the firewall or forward it on the"
+                    " router"
+                ),
             )
         else:
-            yield Check(name="ports", state=State.OK, found=f"listening at {addresses}")
+            yield Check(name="ports", state=State.OK, found=f"listening on {addresses}")
     if subject.status is not None or subject.silence:  # the running node holds the ports itself
         return
     for address in subject.home.config().listen:
@@ -415,9 +435,9 @@ def _ports(subject: _Subject) -> Iterator[Check]:
             with socket.socket(kind, socket.SOCK_STREAM) as probe:
                 probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
                 probe.bind((host, int(port)))
-            yield Check(name="ports", state=State.OK, found=f"{address} is free")
+            yield Check(name="ports", state=State.OK, found=f"{address} is available")
         except OSError as error:
-            advice = "stop what uses it, or name another address in config.toml or with --listen"
+            advice = "stop the process that is using it, or specify another address in config.toml or with --listen"
             yield Check(name="ports", state=State.FAILED, found=f"{address}: {error.strerror}", advice=advice)
 
 
@@ -432,24 +452,24 @@ def _reach(subject: _Subject) -> Iterator[Check]:
 
 def _mdns(subject: _Subject) -> Iterator[Check]:
     if not subject.home.config().mdns:
-        yield Check(name="mdns", state=State.OK, found="switched off in config.toml")
+        yield Check(name="mdns", state=State.OK, found="disabled in config.toml")
         return
     problems = subject.status.get("mdns_problems", []) if subject.status else []
     usable = [entry for entry in interface_addresses() if entry.scope is not Scope.LOOPBACK]
     if problems:
         yield Check(name="mdns", state=State.WARNING, found="; ".join(map(str, problems)))
     elif not usable:
-        advice = "connect this machine to a LAN, or name members with --bootstrap"
-        yield Check(name="mdns", state=State.WARNING, found="no network interface but loopback", advice=advice)
+        advice = "connect this machine to a LAN, or specify members with --bootstrap"
+        yield Check(name="mdns", state=State.WARNING, found="no network interface other than loopback", advice=advice)
     else:
         interfaces = ", ".join(sorted({entry.interface for entry in usable}))
-        yield Check(name="mdns", state=State.OK, found=f"switched on in config.toml, for {interfaces}")
+        yield Check(name="mdns", state=State.OK, found=f"enabled in config.toml, on {interfaces}")
 
 
 def _mapping(subject: _Subject) -> Iterator[Check]:
     for warning in warnings_in(subject.status or {}):
         if warning.code == Code.PORT_NOT_MAPPED:
-            advice = "forward the port by hand and write the outside address into `announce`, or use a relay"
+            advice = "forward the port manually and set `announce` to the external address, or use a relay"
             yield Check(name="router", state=State.WARNING, found=str(warning), advice=advice)
 
 

@@ -1,4 +1,4 @@
-"""The findings of `zenmesh doctor` about the way out to allowed hosts, tried with the variables of the node."""
+"""The `zenmesh doctor` checks for egress to allowed hosts, run with the node's environment variables."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ from wire.errors import ZenmeshError
 from zenmesh.common import launch
 
 _RESTART = (
-    "it works in this shell, so the node lacks your proxy or certificates: run `zenmesh down` and `zenmesh up` here,"
-    " or for a service `zenmesh service install`"
+    "it is reachable from this shell, so the node is missing your proxy or CA certificate settings: run `zenmesh"
+    " down` and `zenmesh up` in this shell, or `zenmesh service install` for a service"
 )
 _MEND = (
-    "start the node in a shell where curl reaches it: the node follows HTTPS_PROXY, NO_PROXY and SSL_CERT_FILE. "
-    "A private address needs an --add-host of its own. "
-    "If your proxy refuses, ask its operator; through one that takes only names, the server needs HTTPS"
+    "start the node from a shell where curl can reach it: the node uses HTTPS_PROXY, NO_PROXY and SSL_CERT_FILE. A"
+    " private address requires its own --add-host. If your proxy refuses the connection, contact its operator. If the"
+    " proxy accepts only host names, the server must use HTTPS"
 )
 
 
 def host_findings(home: Path, pools: Sequence[Pool], pid: int | None) -> Iterator[Finding]:
-    """Try each pool's hosts and indexes. `pid` is the process of the running node. Raises ZenmeshError."""
+    """Test each pool's hosts and indexes. `pid` is the running node's process ID. Raises ZenmeshError."""
     pools = [pool for pool in pools if pool.allow_hosts]
     if not pools:
         return
@@ -40,11 +40,11 @@ def host_findings(home: Path, pools: Sequence[Pool], pid: int | None) -> Iterato
     of_shell = _tried(pools, os.environ) if has_failed else of_node
     for pool, found, here in zip(pools, of_node, of_shell, strict=True):
         if reached := [one.name for one in found if not one.problem]:
-            yield Finding(f"{pool.type} reaches {', '.join(reached)}")
+            yield Finding(f"{pool.type} can reach {', '.join(reached)}")
         for one in found:
             if one.problem:
                 advice = _RESTART if Tried(one.name, "") in here else _MEND
-                yield Finding(f"{pool.type} does not reach {one.name}: {one.problem}", advice)
+                yield Finding(f"{pool.type} cannot reach {one.name}: {one.problem}", advice)
 
 
 def _variables_of_node(home: Path, pid: int | None) -> Mapping[str, str]:
@@ -66,7 +66,7 @@ def _tried(pools: Sequence[Pool], variables: Mapping[str, str]) -> list[list[Tri
         )
         return msgspec.json.decode(ran.stdout, type=list[list[Tried]])
     except (subprocess.TimeoutExpired, msgspec.DecodeError):
-        raise ZenmeshError("the allowed hosts could not be tried") from None
+        raise ZenmeshError("failed to test the allowed hosts") from None
 
 
 def _targets_of(pool: Pool) -> Targets:

@@ -1,4 +1,4 @@
-"""The findings of `zenmesh doctor` about a lender's borrowers, prices and coding agents. Nothing is fetched."""
+"""The `zenmesh doctor` checks for a lender's borrowers, prices and coding agents. Nothing is downloaded."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from zenmesh.codes import Code
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.presets import PRESETS
 
-_UPDATE = "`zenmesh lent update` fetches the newest"
+_UPDATE = "run `zenmesh lent update` to get the latest"
 
 
 def lending_findings(config: Config, status: Result) -> Iterator[Finding]:
@@ -23,7 +23,7 @@ def lending_findings(config: Config, status: Result) -> Iterator[Finding]:
         yield Finding(f"blocked: {', '.join(config.blocked)}")
     for warning in warnings_in(status):
         if warning.code == Code.POOL_NAMES_NOBODY:
-            yield Finding(str(warning), "`zenmesh lend TYPE` changes its borrowers with --add and --remove")
+            yield Finding(str(warning), "edit the borrowers with `zenmesh lend TYPE` and --add or --remove")
     if any(pool.model_api for pool in config.agents):
         yield _table(config.price_table)
     for pool in config.agents:
@@ -40,7 +40,7 @@ def lending_findings(config: Config, status: Result) -> Iterator[Finding]:
 def _table(directory: str) -> Finding:
     version, own = version_in(directory), version_in("")
     if not version:
-        return Finding(f"{directory} has no prices, so those of {PACKAGE} {own} count", _UPDATE)
+        return Finding(f"{directory} contains no prices, so those from {PACKAGE} {own} are used", _UPDATE)
     if is_newer(own, version):
-        return Finding(f"prices come from {PACKAGE} {version}, although zenmesh has {own}", _UPDATE)
+        return Finding(f"prices come from {PACKAGE} {version}, although zenmesh includes {own}", _UPDATE)
     return Finding(f"prices come from {PACKAGE} {version}; {_UPDATE}")

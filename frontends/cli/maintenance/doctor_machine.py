@@ -28,31 +28,33 @@ class Finding(NamedTuple):
 
 
 def platform_findings(home: Path, root: Path = Path("/")) -> Iterator[Finding]:
-    """Return the findings about the platform; none on a plain machine."""
+    """Yield platform-specific findings. An ordinary Linux machine has none."""
     platform, (point, file_system) = platform_of(root), mount_of(home, root)
     if sys.platform == "darwin":
         yield Finding(
-            "since macOS 15, a node needs a permission for the local network. Without it, mDNS finds nobody, and a "
-            'dial in your LAN ends with "no route to host". A service may be refused without a question',
-            "allow Python, or your terminal, in System Settings > Privacy & Security > Local Network. Or run "
-            "`zenmesh up` in Apple's Terminal, which needs no permission, or use a relay outside of your LAN",
+            "since macOS 15, the node requires the Local Network permission. Without it, mDNS finds no peers and LAN"
+            ' connections fail with "no route to host". A service may be denied without a prompt',
+            "allow Python or your terminal in System Settings > Privacy & Security > Local Network. Alternatively,"
+            " run `zenmesh up` in Apple's Terminal, which does not need the permission, or use a relay outside your"
+            " LAN",
         )
     if platform is Platform.WSL1:
-        advice = "change to WSL 2: `wsl --set-version DISTRIBUTION 2` in Windows"
+        advice = "switch to WSL 2 by running `wsl --set-version DISTRIBUTION 2` in Windows"
         yield Finding("WSL 1 has no sandbox and no systemd, so you can only borrow agents", advice)
     if platform is Platform.WSL2:
         yield from _wsl_findings(root)
     if platform in (Platform.WSL1, Platform.WSL2) and file_system in _WINDOWS_DRIVES:
-        advice = "keep the home in the file system of Linux, such as ~/.zenmesh"
-        yield Finding("the home is on a drive of Windows, where sockets and the rights of files may fail", advice)
+        advice = "keep the home on the Linux file system, for example in ~/.zenmesh"
+        yield Finding("the home is on a Windows drive, where sockets and file permissions may not work", advice)
     if platform is Platform.CONTAINER:
         yield Finding(
-            "this is a container. With a network of its own, its addresses and mDNS do not reach other machines",
-            "use the host's network, or publish the port and name the host's address in `announce`, or use a relay",
+            "running in a container. If it has its own network, other machines cannot reach its addresses or find it"
+            " with mDNS",
+            "use the host network, or publish the port and set `announce` to the host's address, or use a relay",
         )
         if point == "/" or file_system == "tmpfs":
             yield Finding(
-                "the home and its keys are lost when this container is removed", "keep the home in a volume"
+                "the home and its keys will be lost when this container is removed", "keep the home in a volume"
             )
         if (sandbox := find_sandbox()).problem:
             advice = f"to lend, {sandbox_remedy(sandbox.problem, root, is_installed=sandbox.is_installed)}"
@@ -61,24 +63,27 @@ def platform_findings(home: Path, root: Path = Path("/")) -> Iterator[Finding]:
 
 def _wsl_findings(root: Path) -> Iterator[Finding]:
     yield Finding(
-        "this is WSL 2. Windows may stop it, and the node with it, soon after its last terminal is closed",
+        "running in WSL 2. Windows may stop WSL, and the node with it, soon after the last terminal is closed",
         "keep a terminal open while you lend",
     )
     mode = manage(["wslinfo", "--networking-mode"], check=False).stdout.strip()
     if mode == "mirrored":
-        yield Finding("WSL shares the addresses of Windows. Other machines reach it if the Hyper-V firewall allows")
+        yield Finding(
+            "WSL shares the Windows network addresses. Other machines can reach it if the Hyper-V firewall allows it"
+        )
     else:
         yield Finding(
-            "WSL is behind a NAT of Windows: other machines cannot dial it, and mDNS and --map-port end there",
-            "write networkingMode=mirrored below [wsl2] in .wslconfig of Windows, or use a relay",
+            "WSL is behind the Windows NAT: other machines cannot connect to it, and mDNS and --map-port do not"
+            " cross the NAT",
+            "set networkingMode=mirrored under [wsl2] in the Windows .wslconfig file, or use a relay",
         )
     if not (root / "run/systemd/system").is_dir():
-        advice = "write systemd=true below [boot] in /etc/wsl.conf, and run `wsl --shutdown` in Windows"
-        yield Finding("WSL runs without systemd, so there is no `zenmesh service`", advice)
+        advice = "set systemd=true under [boot] in /etc/wsl.conf, then run `wsl --shutdown` in Windows"
+        yield Finding("WSL is running without systemd, so `zenmesh service` is unavailable", advice)
 
 
 def service_findings(home: Path, config: Config) -> Iterator[Finding]:
-    """Return the findings about the service; none if the home has no service."""
+    """Yield findings about the home's service, if it has one."""
     try:
         service = service_class()(home)
     except ZenmeshError:  # a home with an unprintable path cannot have a service
@@ -92,11 +97,19 @@ def service_findings(home: Path, config: Config) -> Iterator[Finding]:
         yield Finding(f"{service.name} is installed, but its state is unknown", str(error))
         return
     if state != "running":
-        yield Finding(f"{service.name} is {state}", "see `zenmesh service logs`; `zenmesh service install` starts it")
+        yield Finding(
+            f"{service.name} is {state}",
+            "check `zenmesh service logs`, then run `zenmesh service install` to start it",
+        )
     elif service.lingers() is False:
-        yield Finding(f"{service.name} runs until you log out", "to keep it running: `loginctl enable-linger`")
+        yield Finding(
+            f"{service.name} is running, but will stop when you log out",
+            "to keep it running, run `loginctl enable-linger`",
+        )
     else:
-        yield Finding(f"{service.name} runs")
+        yield Finding(f"{service.name} is running")
     for name in named_by_pools(config):
         if name not in saved_names(home):
-            yield Finding(f"the service lacks {name}", "run `zenmesh service install` in a shell that has it")
+            yield Finding(
+                f"{name} is not set for the service", "run `zenmesh service install` in a shell where it is set"
+            )

@@ -1,4 +1,4 @@
-"""Commands about the home itself: `init`, `recover`, `home export`, `home restore`, `version`."""
+"""Commands that manage the home: `init`, `recover`, `home export` and `home restore`, plus `version`."""
 
 from __future__ import annotations
 
@@ -21,11 +21,15 @@ if TYPE_CHECKING:
 
 def init(
     swarm: Annotated[str, typer.Option("--swarm", metavar="NAME", help="The name of this swarm.")],
-    project: Annotated[str, typer.Option("--project", metavar="NAME", help="The project that its agents work on.")],
+    project: Annotated[
+        str, typer.Option("--project", metavar="NAME", help="The project that the swarm's agents work on.")
+    ],
     home: HomeOption = None,
     profile: Annotated[
         Literal["lan", "wan", "spec"],
-        typer.Option("--profile", help="Timeouts: for a LAN, the internet, or slow links."),
+        typer.Option(
+            "--profile", help="Use timeouts suited to a LAN (lan), the internet (wan), or slow links (spec)."
+        ),
     ] = "lan",
     listen: Annotated[
         list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen on this address. Repeatable.")
@@ -33,12 +37,17 @@ def init(
     backup_of: Annotated[
         str | None,
         typer.Option(
-            "--backup-of", metavar="TICKET", help="Be a backup of the swarm that made this ticket (- reads it)."
+            "--backup-of",
+            metavar="TICKET",
+            help="Create a backup of the swarm that issued this ticket. Use - to read it from standard input.",
         ),
     ] = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make a home, with the keys and the state of one swarm. --backup-of makes the home of a backup node."""
+    """Create a home with the keys and state of a new swarm.
+
+    With --backup-of, create the home of a backup node instead.
+    """
     from bootstrap.home.home import Home
     from bootstrap.home.keyfiles import NODE, ROOT, read_key
     from bootstrap.identity.backups import found_backup
@@ -74,49 +83,50 @@ def init(
 
 
 def _kept_profile(home: Home, profile: str, listen: list[str] | None) -> str:
-    """Return the new home's profile. Warn if a config.toml that was there overrules an option."""
+    """Return the new home's profile. Warn if an existing config.toml overrides an option."""
     from bootstrap.home.config import override
 
     config = home.config()
     if profile not in ("lan", config.profile):
-        warn(f"--profile changes nothing: {home.config_file} sets `profile`")
+        warn(f"--profile has no effect, because {home.config_file} sets `profile`")
     if override(config, listen=listen or None) != config:
-        warn(f"--listen changes nothing: {home.config_file} sets `listen`")
+        warn(f"--listen has no effect, because {home.config_file} sets `listen`")
     return config.profile.value
 
 
 def _show_backup(result: Result) -> None:
     facts({"home": result["home"], "backup of": result["swarm"], "node": result["peer_id"]})
     say("")
-    say("Next: `zenmesh up` here; and on the node of the queen, with the root key:")
+    say("Next, run `zenmesh up` here. Then run this on the queen's node, with the root key:")
     say(f"`zenmesh backup add {result['request']}`.")
-    say("The request holds nothing secret: copy it there in any way.")
+    say("The request file contains no secrets, so you can copy it there by any means.")
 
 
 def _show_init(result: Result) -> None:
     facts({"home": result["home"], "swarm": result["swarm"], "node": result["peer_id"]})
     say("")
-    say(f"The root key is {result['root_key']}: whoever holds it owns the swarm.")
-    say("Once this swarm belongs to a federation, move it offline. Only rare commands need it,")
+    say(f"The root key is in {result['root_key']}. Anyone who has it controls the swarm.")
+    say("Once this swarm belongs to a federation, move the key offline. Only a few commands need it,")
     say("such as `zenmesh renew`, `zenmesh backup` and `zenmesh recover`.")
-    say("Next: `zenmesh up` founds a federation, and `zenmesh up --join -` joins one with a ticket.")
+    say("Next, run `zenmesh up` to create a federation, or `zenmesh up --join -` to join one with a ticket.")
 
 
 def recover(
     new_term: Annotated[
-        bool, typer.Option("--new-term", help="Begin a new term: make a new queen key and revoke the old one.")
+        bool, typer.Option("--new-term", help="Start a new term: generate a new queen key and revoke the old one.")
     ] = False,
     alone: Annotated[
-        bool, typer.Option("--alone", help="No other member votes: the root key itself confirms the term.")
+        bool,
+        typer.Option("--alone", help="Confirm the term with the root key alone, when there are no other voters."),
     ] = False,
     root_key: RootOption = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Replace the queen key after a restore or a theft. The swarm begins a new term."""
+    """Replace the queen key after a restore or key theft. The swarm starts a new term."""
     if not new_term:
         raise UsageError(
-            "recover needs --new-term: the swarm gets a new queen key, and the old key is revoked permanently"
+            "recover requires --new-term, which generates a new queen key and permanently revokes the old one"
         )
     from bootstrap.identity.founding import begin_new_term
     from mesh.runtime import clock
@@ -128,38 +138,53 @@ def recover(
 
 
 def _show_adopted(home: Home) -> None:
-    say(f"This home has the old root key now, in {home.keys}. Its new term begins when it joins.")
+    say(f"The old root key is now in {home.keys}. The new term will start when this home joins.")
     if home.pending_join() is None:
-        say(f"Next: `zenmesh up --join -{home_option(home.path)}` with a ticket from a member.")
+        say(f"Next, run `zenmesh up --join -{home_option(home.path)}` with a ticket from a member.")
     else:
-        say(f"Next: `zenmesh up{home_option(home.path)}`.")
-    say("Once `zenmesh status` shows that it is ready, remove root.key there, and keep your offline copy.")
+        say(f"Next, run `zenmesh up{home_option(home.path)}`.")
+    say(
+        "Once `zenmesh status` shows that the node is ready, delete root.key from the home and keep your offline"
+        " copy."
+    )
 
 
 def _show_recover(result: Result) -> None:
     term = f"term {result['term']} of {result['swarm']}"
     up = f"`zenmesh up{home_option(Path(result['home']))}`"
     if result["ordered"]:
-        say(f"{term} has begun: the root key has confirmed it.")
-        say(f"Next: {up}.")
+        say(f"{term} has started, confirmed by the root key.")
+        say(f"Next, run {up}.")
         return
-    what = "is prepared already and waits for the federation" if result["waiting"] else "begins at the next start"
+    what = (
+        "is already prepared and is waiting for the federation"
+        if result["waiting"]
+        else "will begin when the node next starts"
+    )
     say(f"{term} {what}.")
     if result["confirmable"]:
-        say(f"Next: {up}. Writing begins when the federation has ordered the term: see `zenmesh status`.")
+        say(
+            f"Next, run {up}. The node can write once the federation has committed the new term: see `zenmesh"
+            " status`."
+        )
         return
-    say("This home knows no other member that votes. If it is the only member, run this again with --alone.")
-    say(f"Otherwise start the node with {up}. Other voters confirm the term. If there are none, wait until")
-    say("the members are online, since they have the newer blocks. Then stop the node, and use --alone.")
+    say("This home knows of no other voting member. If it is the only member, run this command again with --alone.")
+    say(
+        f"Otherwise, start the node with {up} so that other voters can confirm the term. If there are none, wait"
+        " until"
+    )
+    say("the members are online, since they have the newer blocks. Then stop the node and use --alone.")
 
 
 def export(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="The archive to write; never overwritten.")],
+    file: Annotated[
+        Path, typer.Argument(metavar="FILE", help="The archive to create. An existing file is never overwritten.")
+    ],
     with_root_key: Annotated[bool, typer.Option("--with-root-key", help="Include the root key.")] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Write the whole home into one file. The file contains keys, so keep it secret."""
+    """Export the whole home to an archive. The archive contains keys, so keep it secret."""
     from bootstrap.home.archive import export_home
 
     found = home_of(home)
@@ -169,23 +194,26 @@ def export(
 
 
 def _show_export(result: Result) -> None:
-    say(f"{result['files']} files of {result['home']} are in {result['file']}. It contains keys: keep it secret.")
+    say(
+        f"Exported {result['files']} files from {result['home']} to {result['file']}. It contains keys, so keep it"
+        " secret."
+    )
     if not result["with_root_key"]:
-        say("The root key is not in it.")
+        say("The root key is not included.")
 
 
 def restore(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="The archive.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="An archive from `zenmesh home export`.")],
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Make a home from an archive. Begin a new term before you start its node."""
+    """Restore a home from an archive. Start a new term with `zenmesh recover` before you start its node."""
     from bootstrap.home.archive import ARCHIVED_CONFIG, restore_home
     from bootstrap.home.home import Home
 
     restored = restore_home(file, Home.locate(home)).path
     if (restored / ARCHIVED_CONFIG).exists():
-        warn(f"the config.toml that was there stays. That of the archive is in {restored / ARCHIVED_CONFIG}")
+        warn(f"kept the existing config.toml. The one from the archive was saved as {restored / ARCHIVED_CONFIG}")
     result = {"home": str(restored), "file": str(file), "restored": True}
     hand_over(result, as_json, _show_restore)
 
@@ -193,17 +221,17 @@ def restore(
 def _show_restore(result: Result) -> None:
     from bootstrap.home.keyfiles import ROOT, has_key
 
-    say(f"{result['home']} is restored from {result['file']}.")
+    say(f"Restored {result['home']} from {result['file']}.")
     home = Path(result["home"])
     recover = "zenmesh recover --new-term"
     if not has_key(home / "keys", ROOT):
         recover += " --root-key FILE"
-    say(f"Make sure that the node it was taken from never runs again. Next: `{recover}{home_option(home)}`.")
-    say("The new term has no backups. Check in config.toml to whom you lend: it is as old as the archive.")
+    say(f"Make sure that the original node never runs again. Next, run `{recover}{home_option(home)}`.")
+    say("The new term has no backups. Review the borrowers in config.toml, which may have changed since the export.")
 
 
 def version(as_json: JsonOption = False) -> None:
-    """Show the version of zenmesh."""
+    """Show the zenmesh version."""
     from platform import python_version
 
     from bootstrap.home.format import FORMAT

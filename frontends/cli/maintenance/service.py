@@ -1,4 +1,4 @@
-"""`zenmesh service`: keep a node running without a terminal."""
+"""`zenmesh service`: run a node as a background service."""
 
 from __future__ import annotations
 
@@ -26,20 +26,22 @@ if TYPE_CHECKING:
 START_S = 90.0
 _LOOK_AGAIN_S = 0.2
 _LINGERING = {
-    True: "It starts with the machine, and goes on when you log out.",
-    False: "It starts when you log in, and stops when you log out. To keep it running, run `loginctl enable-linger`.",
-    None: "It runs while you are logged in. Services on macOS are not tested, and may lack the permission for the "
-    "local network: see `zenmesh doctor`.",
+    True: "It starts at boot and keeps running after you log out.",
+    False: "It starts when you log in and stops when you log out. To keep it running, run `loginctl enable-linger`.",
+    None: (
+        "It runs while you are logged in. Services on macOS are untested, and may lack the Local Network permission:"
+        " see `zenmesh doctor`."
+    ),
 }
 _UNREADABLE = (
-    "the log is empty, or this user may not read it: `sudo mkdir /var/log/journal` gives each user a journal"
+    "the log is empty or not readable by this user: run `sudo mkdir /var/log/journal` to enable per-user journals"
 )
 
 
 def install(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Start the node as a service, now and from now on.
+    """Install the node as a service and start it.
 
-    Run it again to restart the node with your edits of config.toml, and with the PATH and keys of this shell.
+    Run this command again to restart the node with your changes to config.toml, and with this shell's PATH and keys.
     """
     found = home_of(home)
     service = service_of(found.path)
@@ -48,25 +50,25 @@ def install(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
 
 def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Show whether the service is installed and runs."""
+    """Show whether the service is installed and running."""
     hand_over(_described(service_of(_located(home))), as_json, _show_status)
 
 
 def logs(
-    lines: Annotated[int, typer.Option("--lines", "-n", metavar="N", help="How many of the last lines.")] = 100,
+    lines: Annotated[int, typer.Option("--lines", "-n", metavar="N", help="Show the last N lines.")] = 100,
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Print new lines until Ctrl-C.")] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the log of the service."""
+    """Show the service's log."""
     if not 0 <= lines <= 1_000_000:
-        raise UsageError(f"--lines {lines}: give a number from 0 to 1000000")
+        raise UsageError(f"--lines must be between 0 and 1000000, got {lines}")
     if follow and as_json:
-        raise UsageError("--json prints one object, so it cannot --follow")
+        raise UsageError("--follow cannot be used with --json")
     service = service_of(_located(home))
     last = service.log(max(1, lines))
     if not last and not service.file.exists():
-        raise UsageError(f"{service.home} has no service: `zenmesh service install` makes one")
+        raise UsageError(f"no service is installed for {service.home}: run `zenmesh service install` to create one")
     if not last:
         warn(_UNREADABLE)
     if not follow:
@@ -82,12 +84,16 @@ def logs(
 
 
 def uninstall(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Stop the node and remove its service. The home stays."""
+    """Stop the node and remove its service. The home is kept."""
     service = service_of(_located(home))
     service.check_own()
     if removed := service.file.exists():
         service.remove()
-    told = "The service is removed. `zenmesh up` runs the node in a terminal." if removed else "There is no service."
+    told = (
+        "Removed the service. Use `zenmesh up` to run the node in a terminal."
+        if removed
+        else "No service is installed."
+    )
     hand_over({"home": str(service.home), "removed": removed}, as_json, lambda _: say(told))
 
 
@@ -98,7 +104,7 @@ def service_of(home: Path) -> Service:
 
 
 def check_possible(option: str | None) -> None:
-    """Raise UsageError if no service is possible. `up` calls this before it makes a home or uses a ticket."""
+    """Raise UsageError if services are unavailable. `up` calls this before it creates a home or uses a ticket."""
     service_of(_located(option)).check_manager()
 
 
@@ -112,9 +118,9 @@ def up_as_service(home: Home, options: Mapping[str, object], as_json: bool) -> N
         _start(service, home)
     node = follow(lambda: _node_status(service, home), (lambda _: None) if as_json else say, until_ready=True)
     if (reason := refusal(node)) is not None:
-        raise Rejected(f"the federation refused: {reason}")
+        raise Rejected(f"the federation rejected the join request: {reason}")
     if node["lifecycle"] != READY:
-        warn("the node is not ready yet, and goes on trying: see `zenmesh status` and `zenmesh doctor`")
+        warn("the node is not ready yet, but will keep trying: see `zenmesh status` and `zenmesh doctor`")
     result = {name: node[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
     hand_over({"home": str(home.path), **result}, as_json, lambda _: _show_started(_described(service)))
 
@@ -140,7 +146,7 @@ def save_options(home: Home, settings: Mapping[str, object]) -> bool:
 
 
 def _start(service: Service, home: Home) -> None:
-    """Install and start the service. Remove a new service that fails to start, or it would restart for ever."""
+    """Install and start the service. A new service that fails to start is removed, or it would restart forever."""
     from bootstrap.home.format import holder_of
     from bootstrap.system.service_variables import FILE, named_by_pools, save_variables, saved_names
 
@@ -148,11 +154,15 @@ def _start(service: Service, home: Home) -> None:
     service.check_manager()
     service.check_own()
     if (holder := holder_of(home.path)) not in (None, service.state().pid):
-        raise Busy(f"the node runs already, as process {holder}: stop it with `zenmesh down`, and try again")
+        raise Busy(f"the node is already running (PID {holder}): stop it with `zenmesh down` and try again")
     save_variables(home.path, config)
     for name in named_by_pools(config):
         saved = name in saved_names(home.path)
-        warn(f"{name} is saved in {home.path / FILE}" if saved else f"{name} is not set, so the service lacks it")
+        warn(
+            f"saved {name} in {home.path / FILE}"
+            if saved
+            else f"{name} is not set, so it is not available to the service"
+        )
     service.write()
     try:
         service.start()
@@ -161,7 +171,7 @@ def _start(service: Service, home: Home) -> None:
         said = [line.removeprefix("zenmesh: ") for line in service.log(10) if line.startswith("zenmesh: ")]
         if is_new:
             service.remove()
-        raise ZenmeshError(f"the service did not start: {said[-1] if said else error}") from None
+        raise ZenmeshError(f"the service failed to start: {said[-1] if said else error}") from None
 
 
 def _node_status(service: Service, home: Home) -> dict[str, Any]:
@@ -171,7 +181,7 @@ def _node_status(service: Service, home: Home) -> dict[str, Any]:
         with suppress(NotRunning):
             return client_of(home).call("status")
         if service.state().state not in ("running", "starting") or time.monotonic() > deadline:
-            raise ZenmeshError("the node does not answer: see `zenmesh service logs`")
+            raise ZenmeshError("the node is not responding: see `zenmesh service logs`")
         time.sleep(_LOOK_AGAIN_S)
 
 
@@ -194,17 +204,17 @@ def _command(name: str, result: Result) -> str:
 
 
 def _show_started(result: Result) -> None:
-    say(f"The node runs as the service {result['name']}. {_command('logs', result)} shows its log.")
+    say(f"The node is running as the service {result['name']}. Run {_command('logs', result)} to see its log.")
     say(_LINGERING[result["lingering"]])
 
 
 def _show_status(result: Result) -> None:
     if result["state"] == "not installed":
-        say(f"{result['home']} has no service: {_command('install', result)} makes one")
+        say(f"no service is installed for {result['home']}: run {_command('install', result)} to create one")
         return
-    process = f", as process {result['pid']}" if result["pid"] else ""
-    ended = f", after exit code {result['exit_code']}" if result["exit_code"] and not result["pid"] else ""
+    process = f" (PID {result['pid']})" if result["pid"] else ""
+    ended = f" (last exit code {result['exit_code']})" if result["exit_code"] and not result["pid"] else ""
     facts({"service": result["name"], "state": result["state"] + process + ended, "file": result["file"]})
     if not result["pid"]:
-        say(f"{_command('logs', result)} says why, and {_command('install', result)} starts it again.")
+        say(f"Run {_command('logs', result)} to see why, and {_command('install', result)} to start it again.")
     say(_LINGERING[result["lingering"]])

@@ -1,6 +1,7 @@
-"""Commands for a federation whose creator is lost before it handed over: `takeover request`, `sign`, `submit`.
+"""`takeover request`, `sign` and `submit`: recover a federation whose creator was lost before transferring
+governance.
 
-`request` and `submit` need a running node. `sign` needs none, so that it can run where the root key is kept.
+`request` and `submit` require a running node. `sign` does not, so that it can run wherever the root key is stored.
 """
 
 from __future__ import annotations
@@ -15,11 +16,11 @@ from frontends.cli.console import facts, say
 from frontends.cli.maintenance.certificates import RootOption
 from frontends.cli.options import HomeOption, JsonOption
 
-Output = Annotated[Path | None, typer.Option("--output", metavar="FILE", help="The output file.")]
+Output = Annotated[Path | None, typer.Option("--output", metavar="FILE", help="Write to this file.")]
 
 
 def request(output: Output = None, home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Write a takeover request for the root keys to sign."""
+    """Create a takeover request for the members to sign. Each member signs it with its root key."""
     from bootstrap.identity.takeovers import request_of, write_request
 
     drafted = ask(home, "takeover/request")
@@ -31,21 +32,27 @@ def request(output: Output = None, home: HomeOption = None, as_json: JsonOption 
 
 
 def _show(result: Result) -> None:
-    facts({**_what(result), "out of reach": ", ".join(result["out_of_reach"])})
+    facts({**_what(result), "unreachable": ", ".join(result["out_of_reach"])})
     say("")
     if others := [name for name in result["out_of_reach"] if name != result["creator"]]:
-        say(f"{', '.join(others)} may hold a later block of {result['creator']}: start their nodes first, or ask.")
-    say(f"{result['needed']} of {len(result['members'])} members sign it: `zenmesh takeover sign {result['file']}`.")
+        say(
+            f"{', '.join(others)} may have a newer block from {result['creator']}: start their nodes first, or ask"
+            " their operators."
+        )
+    say(
+        f"{result['needed']} of {len(result['members'])} members must sign it with `zenmesh takeover sign"
+        f" {result['file']}`."
+    )
 
 
 def sign(
-    request: Annotated[Path, typer.Argument(metavar="REQUEST", help="The file of `zenmesh takeover request`.")],
+    request: Annotated[Path, typer.Argument(metavar="REQUEST", help="The file from `zenmesh takeover request`.")],
     root_key: RootOption = None,
     output: Output = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Sign a takeover with this swarm's root key, offline."""
+    """Sign a takeover request with this swarm's root key. This works offline."""
     from bootstrap.home.keyfiles import ROOT, read_key_file
     from bootstrap.identity import takeovers
     from bootstrap.identity.backups import root_key as find
@@ -73,13 +80,14 @@ def sign(
 def _show_signed(result: Result) -> None:
     facts(_what(result))
     say("")
-    say("With this signature you confirm that")
-    say("- the creator is lost for good, and its home never runs again;")
+    say("By signing, you confirm that:")
+    say("- the creator is permanently lost, and its home will never run again;")
+    say(f"- your own node's chain ends at height {result['height'] - 1}, and a request created on it has this hash;")
+    say(f"- you will not sign any other request for height {result['height']}.")
     say(
-        f"- the chain of your own node ends at height {result['height'] - 1}, and a request made there has this hash;"
+        f"If any of these is false, delete {result['file']}. Otherwise, send it to the submitter. It contains no"
+        " secrets."
     )
-    say(f"- you sign no other request for height {result['height']}.")
-    say(f"If any of these is false, remove {result['file']}. If not, send it to the submitter. It is public.")
 
 
 def _what(result: Result) -> dict[str, object]:
@@ -87,18 +95,21 @@ def _what(result: Result) -> dict[str, object]:
     return {
         "file": result["file"],
         "federation": f"{result['federation_name']} {result['federation_id']}",
-        "block": f"of height {result['height']}, hash {result['hash']}",
-        "these govern": ", ".join(result["supporters"]),
-        "these learn": ", ".join(result["learners"]),
+        "block": f"height {result['height']}, hash {result['hash']}",
+        "voters": ", ".join(result["supporters"]),
+        "learners": ", ".join(result["learners"]),
     }
 
 
 def submit(
-    signed: Annotated[list[Path], typer.Argument(metavar="SIGNED…", help="The files of `zenmesh takeover sign`.")],
+    signed: Annotated[list[Path], typer.Argument(metavar="SIGNED…", help="The files from `zenmesh takeover sign`.")],
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Have the members govern without their creator. More than two thirds of them must have signed."""
+    """Submit the signatures to complete a takeover.
+
+    The members then govern without the creator. More than two thirds of them must have signed.
+    """
     from bootstrap.identity.takeovers import read_signatures
 
     found = read_signatures(signed)
@@ -108,4 +119,4 @@ def submit(
 
 
 def _show_done(result: Result) -> None:
-    say(f"The queens of {', '.join(result['voters'])} govern, from height {result['height']} on.")
+    say(f"The queens of {', '.join(result['voters'])} govern the federation as of height {result['height']}.")

@@ -1,1 +1,1 @@
-"""Commands under "Run a node step by step" in `--help`, with `status` and `invite`."""
+"""Commands for running a node and joining a federation, plus `status` and `invite`."""

@@ -1,4 +1,7 @@
-"""Commands for founding and joining: `federation create`, `admit`, `genesis`; `invite`, `join`, `discover`."""
+"""Commands for creating and joining a federation.
+
+These are `federation create`, `federation admit`, `federation genesis`, `invite`, `join` and `discover`.
+"""
 
 from __future__ import annotations
 
@@ -22,17 +25,24 @@ if TYPE_CHECKING:
     from bootstrap.home.home import Home
     from zenmesh import Client
 
-_ANSWER_S = 10.0  # how long `join` waits for the federation's answer through a running node
+_ANSWER_S = 10.0  # how long `join` waits for the federation's response via a running node
 _POLL_S = 0.1
 
 AbandonOption = Annotated[
-    bool, typer.Option("--abandon", help="As --switch, but also without `leave`: if the quorum is lost for good.")
+    bool,
+    typer.Option(
+        "--abandon",
+        help="Like --switch, but does not require `leave` first. Use it if the quorum is permanently lost.",
+    ),
 ]
 VoteOption = Annotated[
     bool | None,
     typer.Option(
         "--vote/--no-vote",
-        help="Give a vote to a machine that always runs, and none to a laptop. A terminal asks; a script gives one.",
+        help=(
+            "Give the swarm a vote. Use --vote for always-on machines and --no-vote for laptops. Default: ask if"
+            " interactive, otherwise --vote."
+        ),
     ),
 ]
 
@@ -41,7 +51,7 @@ def create(
     name: Annotated[str, typer.Option("--name", metavar="NAME", help="The name of the federation.")],
     admission: Annotated[
         Literal["ticket", "vote", "open"],
-        typer.Option("--admission", help="Admit swarms by ticket, also by vote, or all of them."),
+        typer.Option("--admission", help="How swarms are admitted: by ticket, by ticket or vote, or open to all."),
     ] = "ticket",
     invites: Annotated[
         int,
@@ -50,25 +60,26 @@ def create(
             metavar="N",
             min=0,
             max=1000,
-            help="How many swarms invited by one member get a vote at once.",
+            help="How many swarms each member can invite that get a vote immediately.",
         ),
     ] = 3,
     rules: Annotated[
         Literal["2", "5", "6"],
         typer.Option(
             "--rules",
-            help="The version of its rules. Old nodes can join only with 2. `invite --no-vote` takes 6.",
+            help="The protocol rules version. Old nodes can join only with 2, and `invite --no-vote` requires 6.",
         ),
     ] = "2",
     home: HomeOption = None,
     as_json: JsonOption = False,
     switches: Annotated[
-        bool, typer.Option("--switch", help="Take this home out of a federation that it has left, or is alone in.")
+        bool,
+        typer.Option("--switch", help="Move this home from a federation that it has left or is the only member of."),
     ] = False,
     abandon: AbandonOption = False,
     root_key: RootOption = None,
 ) -> None:
-    """Found a federation with this swarm as its first member."""
+    """Create a federation with this swarm as its first member."""
     from bootstrap.identity.founding import found_federation
     from bootstrap.identity.switching import root_for_switch
     from consensus.genesis import Params
@@ -98,36 +109,43 @@ def create(
 
 def _refuse_root_key(file: Path | None) -> None:
     if file is not None:
-        raise UsageError("--root-key is for a home that changes its federation: put the key into keys/root.key")
+        raise UsageError("--root-key applies only when switching federations: put the key in keys/root.key instead")
 
 
 def _show_create(result: Result, *, is_first: bool) -> None:
     facts({"federation": result["federation_name"], "id": result["federation_id"], "admission": result["admission"]})
     say("")
     if is_first:
-        say("Next: `zenmesh up`, and in another terminal `zenmesh invite` for each swarm that you want in it.")
+        say(
+            "Next, run `zenmesh up`. Then, in another terminal, run `zenmesh invite` for each swarm that you want to"
+            " add."
+        )
     else:
-        say("Next, while the node runs: `zenmesh invite` for each teammate, who runs `zenmesh join --abandon -`.")
+        say(
+            "Next, with the node running, run `zenmesh invite` for each teammate. They join with `zenmesh join"
+            " --abandon -`."
+        )
 
 
 def admit(
-    swarm: Annotated[str, typer.Argument(metavar="SWARM", help="The name of the swarm that asks.")],
+    swarm: Annotated[str, typer.Argument(metavar="SWARM", help="The name of the swarm to admit.")],
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
     code: Annotated[
-        str | None, typer.Option("--code", metavar="DIGITS", help="The code that you and the newcomer both see.")
+        str | None,
+        typer.Option("--code", metavar="DIGITS", help="The pairing code that both you and the new member see."),
     ] = None,
     vote: VoteOption = None,
 ) -> None:
-    """Admit a swarm that asks to join, or give a member a vote. `status` lists the swarms that wait for you."""
+    """Admit a swarm, or give a member a vote. Pending requests are listed by `zenmesh status`."""
     node = node_of(home, credentials)
     status = node.call("status")
     is_member = any(row["swarm"] == swarm for row in status["members"])
     if vote is None and not as_json and _waits(status, swarm, code):
         vote = _always_runs(status, f"{swarm}'s machine")
         if vote is False and is_member:
-            raise Rejected(f"{swarm} stays without a vote, and works as all other members do")
+            raise Rejected(f"{swarm} remains a non-voting member, and otherwise works like any other member")
     fields = given(swarm=swarm, no_vote=True if vote is False else None)
     if code is None:
         admitted = _vote_for(node, fields)
@@ -140,7 +158,7 @@ def admit(
 
 
 def _waits(status: Result, swarm: str, code: str | None) -> bool:
-    """Return True if the node lists this request. Otherwise its refusal comes without a question before it."""
+    """Return True if the node lists this request. If not, there is no need to prompt before the node rejects it."""
     if code is not None:
         return any(
             (one["swarm"], one["code"]) == (swarm, "".join(code.split())) for one in status.get("pairings", ())
@@ -149,16 +167,19 @@ def _waits(status: Result, swarm: str, code: str | None) -> bool:
 
 
 def _always_runs(status: Result, machine: str) -> bool | None:
-    """Ask whether a machine should get a vote. Return None in a script, and where this swarm has none to give."""
+    """Ask whether a machine should get a vote.
+
+    Return None if non-interactive, or if this swarm cannot grant votes.
+    """
     own = (one for one in status.get("without_vote", ()) if one["swarm"] == status["swarm"])
     if not can_ask() or status["read_only"] or any(one.get("intended") for one in own):
         return None
-    say("A machine that always runs gets a vote on who joins and leaves. A laptop needs none to work.")
-    return yes_or_no(f"Does {machine} always run, as a server does?")
+    say("Always-on machines get a vote on who joins and leaves. Laptops work fine without one.")
+    return yes_or_no(f"Is {machine} always on, like a server?")
 
 
 def _notes(invitation: Result) -> list[str]:
-    return [note for name in ("note", "wait_note") if (note := invitation.get(name))]  # an older node has none
+    return [note for name in ("note", "wait_note") if (note := invitation.get(name))]  # older nodes omit these
 
 
 def _vote_for(node: Client, fields: dict[str, Any]) -> Result:
@@ -167,33 +188,40 @@ def _vote_for(node: Client, fields: dict[str, Any]) -> Result:
         return node.call("admit", fields)
     except UsageError:
         if any(request["swarm"] == swarm for request in node.call("status").get("pairings", ())):
-            raise UsageError(f"{swarm} asks with a code: have {swarm} read it out, and add --code DIGITS") from None
+            raise UsageError(
+                f"{swarm}'s request requires a pairing code: ask {swarm} for it, and add --code DIGITS"
+            ) from None
         raise
 
 
 _ADMITTED = {
-    "invited": "%s may join now. If its terminal asks about the code, it joins after a yes there.",
-    "admitted": "%s is admitted.",
-    "approved": "this queen approves; %s is admitted once enough others do: `zenmesh proposals`",
+    "invited": "%s can now join. If its terminal is asking to confirm the code, it will join once that is confirmed.",
+    "admitted": "Admitted %s.",
+    "approved": "you voted to approve; %s will be admitted once enough other voters approve: see `zenmesh proposals`",
 }
 _GIVEN_VOTE = {
-    "admitted": "%s gets its vote as soon as its node runs.",
-    "approved": "this queen approves; %s has its vote once enough others do: `zenmesh proposals`",
+    "admitted": "%s will get its vote as soon as its node is running.",
+    "approved": (
+        "you voted to approve; %s will get its vote once enough other voters approve: see `zenmesh proposals`"
+    ),
 }
 
 
 def genesis(
-    out: Annotated[Path | None, typer.Option("--out", metavar="FILE", help="Write it to this file.")] = None,
+    out: Annotated[Path | None, typer.Option("--out", metavar="FILE", help="Write the genesis to this file.")] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Export the genesis, the founding record. `verify` needs it, and nothing in it is secret."""
+    """Export the genesis, the federation's founding record.
+
+    It is required by `zenmesh verify` and contains no secrets.
+    """
     from bootstrap.identity.founding import genesis_of
 
     found = home_of(home)
     parsed = genesis_of(found)
     if parsed is None:
-        raise NotMember(f"{found.path} belongs to no federation: create one, or join one")
+        raise NotMember(f"{found.path} does not belong to a federation: create or join one first")
     text = found.genesis_file.read_text()
     if out is not None:
         write_new(out, text)
@@ -204,7 +232,7 @@ def genesis(
         "genesis": text,
         "file": None if out is None else str(out),
     }
-    hand_over(result, as_json, lambda _: print(text, end="") if out is None else print(f"the genesis is in {out}"))
+    hand_over(result, as_json, lambda _: print(text, end="") if out is None else print(f"wrote the genesis to {out}"))
 
 
 def invite(
@@ -215,18 +243,25 @@ def invite(
     as_json: JsonOption = False,
     vote: VoteOption = None,
 ) -> None:
-    """Print a ticket that admits one swarm. It is one line; send it over a channel that you trust."""
+    """Create a ticket that lets one swarm join.
+
+    The ticket is a single line. Send it over a channel that you trust.
+    """
     expires_s = int(between("--expires", expires, "1s", "366d"))
     if vote is None and not as_json and can_ask():
         vote = _always_runs(ask(home, "status"), "the new machine")
     result = ask(home, "invite", given(expires_s=expires_s, no_vote=True if vote is False else None))
     hand_over(result, as_json, lambda result: print(result["ticket"]))
     if not as_json and sys.stdout.isatty():
-        print(f"(good for one swarm, for {expires}: paste this line into `zenmesh up --join -`)", file=sys.stderr)
-        if "id" in result:  # an older node lists no tickets
-            print(f"(to take it back: `zenmesh ticket revoke {result['id'][:8]}`)", file=sys.stderr)
-    if vote is None and not as_json and sys.stderr.isatty() and result["votes"]:  # a person pipes the ticket
-        print("(the new swarm gets a vote: for a laptop, add --no-vote)", file=sys.stderr)
+        print(
+            f"(valid for one swarm, expires in {expires}: paste this line into `zenmesh up --join -`)",
+            file=sys.stderr,
+        )
+        if "id" in result:  # older nodes do not track tickets
+            print(f"(to revoke it, run `zenmesh ticket revoke {result['id'][:8]}`)", file=sys.stderr)
+    # An interactive user is piping the ticket.
+    if vote is None and not as_json and sys.stderr.isatty() and result["votes"]:
+        print("(the new swarm will get a vote: add --no-vote for a laptop)", file=sys.stderr)
     for note in () if as_json else _notes(result):
         print(f"({note})", file=sys.stderr)
     if not as_json and result.get("reach_note"):
@@ -242,33 +277,47 @@ def join(
         str | None,
         typer.Argument(
             metavar="TICKET",
-            help="The line that `invite` printed, or a member's multiaddr. - reads a ticket from standard input,"
-            " where other users do not see it.",
+            help=(
+                "A ticket from `zenmesh invite`, or a member's multiaddr. Use - to read the ticket from standard"
+                " input, which hides it from other users of this machine."
+            ),
         ),
     ] = None,
-    peer: Annotated[str | None, typer.Option("--peer", metavar="MULTIADDR", help="Ask this member.")] = None,
-    lan: Annotated[bool, typer.Option("--lan", help="Ask the nodes on this LAN.")] = False,
+    peer: Annotated[
+        str | None, typer.Option("--peer", metavar="MULTIADDR", help="Send the join request to this member.")
+    ] = None,
+    lan: Annotated[bool, typer.Option("--lan", help="Send the join request to the nodes on this LAN.")] = False,
     federation: Annotated[
-        str | None, typer.Option("--federation", metavar="ID", help="Only this federation (64 hexadecimal digits).")
+        str | None,
+        typer.Option(
+            "--federation", metavar="ID", help="Join only the federation with this ID (64 hexadecimal digits)."
+        ),
     ] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
     member: Annotated[
         str | None,
         typer.Option(
-            "--ask", metavar="MEMBER", help="Compare a code with this member: a name on this LAN, or a multiaddr."
+            "--ask",
+            metavar="MEMBER",
+            help="Pair with this member by comparing a code. Specify a name on this LAN or a multiaddr.",
         ),
     ] = None,
     switches: Annotated[
-        bool, typer.Option("--switch", help="With TICKET: go from a federation that it has left, or is alone in.")
+        bool,
+        typer.Option(
+            "--switch",
+            help="With TICKET, switch from a federation that this swarm has left or is the only member of.",
+        ),
     ] = False,
     abandon: AbandonOption = False,
     root_key: RootOption = None,
     secret_file: SecretOption = None,
 ) -> None:
-    """Ask to join a federation. At once if the node runs, else when it starts.
+    """Request to join a federation. The request is sent immediately if the node is running, or otherwise when it
+    starts.
 
-    With --ask, --switch or --abandon, a swarm changes its federation. It keeps its pools and conversations.
+    With --ask, --switch or --abandon, a swarm can switch federations. It keeps its pools and conversations.
     """
     from bootstrap.identity.switching import root_for_switch
     from consensus.tickets import parse_ticket
@@ -276,17 +325,21 @@ def join(
     from frontends.cli.node.switching import announce_switch, standing_of, switch, switch_refusal, tell_who_pays
 
     if member is not None and (ticket is not None or peer is not None or lan or federation is not None):
-        raise UsageError("--ask gets a ticket from a member: leave out TICKET, --peer, --lan and --federation")
+        raise UsageError(
+            "--ask obtains a ticket from a member, so it cannot be used with TICKET, --peer, --lan or --federation"
+        )
     operation = Join() if member is not None else _operation(ticket, peer, lan, federation)
     address = operation.peer if ticket is not None else None
     if secret_file is not None and not address:
-        raise UsageError("--secret-file needs a member's multiaddr. Without one, use `zenmesh up --secret-file`")
+        raise UsageError(
+            "--secret-file requires a member's multiaddr. If you do not have one, use `zenmesh up --secret-file`"
+        )
     found = home_of(home)
     leaving = standing_of(found, abandon=abandon, with_all=secret_file is not None)
     switches = switches or abandon
     if leaving is not None:
         if switches and address:
-            member = address  # a switch needs a ticket under every policy
+            member = address  # switching requires a ticket under every admission policy
         if member is None and not (switches and operation.ticket):
             raise switch_refusal(found, leaving)
         root = root_for_switch(found, leaving, root_key)
@@ -310,7 +363,7 @@ def join(
 
 
 def _pair(home: Home, member: str, root_key: Path | None) -> str:
-    """Pair with a member that is given by name or by address, and return its ticket."""
+    """Pair with a member, specified by name or address, and return the ticket that it issues."""
     from frontends.cli.node.pairing import find_member, pair, pair_at
 
     if not member.startswith("/"):
@@ -327,18 +380,18 @@ def _ask_to_join(home: Home, operation: Join) -> dict[str, Any]:
         return _hand_to_node(home, operation)
     except NotRunning:
         keep_join(home, operation, clock.wall_ms())
-        return {"state": "kept", "reason": "the node asks to join when it starts"}
+        return {"state": "kept", "reason": "the node will send the join request when it starts"}
 
 
 def _after_switch(home: Home) -> dict[str, Any]:
     try:
-        return _await_join(client_of(home)) or {"state": "asking", "reason": "asking to be admitted"}
+        return _await_join(client_of(home)) or {"state": "asking", "reason": "waiting to be admitted"}
     except NotRunning:
-        return {"state": "kept", "reason": "this swarm is admitted, and its node takes part when it starts"}
+        return {"state": "kept", "reason": "this swarm was admitted, and will participate when its node starts"}
 
 
 def member_address(option: str, text: str) -> str:
-    """Check an address with its peer id, as the user gave it to `option`. Raises UsageError."""
+    """Validate a multiaddr passed to `option`, which must include a port and a peer ID. Raises UsageError."""
     from bootstrap.home.multiaddrs import parse_typed
 
     try:
@@ -346,8 +399,8 @@ def member_address(option: str, text: str) -> str:
     except ValueError as error:
         raise UsageError(f"{option} {text}: {error}") from None
     if typed.peer is None or not typed.port:
-        remedy = "take an address from `zenmesh status`"
-        raise UsageError(f"{option} {text}: a port and /p2p/PEER_ID are missing; {remedy}")
+        remedy = "copy an address from `zenmesh status`"
+        raise UsageError(f"{option} {text}: the address must include a port and /p2p/PEER_ID; {remedy}")
     return str(typed)
 
 
@@ -355,22 +408,27 @@ def _operation(ticket: str | None, peer: str | None, lan: bool, federation: str 
     from consensus.tickets import parse_ticket
 
     if sum([ticket is not None, peer is not None, lan]) != 1:
-        raise UsageError("give exactly one of a TICKET, --ask MEMBER, --peer MULTIADDR and --lan")
+        raise UsageError("specify exactly one of TICKET, --ask MEMBER, --peer MULTIADDR or --lan")
     if ticket is not None and ticket.startswith("/"):
         if federation is not None:
-            raise UsageError("an address names its federation: leave out --federation, or give it to --peer")
+            raise UsageError(
+                "--federation cannot be used with an address argument: omit it, or pass the address with --peer"
+            )
         return Join(peer=member_address("join", ticket))
     if ticket is not None:
         ticket = parse_ticket(typed_ticket(ticket)).text
     if peer is not None:
         peer = member_address("--peer", peer)
     if federation is not None and (len(federation) != 64 or not set(federation) <= set("0123456789abcdef")):
-        raise UsageError(f"--federation {federation}: a federation id is 64 hexadecimal digits, as `status` shows it")
+        raise UsageError(
+            f"--federation {federation}: expected a federation ID of 64 hexadecimal digits, as shown by `zenmesh"
+            " status -v`"
+        )
     return Join(ticket=ticket, peer=peer, lan=lan, federation=federation)
 
 
 def _hand_to_node(home: Home, operation: Join) -> dict[str, Any]:
-    """Give the join to the running node, and wait briefly for the federation's answer. Raises NotRunning."""
+    """Pass the join request to the running node, and wait briefly for the response. Raises NotRunning."""
     fields = given(ticket=operation.ticket, peer=operation.peer, federation=operation.federation, lan=operation.lan)
     client = client_of(home)
     asked = client.call("join", fields | given(ask=list(operation.ask) or None))
@@ -384,10 +442,10 @@ def _await_join(client: Client) -> dict[str, Any] | None:
     while time.monotonic() < deadline:
         status = client.call("status")
         if status["role"] != "applicant":
-            return {"state": "admitted", "reason": f"a member of {status['federation_name']!r}"}
+            return {"state": "admitted", "reason": f"now a member of {status['federation_name']!r}"}
         last = status["pending_join"]
         if last is not None and last["state"] == "rejected":
-            raise Rejected(f"the federation refused: {last['reason']}")
+            raise Rejected(f"the federation rejected the join request: {last['reason']}")
         if last is not None and last["state"] == "pending":
             return last
         time.sleep(_POLL_S)
@@ -397,14 +455,16 @@ def _await_join(client: Client) -> dict[str, Any] | None:
 def _show_join(result: Result) -> None:
     say(f"{result['state']}: {result['reason']}")
     if result["state"] == "kept":
-        say("Next: `zenmesh up`.")
+        say("Next, run `zenmesh up`.")
 
 
 def discover(
-    patience: Annotated[str, typer.Option("--for", metavar="DURATION", help="How long to listen.")] = "3s",
+    patience: Annotated[
+        str, typer.Option("--for", metavar="DURATION", help="How long to wait for responses.")
+    ] = "3s",
     as_json: JsonOption = False,
 ) -> None:
-    """List the federations and swarms on this LAN. Needs no home and no node."""
+    """Discover federations and swarms on the LAN with mDNS. No home or running node is required."""
     import trio
 
     from bootstrap.client.lan_discover import discover as look
@@ -427,7 +487,7 @@ def discover(
 
 def _show_found(result: Result) -> None:
     if not result["found"]:
-        say("nobody answered: no node announces itself on this LAN, or multicast does not get through")
+        say("no nodes found: either none is announcing itself on this LAN, or multicast is blocked")
         return
     table(
         ["federation", "swarm", "project", "peer", "addresses"],

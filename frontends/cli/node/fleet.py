@@ -1,4 +1,4 @@
-"""The commands and options of a fleet: `federation secret`, and the `--secret-file` of `up` and `join`."""
+"""Fleet setup with a shared secret: `federation secret`, and the `--secret-file` option of `up` and `join`."""
 
 from __future__ import annotations
 
@@ -23,22 +23,35 @@ if TYPE_CHECKING:
 
 SecretOption = Annotated[
     Path | None,
-    typer.Option("--secret-file", metavar="FILE", help="Prove this secret, from `zenmesh federation secret`."),
+    typer.Option(
+        "--secret-file",
+        metavar="FILE",
+        help="Authenticate with the shared secret in this file, from `zenmesh federation secret`.",
+    ),
 ]
 ExpectOption = Annotated[
     int | None,
-    typer.Option("--expect", metavar="N", min=1, max=100, help="With a secret: N machines found together, and vote."),
+    typer.Option(
+        "--expect",
+        metavar="N",
+        min=1,
+        max=100,
+        help="With --secret-file, the number of machines that create the federation together and become its voters.",
+    ),
 ]
 
 
 def secret(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="Where to write it; - prints it.")],
-    replace: Annotated[bool, typer.Option("--replace", help="Overwrite the secret in that file.")] = False,
+    file: Annotated[
+        Path, typer.Argument(metavar="FILE", help="The file to write. Use - to print the secret instead.")
+    ],
+    replace: Annotated[bool, typer.Option("--replace", help="Overwrite an existing secret file.")] = False,
     as_json: JsonOption = False,
 ) -> None:
-    """Make a secret by which machines found and join.
+    """Generate a shared secret for setting up a fleet.
 
-    Give its file to `zenmesh up --secret-file` on each of them. This command needs no home.
+    Pass the file to `zenmesh up --secret-file` on each machine to create or join the federation. This command does
+    not require a home.
     """
     from bootstrap.home.secret_file import new_secret, write_secret
 
@@ -47,29 +60,32 @@ def secret(
         hand_over({"file": None, "secret": made.text}, as_json, lambda _: say(made.text))
         return
     if not file.parent.is_dir():
-        raise UsageError(f"there is no directory {file.parent}")
+        raise UsageError(f"directory not found: {file.parent}")
     if file.exists() and not file.is_file():
-        raise UsageError(f"{file} is no ordinary file: name one, or give - to print the secret")
+        raise UsageError(f"{file} is not a regular file: specify a file, or - to print the secret")
     if file.exists() and not replace:
-        raise UsageError(f"{file} exists already, and was not changed. --replace overwrites it")
+        raise UsageError(f"{file} already exists: use --replace to overwrite it")
     write_secret(file, made)
     hand_over({"file": str(file), "secret": None}, as_json, _show_replaced if replace else _show_first)
 
 
 def _show_first(result: Result) -> None:
-    say(f"Wrote a secret to {result['file']}. Whoever has it can join. Copy it to your machines, and run on each:")
+    say(
+        f"Wrote a secret to {result['file']}. Anyone who has it can join. Copy it to your machines, and run this on"
+        " each:"
+    )
     say(f"  zenmesh up --secret-file {shlex.quote(result['file'])} --expect 3")
-    say("--expect counts the machines that found the federation and vote. For a single server, it is 1.")
+    say("--expect is the number of machines that create the federation and vote. For a single server, use 1.")
 
 
 def _show_replaced(result: Result) -> None:
-    say(f"Wrote a new secret to {result['file']}. Copy it over the old one on each machine; no node needs a restart.")
-    say("The old secret admits machines until every voter has the new one. The members stay.")
+    say(f"Wrote a new secret to {result['file']}. Copy it over the old one on each machine. No restart is needed.")
+    say("The old secret is accepted until every voter has the new one. Existing members are not affected.")
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Line:
-    """The fleet's options on the command line, under their names in config.toml. None keeps the configured value."""
+    """The fleet's command-line options, under their config.toml names. None keeps the configured value."""
 
     secret_file: str | None
     expect: int | None
@@ -90,7 +106,7 @@ class Line:
 def line_of(
     home: Path, secret_file: Path | None, expect: int | None, federation: str | None, bootstrap: Sequence[str]
 ) -> Line | None:
-    """Check the options of `up` before it makes a home. Return None if neither they nor config.toml name a secret."""
+    """Validate the fleet options of `up` before it creates a home. Return None if no secret is configured."""
     from bootstrap.home.config import check_field, seed_host
     from bootstrap.home.home import Home
     from bootstrap.home.secret_file import read_secret
@@ -98,9 +114,11 @@ def line_of(
     file = secret_file or Home(home).given_settings().get("secret_file")
     if not file:
         if expect is not None:
-            raise UsageError("--expect needs --secret-file FILE. `zenmesh federation secret FILE` makes that file")
+            raise UsageError(
+                "--expect requires --secret-file FILE. Create the file with `zenmesh federation secret FILE`"
+            )
         return None
-    if not Home(home).genesis_file.exists():  # a member starts without its secret, and says so
+    if not Home(home).genesis_file.exists():  # an existing member can start without its secret, with a warning
         read_secret(Path(str(file)).expanduser())
     peers = [text for text in bootstrap if "/p2p/" in text or text.startswith("/dnsaddr/")]
     try:
@@ -108,7 +126,8 @@ def line_of(
     except ValueError as error:
         raise UsageError(f"--bootstrap {error}") from None
     return Line(
-        secret_file=None if secret_file is None else str(secret_file.absolute()),  # its links may be replaced
+        # Do not resolve symlinks, which may be replaced later.
+        secret_file=None if secret_file is None else str(secret_file.absolute()),
         expect=expect,
         federation=None if federation is None else check_field("federation", federation),
         seed_hosts=check_field("seed_hosts", hosts) or None,
@@ -117,7 +136,7 @@ def line_of(
 
 
 def ticket_from(home: Home, member: str, secret_file: Path) -> str:
-    """Get a ticket from the member at this address, by proving the secret."""
+    """Obtain a ticket from the member at this address by proving knowledge of the secret."""
     from bootstrap.client.visits import ticket_for_secret
     from bootstrap.home.secret_file import read_secret
 

@@ -1,4 +1,4 @@
-"""Describes the health of members and of the quorum for people."""
+"""Formats member health and quorum state for display."""
 
 from __future__ import annotations
 
@@ -8,38 +8,38 @@ from typing import Any
 from frontends.text.times import duration_text
 
 # The abilities that a node loses without a quorum, by their names in the published schema.
-POWERS = {"decide": "decide proposals, or let members join or leave"}
-GONE_FOR_GOOD = "If voters are gone for good, `zenmesh doctor` shows the way on"
+POWERS = {"decide": "decide on proposals or change its membership"}
+GONE_FOR_GOOD = "If voters are permanently lost, run `zenmesh doctor` for recovery steps"
 
 
 def health_text(health: dict[str, Any] | None, now_ms: float) -> str | None:
-    """Return text such as `failed for 2 min 5 s, by alpha, beta`, or None for a member that nobody watches."""
+    """Return text such as `failed for 2 min 5 s, reported by alpha, beta`, or None for an unmonitored member."""
     if health is None:
         return None
     words = "offline" if health["state"] == "suspected" else str(health["state"])
     if health["since_ms"] is not None:
         words += f" for {duration_text(max(0.0, now_ms - health['since_ms']) / 1000)}"
-    # name no accusers for an active member, because an accusation alone proves nothing
+    # omit the accusers of an active member, because an accusation alone proves nothing
     if health["accused_by"] and health["state"] != "active":
-        words += f", by {', '.join(health['accused_by'])}"
+        words += f", reported by {', '.join(health['accused_by'])}"
     return words
 
 
 def quorum_remedy(status: Mapping[str, Any]) -> str:
-    """Return what brings the quorum back. A node with a slow disk misses answers that its network has delivered."""
+    """Return advice for restoring the quorum. A node with a slow disk misses responses even on a healthy network."""
     if status.get("slow_sync_s"):
-        return "begin with this node's slow disk"
+        return "start by fixing this node's slow disk"
     return str(status["quorum"]["remedy"])
 
 
 def quorum_facts(quorum: dict[str, Any], governed_by: str) -> dict[str, object]:
-    """Return the quorum's state, rule and remedy as rows for `facts`. There are none while the creator governs."""
+    """Return the quorum's state, rule and remedy as rows for `facts`, or no rows while the creator governs alone."""
     if governed_by == "creator":
         return {}
     crashed, hostile = quorum["crash_faults_tolerated"], quorum["byzantine_faults_tolerated"]
     return {
         "quorum": f"{quorum['state']}: {quorum['reason']}",
-        "rule": f"{quorum['rule']}: tolerates up to {crashed} crashed and {hostile} hostile member(s)",
+        "rule": f"{quorum['rule']}: tolerates up to {crashed} crashed and {hostile} Byzantine member(s)",
         "it cannot": None if "decide" in quorum["can"] else POWERS["decide"],
         "to fix it": quorum["remedy"],
     }

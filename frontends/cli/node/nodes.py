@@ -1,4 +1,4 @@
-"""Commands about the node: `run` starts it, `status` and `peers` show it."""
+"""Commands that start and inspect the node: `run`, `status` and `peers`."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 _ANSWERS_S = 3
 _SILENT = {
-    "asking": "no answer yet",
+    "asking": "no response yet",
     "unreachable": "unreachable",
     "unsupported": "old version",
     "refused": "refused",
@@ -37,9 +37,11 @@ def run(
         list[str] | None, typer.Option("--listen", metavar="MULTIADDR", help="Listen on this address. Repeatable.")
     ] = None,
     bootstrap: Annotated[
-        list[str] | None, typer.Option("--bootstrap", metavar="MULTIADDR", help="Dial this member. Repeatable.")
+        list[str] | None, typer.Option("--bootstrap", metavar="MULTIADDR", help="Connect to this member. Repeatable.")
     ] = None,
-    mdns: Annotated[bool | None, typer.Option("--mdns/--no-mdns", help="Find others on this LAN.")] = None,
+    mdns: Annotated[
+        bool | None, typer.Option("--mdns/--no-mdns", help="Discover other nodes on the LAN with mDNS.")
+    ] = None,
     metrics: Annotated[
         str | None,
         typer.Option("--metrics", metavar="HOST:PORT", help="Also serve Prometheus metrics on this address."),
@@ -54,7 +56,7 @@ def run(
     as_json: JsonOption = False,
     map_port: MapPortOption = None,
 ) -> None:
-    """Run the node in the foreground. SIGTERM or Ctrl-C ends it."""
+    """Run the node in the foreground. Stop it with Ctrl-C or SIGTERM."""
     from frontends.cli.node_process import Order, become_node
 
     options = RunOptions(
@@ -74,7 +76,7 @@ def run(
 
 
 def _join_by_address(home: Home, addresses: list[str]) -> None:
-    """Do what `join --peer` does. A pairing would delay the node, to which a script may want to give a ticket."""
+    """Act like `join --peer`. Pairing is skipped, as it would delay a node to which a script may pass a ticket."""
     from bootstrap.home.config import override
     from bootstrap.identity.founding import keep_join
     from mesh.protocol.commands import Join
@@ -85,17 +87,17 @@ def _join_by_address(home: Home, addresses: list[str]) -> None:
     for member in (one for one in checked if not one.startswith("/dnsaddr/")):
         try:
             keep_join(home, Join(peer=member), int(time.time() * 1000), implied=True)
-        except ZenmeshError as error:  # a list that all machines share has this node's own address too
-            warn(f"this node does not ask {member} to join: {error}")
+        except ZenmeshError as error:  # a list shared by all machines includes this node's own address
+            warn(f"not sending a join request to {member}: {error}")
             continue
         command = f"zenmesh join {member}{home_option(home.path)}"
-        warn(f"this node asks to join. If it needs a ticket, run this in another terminal: {command}")
+        warn(f"this node is requesting to join. If a ticket is required, run this in another terminal: {command}")
         return
 
 
 def status(
     everyone: Annotated[
-        bool, typer.Option("--all", help="Ask all members for their load, agents, tasks and tokens.")
+        bool, typer.Option("--all", help="Query all members for their load, agents, tasks and token usage.")
     ] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
@@ -104,7 +106,7 @@ def status(
         bool, typer.Option("--verbose", "-v", help="Also show addresses, the chain, the quorum and the state root.")
     ] = False,
 ) -> None:
-    """Show what waits for you, then members, agents and work."""
+    """Show pending actions, members, agents and tasks."""
     node = node_of(home, credentials)
     result = node.call("status")
     if everyone:
@@ -116,7 +118,7 @@ def status(
 
 
 def peers(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
-    """Show connections to other nodes, and why some fail."""
+    """List peer connections and their errors."""
     hand_over(node_of(home, credentials).call("peers"), as_json, lambda result: show_peers(result["peers"]))
 
 
@@ -166,7 +168,10 @@ def show_federation(status: Result) -> None:
     say("")
     say(f"{totals['agents_busy']} of {totals['agents']} agents busy; tasks: {tasks}; {totals['tokens']:,} tokens")
     if any(row["answer"] == "refused" for row in members):
-        say("The federation's policy does not let this swarm read the status of others: see `zenmesh decisions`.")
+        say(
+            "The federation's policy does not allow this swarm to read other members' status: see `zenmesh"
+            " decisions`."
+        )
 
 
 def _report_cells(row: dict[str, Any]) -> list[object]:
@@ -190,10 +195,10 @@ def _report_cells(row: dict[str, Any]) -> list[object]:
 
 def _details(status: Result) -> dict[str, object]:
     quorum = status["quorum"]
-    term = f" in term {status['term']}" if status["term"] else ""  # a node that was never queen has none
+    term = f" in term {status['term']}" if status["term"] else ""  # a node that has never been queen has no term
     return {
         "role": f"{status['role']}{term}",
-        "peer id": status["peer_id"],
+        "peer ID": status["peer_id"],
         "addresses": status["addresses"],
         "lifecycle": f"{status['lifecycle']}: {status['lifecycle_reason']}",
         "federation": status["federation_id"],
@@ -216,13 +221,13 @@ def _government(status: Result) -> str | None:
     voter = "this queen" if status["role"] == "queen" else "this node"
     voting = f"{voter} {'votes' if consensus['voting'] else 'does not vote'}"
     count = consensus["open_proposals"]
-    found = f"{count} open: `zenmesh proposals`" if count else "nothing is open"
+    found = f"{count} open proposal(s): see `zenmesh proposals`" if count else "no open proposals"
     return f"by its queens, led by {consensus['leader']} in view {consensus['view']}; {voting}; {found}"
 
 
 def show_peers(rows: list[dict[str, Any]]) -> None:
     if not rows:
-        say("no peers: this node has no links and knows no addresses")
+        say("no peers: this node has no connections and no known addresses")
         return
     table(
         ["swarm", "state", "rtt", "clock", "score", "peer", "address", "last error"],
@@ -234,7 +239,7 @@ def show_peers(rows: list[dict[str, Any]]) -> None:
                 None if row["clock_offset_ms"] is None else f"{row['clock_offset_ms']:+d} ms",
                 row["score"],
                 f"…{row['peer_id'][-8:]}" if on_terminal() else row["peer_id"],
-                f"through {row['carried_by']}" if row.get("carried_by") else row["address"],
+                f"via {row['carried_by']}" if row.get("carried_by") else row["address"],
                 row["error"],
             ]
             for row in rows

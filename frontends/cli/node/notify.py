@@ -1,4 +1,4 @@
-"""`notify`: the command that this node runs when something has ended or waits for you."""
+"""`zenmesh notify`: configure the command that the node runs when work finishes or needs the user's input."""
 
 from __future__ import annotations
 
@@ -25,21 +25,23 @@ _EXAMPLE = 'zenmesh notify "notify-send {title} {message}"'
 def notify(
     command: Annotated[
         str | None,
-        typer.Argument(metavar="COMMAND", help="In quotes. The words {title} and {message} are filled in."),
+        typer.Argument(
+            metavar="COMMAND", help="The command, in quotes. The arguments {title} and {message} are substituted."
+        ),
     ] = None,
-    try_: Annotated[bool, typer.Option("--try", help="Run it once now, with a test message.")] = False,
+    try_: Annotated[bool, typer.Option("--try", help="Run the command now with a test message.")] = False,
     off: Annotated[bool, typer.Option("--off", help="Remove the command.")] = False,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Run a command when a turn ends, or waits for you.
+    """Run a command when a turn finishes or needs your input.
 
-    The node runs it, also for an ended plan and for a new review. Without COMMAND, this shows the present one.
+    The node also runs it when a plan finishes or a new review arrives. Without COMMAND, show the current command.
     """
     if off and (command is not None or try_):
-        raise UsageError("--off removes the command, and takes neither a COMMAND nor --try")
+        raise UsageError("--off cannot be used with COMMAND or --try")
     if command is not None and not command.strip():
-        raise UsageError("the command is empty: --off removes it")
+        raise UsageError("the command is empty: use --off to remove the current one")
     found = home_of(home)
     words = [] if off else list(found.config().notify) if command is None else notify_command("COMMAND", command)
     if try_:
@@ -50,7 +52,7 @@ def notify(
 
 
 def notify_command(name: str, typed: str) -> list[str]:
-    """Split a notify command, and find its program. `name` is its option or argument. Raises UsageError."""
+    """Split a notify command and resolve its program. `name` is the option to cite in errors. Raises UsageError."""
     from mesh.protocol.work.notify_io import PLACEHOLDERS
 
     try:
@@ -60,12 +62,14 @@ def notify_command(name: str, typed: str) -> list[str]:
     if not words:
         return []
     if (found := shutil.which(os.path.expanduser(words[0]))) is None:
-        raise UsageError(f"{name}: {words[0]} is not a program that you can run")
+        raise UsageError(f"{name}: {words[0]} was not found or is not executable")
     for placeholder in PLACEHOLDERS:
         if any(word != placeholder and placeholder in word.replace(f"${placeholder}", "") for word in words):
             script = f"sh -c '… \"$1\"' sh {placeholder}"
-            raise UsageError(f"{name}: {placeholder} must be a word of its own. A shell gets it as in: {script}")
-    return [os.path.abspath(found), *words[1:]]  # a service has another PATH
+            raise UsageError(
+                f"{name}: {placeholder} must be a separate argument. To pass it to a shell, use: {script}"
+            )
+    return [os.path.abspath(found), *words[1:]]  # a service runs with a different PATH
 
 
 def _try(home: Home, words: Sequence[str]) -> None:
@@ -75,22 +79,22 @@ def _try(home: Home, words: Sequence[str]) -> None:
     from zenmesh import OperationFailed
 
     if not words:
-        raise UsageError(f"there is no command to try. Set one: {_EXAMPLE}")
+        raise UsageError(f"there is no command to test. Set one, for example: {_EXAMPLE}")
     test = notification("test", "a test", "Your notify command works.", {})
     try:
         ran = subprocess.run(
             test.arguments(words), input=test.document, stdout=subprocess.DEVNULL, cwd=home.path, timeout=TIMEOUT_S
         )
     except subprocess.TimeoutExpired:
-        raise OperationFailed(f"the command took over {TIMEOUT_S:g} s; nothing was changed") from None
+        raise OperationFailed(f"the command timed out after {TIMEOUT_S:g} s; nothing was changed") from None
     except OSError as error:
-        raise OperationFailed(f"the command cannot be started: {error.strerror}; nothing was changed") from None
+        raise OperationFailed(f"the command failed to start: {error.strerror}; nothing was changed") from None
     if ran.returncode:
-        raise OperationFailed(f"the command ended with {ran.returncode}; nothing was changed")
+        raise OperationFailed(f"the command exited with status {ran.returncode}; nothing was changed")
 
 
 def _save(home: Home, words: Sequence[str]) -> None:
-    """Write the command into config.toml. A running node uses it at once."""
+    """Save the command in config.toml. A running node uses it immediately."""
     from bootstrap.home.config_edit import editing
 
     with editing(home.config_file) as file:
@@ -104,11 +108,13 @@ def _save(home: Home, words: Sequence[str]) -> None:
         except ZenmeshError as error:
             file.restore()
             hint = "If you have upgraded zenmesh, restart the node"
-            raise UsageError(f"nothing was changed, since the node refuses its file: {error}. {hint}") from None
+            raise UsageError(
+                f"nothing was changed, because the node rejected its config file: {error}. {hint}"
+            ) from None
 
 
 def _show(result: Result) -> None:
     if result["command"]:
         say(f"This node notifies you with: {shlex.join(result['command'])}")
     else:
-        say(f"This node has no notify command. To set one: {_EXAMPLE}")
+        say(f"This node has no notify command. To set one, run for example: {_EXAMPLE}")

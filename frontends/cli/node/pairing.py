@@ -1,6 +1,6 @@
-"""The newcomer's dialogue of a pairing: find a member on the LAN, compare the code, and receive a ticket.
+"""The joining side of pairing: find a member on the LAN, compare the code, and receive a ticket.
 
-All that it says goes to standard error, so that standard output keeps the command's result.
+All prompts go to standard error, so that standard output contains only the command's result.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ if TYPE_CHECKING:
     from bootstrap.home.home import Home
     from consensus.tickets import Ticket
 
-LOOK_S = 2.0  # two queries, and a node answers at most once a second
-OFFER_S = 60.0  # a script may run `up` on a terminal at which nobody sits
+LOOK_S = 2.0  # enough for two queries; a node responds at most once a second
+OFFER_S = 60.0  # a script may run `up` on an unattended terminal
 MAX_LISTED = 12
 
 
 def can_ask_user() -> bool:
-    """Return True if a person is at the terminal. A job in the background would be stopped when it reads."""
+    """Return True if this is an interactive foreground job. A background job would be suspended on reading input."""
     if not (sys.stdin.isatty() and sys.stdout.isatty()):
         return False
     with suppress(OSError):
@@ -39,7 +39,7 @@ def can_ask_user() -> bool:
 
 
 def members_nearby() -> list[Found]:
-    """Return the members of federations that answer on the LAN. Their names are valid, but unproven."""
+    """Return the federation members that respond on the LAN. Their names are well-formed but not authenticated."""
     import trio
 
     from bootstrap.client.lan_discover import discover
@@ -52,34 +52,34 @@ def members_nearby() -> list[Found]:
 
 
 def offer(members: Sequence[Found]) -> Found | None:
-    """Ask the user which of these members to ask. None, also without an answer: found a new federation instead."""
+    """Let the user pick a member to join through. None, also returned on timeout, means create a new federation."""
     if len(members) > 1:
-        question = "Whom do you want to ask to let you in? Type a number, or 0 for a new federation:"
+        question = "Which member should receive your join request? Enter a number, or 0 to create a new federation:"
         return _choose(members, question, OFFER_S)
     (only,) = members
     _say(f"{only.swarm} is on this LAN, in the federation {only.federation_name}.")
-    question = f"Ask {only.swarm} to let you in? With no, you found a federation of your own."
+    question = f"Send a join request to {only.swarm}? Answer no to create your own federation."
     return only if _agrees(question, OFFER_S) else None
 
 
 def other_federations(home: Home, members: Sequence[Found]) -> list[str]:
-    """Return one line for each federation of these members, with the command that takes this home there."""
+    """Return one line for each federation that these members belong to, with the command to switch to it."""
     from bootstrap.client.lan_discover import way_to
 
     by_federation = {one.federation: one for one in sorted(members, key=lambda one: one.pairs)}
     lines = [way_to(one, home.path) for one in by_federation.values()]
     if len(lines) > MAX_LISTED:
-        return [*lines[:MAX_LISTED], f"`zenmesh discover` lists {len(lines) - MAX_LISTED} more."]
+        return [*lines[:MAX_LISTED], f"Run `zenmesh discover` to see {len(lines) - MAX_LISTED} more."]
     return lines
 
 
 def agrees_to_switch(own: str, other: str) -> bool:
-    """Ask the user whether the swarm shall leave its federation. Without an answer, it stays."""
-    return _agrees(f"Leave the federation {own}, and join {clean(other)}?", OFFER_S)
+    """Ask the user whether to switch federations. Return False on timeout."""
+    return _agrees(f"Leave the federation {own} and join {clean(other)}?", OFFER_S)
 
 
 def find_member(home: Home, whom: str) -> tuple[PeerId, tuple[str, ...]]:
-    """Return the peer id and the addresses of a member on the LAN, by its name or that of its federation."""
+    """Return the peer ID and addresses of a member on the LAN, given its name or its federation's name."""
     from bootstrap.identity.founding import genesis_of
 
     own = genesis_of(home)
@@ -88,28 +88,34 @@ def find_member(home: Home, whom: str) -> tuple[PeerId, tuple[str, ...]]:
     if not named:
         others = ", ".join(one.swarm for one in nearby[:MAX_LISTED]) or "nobody"
         raise UsageError(
-            f"no member called {whom!r} answers on this LAN (found: {others}). Give --ask an address from"
-            " `zenmesh status -v` on that member's machine"
+            f"no member named {whom!r} responded on this LAN (found: {others}). Pass --ask an address from `zenmesh"
+            " status -v` on that member's machine"
         )
     able = [one for one in named if one.pairs]
     if not able:
-        raise Rejected(f"{named[0].swarm} needs zenmesh 0.5 or newer for this: ask for a ticket (`zenmesh invite`)")
-    chosen = able[0] if len(able) == 1 else _choose(able, "Whom do you want to ask? Type a number, or 0 for nobody:")
+        raise Rejected(
+            f"{named[0].swarm} needs zenmesh 0.5 or newer for pairing: ask for a ticket from `zenmesh invite` instead"
+        )
+    chosen = (
+        able[0]
+        if len(able) == 1
+        else _choose(able, "Which member should receive your join request? Enter a number, or 0 to cancel:")
+    )
     if chosen is None:
-        raise UsageError("nobody was asked")
+        raise UsageError("no join request was sent")
     return chosen.peer, chosen.addresses
 
 
 def join_at(home: Home, members: Sequence[str]) -> Join:
-    """Return the join through the first of these addresses that answers. Pair first, if its policy needs a ticket.
+    """Return a join request for the first address that responds, pairing first if its federation requires a ticket.
 
-    If none answers, the join leaves all that to the node, which tries for ever.
+    If none responds, the returned request leaves these steps to the node, which retries indefinitely.
     """
     from bootstrap.client.visits import federation_of
 
     for member in members:
         address, _, peer = member.rpartition("/p2p/")
-        _say(f"Asking the member at {address}.")
+        _say(f"Contacting the member at {address}.")
         try:
             genesis = federation_of(PeerId(peer), [address])
         except Unavailable as error:
@@ -117,16 +123,20 @@ def join_at(home: Home, members: Sequence[str]) -> Join:
             continue
         if genesis.params.admission != "ticket":
             return Join(peer=member, federation=genesis.federation_id.hex())
-        # Behind a router, a member may not know this address of its own.
+        # A member behind a router may not know its own external address.
         return Join(ticket=pair_at(home, member).text, peer=member)
-    _say("Your node keeps trying. Only the member then confirms the code, so use no address from a stranger.")
+    _say(
+        "Your node will keep trying. Only the member confirms the code in that case, so use only addresses that you"
+        " trust."
+    )
     return Join(ask=tuple(members))
 
 
 def pair_at(home: Home, member: str, root_key: Path | None = None) -> Ticket:
     """Pair with the member at this address.
 
-    An address names the member's key, so no other machine can answer, and a script need not confirm the code.
+    The address contains the member's peer ID, so no other machine can respond, and a script does not need to confirm
+    the code.
     """
     address, _, peer = member.rpartition("/p2p/")
     return pair(home, PeerId(peer), [address], confirms=can_ask_user(), root_key=root_key)
@@ -135,11 +145,11 @@ def pair_at(home: Home, member: str, root_key: Path | None = None) -> Ticket:
 def pair(
     home: Home, peer: PeerId, addresses: Sequence[str], *, confirms: bool = True, root_key: Path | None = None
 ) -> Ticket:
-    """Get a ticket from a member, once the member has confirmed the code, and with `confirms` the user too.
+    """Obtain a ticket from a member after it has confirmed the code. With `confirms`, the user must confirm it too.
 
     Raises:
-        Rejected: one of them says no.
-        Unavailable: the member does not answer.
+        Rejected: either side declined.
+        Unavailable: the member did not respond.
     """
     from bootstrap.client.visits import PairingVisit
     from bootstrap.home.format import home_option
@@ -154,19 +164,19 @@ def pair(
     except Rejected as refusal:
         raise Rejected(for_home(str(refusal), home_option(home.path))) from None
     parties, code = visit.newcomer.parties, visit.newcomer.code
-    assert parties is not None, "a code belongs to its parties"
+    assert parties is not None, "the parties are known once there is a code"
     member = parties.member
-    _say(f"You ask {member} to let {name} into the federation {parties.federation_name}. Your code is:")
+    _say(f"Asking {member} to admit {name} to the federation {parties.federation_name}. Your code is:")
     _say(f"\n    {code_text(code)}\n")
-    _say(f"Talk to {member}: `zenmesh status` there shows your request with a code.")
+    _say(f"Contact {member}: running `zenmesh status` there shows your request and its code.")
     if confirms and not _agrees(f"Does {member} see the same code?"):
         raise Rejected(
-            "you did not confirm the code, so nothing was joined. If the codes differ, another machine answered in"
-            f" place of {member}: ask again, or get a ticket (`zenmesh invite`)"
+            "you did not confirm the code, so this swarm has not joined. If the codes differ, another machine"
+            f" responded in place of {member}: try again, or get a ticket from `zenmesh invite`"
         )
-    _say(f"Waiting until {member} has run `{admit_command(name, code)}`.")
+    _say(f"Waiting for {member} to run `{admit_command(name, code)}`.")
     visit.until(lambda newcomer: newcomer.ticket)
-    assert visit.newcomer.ticket is not None, "the visit has waited for it"
+    assert visit.newcomer.ticket is not None, "the visit waited for the ticket"
     return visit.newcomer.ticket
 
 
@@ -177,7 +187,10 @@ def _choose(members: Sequence[Found], question: str, patience_s: float | None = 
         place = clean(one.addresses[0]) if one.addresses else "no address"
         _say(f"{number:>4}  {one.swarm}, in the federation {one.federation_name} ({place})")
     if len(members) > len(listed):
-        _say(f"`zenmesh discover` lists {len(members) - len(listed)} more, and `zenmesh join --ask NAME` asks one.")
+        _say(
+            f"Run `zenmesh discover` to see {len(members) - len(listed)} more, and `zenmesh join --ask NAME` to join"
+            " through one."
+        )
     return listed.get(_answer(question, [*listed, "0"], patience_s))
 
 
@@ -186,23 +199,23 @@ def _agrees(question: str, patience_s: float | None = None) -> bool:
 
 
 def _answer(question: str, choices: Sequence[str], patience_s: float | None) -> str:
-    """Ask until the answer is one of `choices`, or return "" if none comes in time.
+    """Prompt until the answer is one of `choices`, or return "" on timeout.
 
     Raises:
-        UsageError: the input has ended.
+        UsageError: standard input reached end of file.
     """
     while True:
         print(question, end=" ", file=sys.stderr, flush=True)
         if patience_s is not None and not select.select([sys.stdin], [], [], patience_s)[0]:
-            _say("\nNo answer came.")
+            _say("\nTimed out waiting for an answer.")
             return ""
         line = sys.stdin.buffer.readline()
         if not line or not sys.stdin.isatty():
             _say("")
         if not line:
             raise UsageError(
-                "no answer came on standard input, so nothing was joined. Run this in a terminal, or name the member"
-                " by an address from `zenmesh status -v` on its machine"
+                "standard input ended without an answer, so this swarm has not joined. Run this command in a"
+                " terminal, or specify the member by an address from `zenmesh status -v` on its machine"
             )
         if (answer := line.decode(errors="replace").strip().lower()) in choices:
             return answer

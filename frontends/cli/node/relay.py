@@ -31,7 +31,7 @@ _MAX_LINE = 1024
 def relay(
     announce: Annotated[
         list[str] | None,
-        typer.Option("--announce", metavar="HOST", help="This host's public name or address. Repeatable."),
+        typer.Option("--announce", metavar="HOST", help="Announce this public host name or address. Repeatable."),
     ] = None,
     listen: Annotated[
         list[str] | None,
@@ -40,20 +40,29 @@ def relay(
         ),
     ] = None,
     directory: Annotated[
-        Path, typer.Option("--dir", metavar="DIR", help="Where it keeps its key, token and address.")
+        Path, typer.Option("--dir", metavar="DIR", help="Store the relay's key, token and address in this directory.")
     ] = Path("~/.zenmesh-relay"),
     max_nodes: Annotated[
-        int, typer.Option("--max-nodes", metavar="N", min=2, max=4096, help="The most nodes that it serves at once.")
+        int, typer.Option("--max-nodes", metavar="N", min=2, max=4096, help="The maximum number of connected nodes.")
     ] = 256,
     max_links: Annotated[
-        int, typer.Option("--max-links", metavar="N", min=1, max=65536, help="The most links that it relays at once.")
+        int,
+        typer.Option(
+            "--max-links", metavar="N", min=1, max=65536, help="The maximum number of concurrent relayed connections."
+        ),
     ] = 1024,
     per_second: Annotated[
         int, typer.Option("--mib-per-second", metavar="N", min=1, max=10**6, help="The total bandwidth limit.")
     ] = 100,
     per_day: Annotated[
         int,
-        typer.Option("--gib-per-day", metavar="N", min=1, max=10**6, help="Above this amount, it slows all links."),
+        typer.Option(
+            "--gib-per-day",
+            metavar="N",
+            min=1,
+            max=10**6,
+            help="Throttle all connections once daily traffic exceeds this amount.",
+        ),
     ] = 100,
     metrics: Annotated[
         str | None, typer.Option("--metrics", metavar="HOST:PORT", help="Serve Prometheus metrics on this address.")
@@ -66,7 +75,7 @@ def relay(
         ),
     ] = None,
 ) -> None:
-    """Relay the links of teammates who cannot dial each other. A relay cannot read the traffic."""
+    """Relay traffic between nodes that cannot connect directly. The relay cannot read the traffic."""
     from mesh.runtime.stubs import import_libp2p_lean
 
     import_libp2p_lean()
@@ -109,7 +118,9 @@ def relay(
 
 def _federation_id(text: str) -> bytes:
     if not re.fullmatch("[0-9a-fA-F]{64}", text):
-        raise UsageError("--federation takes an id of 64 hex digits: `federation_id` in `zenmesh status --json`")
+        raise UsageError(
+            "--federation must be an ID of 64 hexadecimal digits: see `federation_id` in `zenmesh status --json`"
+        )
     return bytes.fromhex(text)
 
 
@@ -130,15 +141,15 @@ def _announced(hosts: list[str], port: str) -> tuple[str, ...]:
 
 
 def _show(result: Result, relays: list[RelayAddress]) -> None:
-    """Print the relay's address. Only a terminal gets the token, because other output ends up in logs."""
+    """Print the relay's address. The token is printed only to a terminal, because other output ends up in logs."""
     from mesh.protocol.peers.reach import Reach, widest
 
-    say(f"The relay runs at {', '.join(relay.name for relay in relays) or 'no address'}.")
+    say(f"The relay is running at {', '.join(relay.name for relay in relays) or 'no address'}.")
     for address in result["metrics"]:
         say(f"Metrics: http://{address}/metrics")
     if widest(result["addresses"]) in (Reach.MACHINE, Reach.PRIVATE):
-        say("That is not a public address. If this host has one, name it with --announce HOST.")
-    say(f"Its secret address is in {result['address_file']}. One member gives it to `zenmesh up --relay -`.")
+        say("This is not a public address. If this host has one, specify it with --announce HOST.")
+    say(f"Its secret address is in {result['address_file']}. Have one member pass it to `zenmesh up --relay -`.")
     for relay in relays[:1] if sys.stdout.isatty() else ():
         print(relay.text)
 
@@ -150,23 +161,25 @@ def typed_relays(texts: list[str]) -> list[RelayAddress]:
 
     def read() -> str:
         if sys.stdin.isatty():
-            sys.stderr.write("Paste the address of the relay, and press Enter:\n")
+            sys.stderr.write("Paste the relay address and press Enter:\n")
         return sys.stdin.buffer.readline(_MAX_LINE).decode(errors="replace")
 
     try:
         relays = [parse_relay(read() if text == "-" else text) for text in texts]
     except ValueError as error:
-        raise UsageError(f"--relay takes the address of a relay: {error}") from None
+        raise UsageError(f"--relay requires a relay address: {error}") from None
     check_field("relays", [relay.text for relay in relays])
     return relays
 
 
 def drop_relay(
-    name: Annotated[str, typer.Argument(metavar="RELAY", help="Its HOST:PORT, as `status` shows it, or peer id.")],
+    name: Annotated[
+        str, typer.Argument(metavar="RELAY", help="The relay's HOST:PORT, as shown by `status`, or its peer ID.")
+    ],
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Stop using a relay. All nodes stop once more than half of the members with a vote have dropped it."""
+    """Stop using a relay. Once more than half of the voters have dropped it, all nodes stop using it."""
     from bootstrap.home.config_edit import editing
     from mesh.protocol.peers.relay_address import parse_relays
 
@@ -181,16 +194,18 @@ def drop_relay(
 
 
 def _show_drop(result: Result) -> None:
-    say(f"This node stops using the relay {result['name']}. Dropped by: {', '.join(result['dropped_by'])}.")
+    say(f"This node no longer uses the relay {result['name']}. Dropped by: {', '.join(result['dropped_by'])}.")
     if missing := result["missing"]:
-        more = "1 more member with a vote runs" if missing == 1 else f"{missing} more members with a vote run"
-        say(f"All nodes stop once {more} `zenmesh federation drop-relay {result['name']}`.")
+        more = "1 more voter runs" if missing == 1 else f"{missing} more voters run"
+        say(f"All nodes will stop using it once {more} `zenmesh federation drop-relay {result['name']}`.")
     else:
-        say("That is a majority: all nodes stop, except those that have it in their own config.toml.")
+        say(
+            "That is a majority, so all nodes will stop using it, except those that list it in their own config.toml."
+        )
 
 
 def keep_relays(home: Home, relays: list[RelayAddress]) -> None:
-    """Add relays to config.toml, in place of their earlier addresses. A running node uses them at once."""
+    """Add relays to config.toml, replacing their previous addresses. A running node uses them immediately."""
     from bootstrap.home.config_edit import editing
     from mesh.protocol.peers.relay_address import parse_relays
 
@@ -205,4 +220,4 @@ def keep_relays(home: Home, relays: list[RelayAddress]) -> None:
         if "relays" in client_of(home).call("status"):
             client_of(home).call("relays/reload")
         else:
-            warn("the running node needs zenmesh 0.4 or newer for relays: restart it")
+            warn("relays require zenmesh 0.4 or newer, but the running node is older: restart it")

@@ -1,14 +1,14 @@
 """The start screen of `zenmesh run`: the node's name, addresses and peers, and the progress of its first sync.
 
-The screen is a client of the node's own control socket, like any other: a thread asks for the status and prints the
-changes. So the node knows nothing of screens, and no screen can hold it up.
+The screen is an ordinary client of the node's control socket: a thread polls the status and prints the changes. The
+node therefore does not depend on the screen, and cannot be blocked by it.
 
 | where | what is shown |
 |---|---|
-| a terminal | all changes while the node runs, and a progress bar during its start; of the log only warnings |
-| anything else | the changes as plain lines until the node is OPERATIONAL; the log tells the rest |
-| `--log-format` given | nothing: the log is what was asked for |
-| `--json` | one object once the node listens |
+| a terminal | all changes while the node runs, a progress bar during startup, and only warnings from the log |
+| anything else | the changes as plain lines until the node is OPERATIONAL; after that, only the log |
+| with `--log-format` | only the log |
+| with `--json` | one object once the node is listening |
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ if TYPE_CHECKING:
     from bootstrap.run_options import LogFormat
 
 READY = "OPERATIONAL"
-_STARTING_S = 0.25  # between two polls while the node starts
+_STARTING_S = 0.25  # the polling interval during startup
 _RUNNING_S = 1.0
 _PER_MEMBER_S = 0.05
 _GOODBYE_S = 1.0
 _FOLLOW_S = 30.0
-_BEST_FIRST = Reach.PUBLIC, Reach.PRIVATE, Reach.IPV6, Reach.MACHINE  # most routers let no IPv6 connection in
+_BEST_FIRST = Reach.PUBLIC, Reach.PRIVATE, Reach.IPV6, Reach.MACHINE  # most routers block inbound IPv6 connections
 
 
 class View(Protocol):
@@ -50,7 +50,7 @@ class View(Protocol):
 
     @abstractmethod
     def tell(self, status: Result) -> float | None:
-        """Show the changes. Return the seconds until the next status is wanted, or None for never."""
+        """Show the changes. Return the number of seconds until the next poll, or None to stop polling."""
 
     @abstractmethod
     def close(self) -> None:
@@ -59,12 +59,12 @@ class View(Protocol):
 
 @dataclass(slots=True)
 class Story:
-    """Compares each status with the one before, and yields one line for each change."""
+    """Compares each status with the previous one, and yields one line for each change."""
 
     _who: bool = False
     _addresses: list[str] = field(default_factory=list)
     _federation: str | None = None
-    _linked: dict[str, str] = field(default_factory=dict)  # peer id to swarm
+    _linked: dict[str, str] = field(default_factory=dict)  # peer ID to swarm name
     _relays: list[str] = field(default_factory=list)
     _open: int = 0
     _pairings: list[str] = field(default_factory=list)
@@ -91,30 +91,32 @@ class Story:
     def _new_addresses(self, addresses: list[str]) -> Iterator[str]:
         for address in addresses:
             if address not in self._addresses:
-                yield f"listening at {address}"
+                yield f"listening on {address}"
         self._addresses = addresses
 
     def _new_join_line(self, status: Result) -> Iterator[str]:
         if (command := join_command(status)) not in ("", self._join_command):
             self._join_command = command
-            yield f"a teammate asks to join with: {command}"
+            yield f"teammates can request to join with: {command}"
 
     def _new_relays(self, status: Result) -> Iterator[str]:
-        lines = [f"the relay {row['name']} is connected" for row in status.get("relays", ()) if row["connected"]]
+        lines = [f"connected to the relay {row['name']}" for row in status.get("relays", ()) if row["connected"]]
         lines += relay_failures(status)
         yield from (line for line in lines if line not in self._relays)
         self._relays = lines
 
     def _new_links(self, rows: list[dict[str, Any]]) -> Iterator[str]:
         linked = {row["peer_id"]: row["swarm"] for row in rows if row["state"] == "established" and row["swarm"]}
-        yield from (f"linked to {swarm}" for peer, swarm in linked.items() if peer not in self._linked)
-        yield from (f"lost {swarm}: trying to reach it" for peer, swarm in self._linked.items() if peer not in linked)
+        yield from (f"connected to {swarm}" for peer, swarm in linked.items() if peer not in self._linked)
+        yield from (
+            f"lost connection to {swarm}: reconnecting" for peer, swarm in self._linked.items() if peer not in linked
+        )
         self._linked = linked
 
     def _new_proposals(self, status: Result) -> Iterator[str]:
         count = (status.get("consensus") or {}).get("open_proposals", 0)
         if count > self._open:
-            yield f"open for votes: {count} proposal(s), see `zenmesh proposals`"
+            yield f"{count} proposal(s) open for voting: see `zenmesh proposals`"
         self._open = count
 
     def _new_pairings(self, status: Result) -> Iterator[str]:
@@ -132,7 +134,7 @@ class Story:
 
 
 def join_command(status: Result) -> str:
-    """Return the command with which a newcomer asks this node to join, or nothing if the node admits nobody."""
+    """Return the command that others can run to join through this node, or "" if it cannot admit members."""
     ipv4_first = sorted(status["addresses"], key=lambda one: one.startswith("/ip6/"))
     best = min(ipv4_first, key=lambda one: _BEST_FIRST.index(reach_of(one)), default="")
     return f"zenmesh up --bootstrap {best}" if best and status.get("role") == "queen" else ""
@@ -140,20 +142,20 @@ def join_command(status: Result) -> str:
 
 def relay_failures(status: Result) -> list[str]:
     failed = (row for row in status.get("relays", ()) if row["error"])
-    return [f"the relay {row['name']} cannot be used: {row['error']}" for row in failed]
+    return [f"cannot use the relay {row['name']}: {row['error']}" for row in failed]
 
 
 def refusal(status: Result) -> str | None:
-    """Return the reason why the federation refused this node's join, or None."""
+    """Return the reason why the federation rejected this node's join request, or None."""
     join = status["pending_join"]
     return str(join["reason"]) if join and join["state"] == "rejected" else None
 
 
 def follow(look: Callable[[], Result], tell: Callable[[str], None], *, until_ready: bool) -> Result:
-    """Print the start-up of another process's node until it has tried its relays, and return its last status.
+    """Print the startup progress of a node in another process until it has tried its relays. Return its last status.
 
-    With `until_ready`, also wait until it is ready or its join is refused. The wait has a limit. A code that
-    a member must confirm goes to standard error, so that the user sees it whatever `tell` does.
+    With `until_ready`, also wait until the node is ready or its join request is rejected. The wait has a timeout. A
+    pairing code is printed to standard error, so that the user sees it regardless of `tell`.
     """
     story, deadline = Story(), time.monotonic() + _FOLLOW_S
     told_code = None
@@ -174,7 +176,7 @@ def follow(look: Callable[[], Result], tell: Callable[[str], None], *, until_rea
 
 
 def progress_percent(status: Result) -> int:
-    """Return the progress of the first sync in per cent; 0 while it is unknown."""
+    """Return the progress of the first sync as a percentage, or 0 if it is unknown."""
     sync = status["sync"]
     return min(100, 100 * sync["received"] // sync["expected"]) if sync["expected"] else 0
 
@@ -195,7 +197,7 @@ class Lines:
 
 
 class Live:
-    """The view for a terminal, with a spinner and a progress bar during the start. It runs as long as the node."""
+    """The terminal view, with a spinner and a progress bar during startup. It stays active while the node runs."""
 
     def __init__(self, console: Console) -> None:
         from rich.progress import BarColumn, Progress, SpinnerColumn, TextColumn
@@ -224,7 +226,7 @@ class Live:
 
 
 class OneObject:
-    """The view for programs: one object with the node's addresses, once it listens."""
+    """The `--json` view: prints one object with the node's addresses once it is listening."""
 
     def __init__(self, home: Home) -> None:
         self._home = home
@@ -241,7 +243,7 @@ class OneObject:
 
 
 class StartScreen:
-    """Shows a node's start-up to its user, for the length of a `with` block."""
+    """A context manager that displays a node's startup progress."""
 
     def __init__(self, home: Home, view: View | None, *, replaces_log: bool = False) -> None:
         self._home = home
@@ -252,7 +254,7 @@ class StartScreen:
 
     @classmethod
     def fitting(cls, home: Home, *, as_json: bool, log_format: LogFormat | None) -> StartScreen:
-        """Return the screen that fits the options and the output stream."""
+        """Return the appropriate screen for the options and the output stream."""
         if as_json:
             return cls(home, OneObject(home))
         if log_format is not None:
@@ -271,16 +273,17 @@ class StartScreen:
             self._view.close()
 
     def _watch(self) -> None:
-        assert self._view is not None, "somebody watches"
-        node = SocketTransport(lambda: find_socket(self._home.path))  # a whole client would stay in the node's memory
+        assert self._view is not None, "the thread starts only if there is a view"
+        # A full client would add to the node's memory use.
+        node = SocketTransport(lambda: find_socket(self._home.path))
         pause: float | None = _STARTING_S
         while pause is not None and not self._ended.wait(pause):
             try:
                 status = result_of(*node.request("POST", "/v1/status", b"{}"))
                 pause = self._view.tell(status)
-                if pause is not None:  # a status costs the node more with each member
+                if pause is not None:  # the cost of a status request grows with the number of members
                     pause = max(pause, len(status["members"]) * _PER_MEMBER_S)
             except ZenmeshError:
-                continue  # not up yet, or going down
+                continue  # the node is still starting, or is shutting down
             except OSError:
                 return  # the reader has closed the pipe

@@ -1,4 +1,4 @@
-"""`zenmesh status` in plain words: members, agents, work, and what needs attention."""
+"""Formats `zenmesh status`: members, agents, work, and anything that needs attention."""
 
 from __future__ import annotations
 
@@ -20,18 +20,18 @@ from zenmesh.common.policy import access_text, payer_text
 from zenmesh.common.version import VERSION
 from zenmesh.errors import UsageError
 
-if TYPE_CHECKING:  # the node imports this module too, and needs no client
+if TYPE_CHECKING:  # the node also imports this module, and does not need the client
     from zenmesh import Client
 
-MAX_TASKS = 200  # running tasks that are searched for a question
-MAX_NAMED = 12  # the most online members, and the most offers, that are listed
+MAX_TASKS = 200  # running tasks that are searched for an open question
+MAX_NAMED = 12  # the maximum number of online members, and of offers, to list
 MAX_WAITING = 3  # queued tasks whose reason is shown
 BRIEF = 100  # characters of a question
 
 FOR_A_LAPTOP = "For a laptop, add `--no-vote`"
 
 _DOING = {
-    "INIT": "in no federation",
+    "INIT": "not in a federation",
     "DISCOVERING": "looking for members",
     "CONNECTING": "connecting",
     "SYNCING": "catching up",
@@ -42,7 +42,7 @@ _DOING = {
 
 @dataclass(frozen=True, slots=True)
 class Activity:
-    """The agents and the open tasks of a node. The operation `status` only counts them."""
+    """A node's agents and open tasks. The `status` operation returns only their counts."""
 
     agents: Sequence[Result] = ()
     offers: Sequence[Result] = ()
@@ -69,7 +69,7 @@ def activity_of(node: Client) -> Activity:
 
 
 def waiting_for_user(status: Result, activity: Activity) -> list[str]:
-    """Return one line for each piece of work that waits for the user. An agent that asks her comes first."""
+    """Return one line for each item that needs the user's input, starting with agents' questions."""
     return [
         *(_question(task) for task in activity.running if task.get("question")),
         *_reviews(status),
@@ -81,7 +81,7 @@ def summary(status: Result, activity: Activity) -> dict[str, object]:
     """Return the main part of `zenmesh status`, as rows for `facts`."""
     role = "" if status["role"] in ("queen", "applicant") else f", {status['role']}"
     federation = f", in the federation {status['federation_name']}" if status["federation_name"] else ""
-    if status["lifecycle"] == "INIT":  # a former member's node still knows the federation, and its last offers
+    if status["lifecycle"] == "INIT":  # a former member's node still remembers the federation and its last offers
         role, federation, activity = "", "", replace(activity, offers=())
     member = bool(status["members"])
     doing = f"{_DOING[status['lifecycle']]} ({status['lifecycle']})"  # scripts wait for the word OPERATIONAL
@@ -97,16 +97,17 @@ def summary(status: Result, activity: Activity) -> dict[str, object]:
 
 
 def attention(status: Result, activity: Activity) -> list[str]:
-    """Return one line for each problem or pending decision of the user. Those that block work come first."""
-    # A restart is over soon. An agent that waits for Ray may wait for ever.
+    """Return one line for each problem or pending decision, starting with those that block work."""
+    # A restart finishes quickly, but an agent that is waiting for Ray may wait indefinitely.
     unready = [row for row in activity.agents if field_code(row, "problem") != Code.AGENT_RESTARTING]
     problems = Counter((row["type"], row["problem"]) for row in unready if row.get("problem"))
-    disk = [warning for warning in warnings_in(status) if warning.code == Code.SLOW_DISK]  # it may cause the rest
+    # Listed first, as it may cause the other problems.
+    disk = [warning for warning in warnings_in(status) if warning.code == Code.SLOW_DISK]
     return [
         *disk,
         *_limits(status),
-        *(f"{counted(count, f'{type_} agent')} cannot work: {why}" for (type_, why), count in problems.items()),
-        *(f"task {task['id'][:8]} waits: {task['reason']}" for task in activity.queued if task["reason"]),
+        *(f"{counted(count, f'{type_} agent')} cannot run: {why}" for (type_, why), count in problems.items()),
+        *(f"task {task['id'][:8]} is waiting: {task['reason']}" for task in activity.queued if task["reason"]),
         *_decisions(status),
         *other_version(status),
         *(warning for warning in warnings_in(status) if warning.code != Code.SLOW_DISK),
@@ -115,26 +116,28 @@ def attention(status: Result, activity: Activity) -> list[str]:
 
 
 def other_version(status: Result) -> Iterator[str]:
-    """Warn if the node runs another release than this command. An upgrade leaves it so until its restart."""
+    """Warn if the node runs a different release from this command, as it does between an upgrade and a restart."""
     if (version := status.get("version", "0.5 or older")) != VERSION:
-        yield f"the node runs zenmesh {version}, and this command is {VERSION}: restart a node after its upgrade"
+        yield (
+            f"the node is running zenmesh {version}, but this command is {VERSION}: restart the node after upgrading"
+        )
 
 
 def without_vote_text(member: dict[str, str], *, own: bool) -> str:
-    """Say that a member has no vote, why, and how it gets one."""
+    """Explain why a member has no vote, and how it can get one."""
     name = member["swarm"]
-    where = "on the nodes of the voting members gives it one" if own else "casts this queen's approval"
-    give = f"A laptop needs none. If it always runs, `zenmesh federation admit {name}` {where}"
-    return f"{name} takes part without a vote: {member['reason']}. {give}"
+    where = "on the voters' nodes to give it one" if own else "to approve giving it one"
+    give = f"A laptop does not need a vote. If it is always on, run `zenmesh federation admit {name}` {where}"
+    return f"{name} is a non-voting member: {member['reason']}. {give}"
 
 
 def has_no_vote(status: Result) -> bool:
-    """Return True if the node's own swarm takes part without a vote."""
+    """Return True if the node's own swarm is a non-voting member."""
     return any(one["swarm"] == status["swarm"] for one in status.get("without_vote", ()))
 
 
 def code_text(code: str) -> str:
-    """Group the digits of a pairing's code, so that people can read it out."""
+    """Group the digits of a pairing code, so that it is easy to read aloud."""
     return f"{code[:3]} {code[3:]}"
 
 
@@ -143,11 +146,11 @@ def admit_command(swarm: str, code: str) -> str:
 
 
 def pairing_text(request: Result) -> str:
-    """Say that a newcomer asks for a ticket, and how to admit it."""
+    """Describe a pending pairing request, and how to approve it."""
     name, code = request["swarm"], request["code"]
     return (
-        f"{name} asks to join, with the code {code_text(code)}. Talk to {name}, and admit only if you both see this"
-        f" code: `{admit_command(name, code)}`. {FOR_A_LAPTOP}"
+        f"{name} is requesting to join with the code {code_text(code)}. Contact {name}, and only if you both see this"
+        f" code, run `{admit_command(name, code)}`. {FOR_A_LAPTOP}"
     )
 
 
@@ -165,11 +168,13 @@ def _members(status: Result) -> list[str]:
         else:
             others.append(f"{name} is offline{_since(health)}")
     alone = (
-        "; `zenmesh invite` makes a ticket for a teammate, with `--no-vote` for a laptop" if len(rows) == 1 else ""
+        "; run `zenmesh invite` to create a ticket for a teammate, with `--no-vote` for a laptop"
+        if len(rows) == 1
+        else ""
     )
-    pair = "; a decision takes both voters" if (status["quorum"] or {}).get("total") == 2 else ""
+    pair = "; decisions require both voters" if (status["quorum"] or {}).get("total") == 2 else ""
     if non_voters := sorted(one["swarm"] for one in status.get("without_vote", ()) if one.get("intended")):
-        others.append(f"without a vote: {_some(non_voters)}")
+        others.append(f"non-voting: {_some(non_voters)}")
     return [*([f"online: {_some(online)}{alone}{pair}"] if online else []), *others]
 
 
@@ -190,12 +195,12 @@ def _agents(activity: Activity) -> list[str]:
     lines = [f"yours: {type_}, {busy[type_]} of {count} busy" for type_, count in total.items()]
     lines += [f"from {row['swarm']}: {row['type']}, {_free(row)}" for row in activity.offers[:MAX_NAMED]]
     if len(activity.offers) > MAX_NAMED:
-        lines.append(f"and {counted(len(activity.offers) - MAX_NAMED, 'more offer')}: `zenmesh agents`")
-    return lines or ["none, and nobody who is online lends you any; `zenmesh lend` adds your own"]
+        lines.append(f"and {counted(len(activity.offers) - MAX_NAMED, 'more offer')}: see `zenmesh agents`")
+    return lines or ["none of your own, and no online member lends you any; run `zenmesh lend` to add your own"]
 
 
 def _terms(status: Result, activity: Activity) -> Iterator[str]:
-    """Say whose key pays if there is a choice, and whom to ask if nobody lends to this swarm."""
+    """Explain whose API key is billed if there is a choice, and who to ask if nobody lends to this swarm."""
     for type_ in dict.fromkeys(row["type"] for row in activity.agents if row.get("coding_agent")):
         if lenders := [offer["swarm"] for offer in activity.offers if offer["type"] == type_]:
             yield payer_text(type_, lenders)
@@ -206,26 +211,26 @@ def _terms(status: Result, activity: Activity) -> Iterator[str]:
 def _free(offer: Result) -> str:
     if offer.get("paused"):
         return f"paused ({offer['paused']})"
-    return f"{offer['free']} of {offer['total']} free" if offer["total"] else "takes no new work"
+    return f"{offer['free']} of {offer['total']} free" if offer["total"] else "not accepting new tasks"
 
 
 def _work(work: Result) -> str:
     counts = [(work[f"tasks_{state}"], state) for state in ("running", "queued", "done", "failed")]
     parts = [f"{count:,} {state}" for count, state in counts if count]
-    return f"your tasks: {', '.join(parts)}" if parts else "no tasks of yours"
+    return f"your tasks: {', '.join(parts)}" if parts else "you have no tasks"
 
 
 def _question(task: Result) -> str:
     short, question = task["id"][:8], task["question"]
     if question["kind"] == "plan":
-        return f"task {short} has a plan that waits for your approval: `zenmesh task show {short}`"
+        return f"task {short} has a plan awaiting your approval: `zenmesh task show {short}`"
     brief = shortened(" ".join(question["text"].split()), BRIEF)
     return f'task {short} asks "{brief}": `zenmesh task answer {short}`'
 
 
 def _reviews(status: Result) -> Iterator[str]:
     if count := status.get("reviews"):
-        yield f"{counted(count, 'change')} wait{'s' * (count == 1)} for your review: `zenmesh review`"
+        yield f"{counted(count, 'change')} awaiting your review: `zenmesh review`"
 
 
 def _limits(status: Result) -> Iterator[str]:
@@ -233,7 +238,7 @@ def _limits(status: Result) -> Iterator[str]:
     waits_for_voters = has_no_vote(status) and "decide" not in quorum["can"]
     if status["lifecycle"] != "OPERATIONAL" and not waits_for_voters:
         yield status["lifecycle_reason"]
-    if status["lifecycle"] == "INIT":  # the rest is about a federation
+    if status["lifecycle"] == "INIT":  # the remaining checks apply only to members
         return
     if status["read_only"] and status["role"] != "applicant":
         yield f"this node cannot write or vote: {status['read_only']}"
@@ -241,28 +246,31 @@ def _limits(status: Result) -> Iterator[str]:
         handover = consensus["handover"]
         yield f"the federation is governed by its creator alone; {handover['reason']}: {handover['remedy']}"
     elif waits_for_voters:
-        still = "" if status["read_only"] else "You can still write, and use the agents of those who are online. "
-        yield f"{quorum['reason']}. {still}Nobody can join or leave now. To fix it, {quorum_remedy(status)}"
+        still = "" if status["read_only"] else "You can still write to memory and use the agents of online members. "
+        yield (
+            f"{quorum['reason']}. {still}Members cannot currently join or leave. To fix this, {quorum_remedy(status)}"
+        )
     elif quorum and "decide" not in quorum["can"]:
         remedy = f"{quorum_remedy(status)}. {GONE_FOR_GOOD}"
-        yield f"the federation cannot {POWERS['decide']}: {quorum['reason']}. To fix it, {remedy}"
+        yield f"the federation cannot {POWERS['decide']}: {quorum['reason']}. To fix this, {remedy}"
     if status.get("work", {}).get("draining"):
-        yield "this node takes no new work: `zenmesh drain --undo` ends that"
+        yield "this node is draining and is not accepting new tasks: run `zenmesh drain --undo` to resume"
 
 
 def _decisions(status: Result) -> Iterator[str]:
     yield from map(pairing_text, status.get("pairings", ()))
     for request in status["pending_joins"]:
         name = request["swarm"]
-        if all(row["swarm"] != name for row in status["members"]):  # a member asks for a vote, which is a proposal
-            yield f"{name} asks to be admitted: `zenmesh federation admit {name}`. {FOR_A_LAPTOP}"
+        # A member's request for a vote is shown as a proposal.
+        if all(row["swarm"] != name for row in status["members"]):
+            yield f"{name} is requesting to join: run `zenmesh federation admit {name}` to approve. {FOR_A_LAPTOP}"
     for member in status.get("without_vote", ()):  # an older node lacks this field
         if not member.get("intended"):
             yield without_vote_text(member, own=member["swarm"] == status["swarm"])
     shown = status.get("proposals", ())
     yield from (_proposal(row, status) for row in shown)
     if (count := (status.get("consensus") or {}).get("open_proposals", 0)) > len(shown):
-        yield f"{counted(count, 'proposal')} open: `zenmesh proposals`"
+        yield f"{counted(count, 'proposal')} open: see `zenmesh proposals`"
 
 
 def _proposal(row: Result, status: Result) -> str:
@@ -275,8 +283,8 @@ def _proposal(row: Result, status: Result) -> str:
     what = f"{row['proposer']} proposes {action}, {duration_text(row['left_s'])} left"
     match row["own_vote"]:
         case "due":
-            return f"{what}. It waits for your vote: `zenmesh vote {row['proposal'][:8]} approve{keep}`, or `reject`"
+            return f"{what}. Your vote is needed: `zenmesh vote {row['proposal'][:8]} approve{keep}`, or `reject`"
         case "kept":
-            return f"{what}. Your vote is kept until a quorum runs"
+            return f"{what}. Your vote is saved until a quorum is online"
         case _:
-            return f"{what}. It waits for {', '.join(row['waits_for']) or 'its last block'}"
+            return f"{what}. Waiting for {', '.join(row['waits_for']) or 'its final block'}"

@@ -1,4 +1,4 @@
-"""The steps of `up`, `join` and `federation create` for a swarm that has a federation already."""
+"""The steps of `up`, `join` and `federation create` for a swarm that is switching federations."""
 
 from __future__ import annotations
 
@@ -41,15 +41,16 @@ _GONE = ("LEFT", "EXPELLED")
 
 
 def standing_of(home: Home, *, abandon: bool = False, with_all: bool = False) -> Standing | None:
-    """Return the swarm's place in its federation, or None if it has none. Raises Rejected if it must stay.
+    """Return the swarm's membership status, or None if it has no federation. Raises Rejected if it cannot leave.
 
-    `with_all`: all members are to go, as those of a fleet that has founded twice. So nobody needs its vote.
+    `with_all` means that all members are leaving, as when a fleet has accidentally created two federations. The
+    swarm's vote is then no longer needed.
     """
     if (genesis := genesis_of(home)) is None:
         return None
     if home.restored:
         why = "run `zenmesh recover --new-term` first"
-        raise Rejected(f"{home.path} belongs to a federation already, and cannot join another: {why}")
+        raise Rejected(f"{home.path} already belongs to a federation and cannot join another: {why}")
     try:
         standing = _running_standing(home, genesis, abandon=abandon and not with_all)
     except NotRunning:
@@ -70,8 +71,8 @@ def _running_standing(home: Home, genesis: Genesis, *, abandon: bool) -> Standin
     quorum = status["quorum"]
     if abandon and own and quorum and "decide" in quorum["can"] and 0 < own["weight"] < quorum["total"]:
         raise Rejected(
-            f"{genesis.name} has a quorum, which counts this swarm's vote: run `zenmesh leave`, and use --switch."
-            " To abandon it anyway, stop this node first"
+            f"{genesis.name} still has a quorum that includes this swarm's vote: run `zenmesh leave`, then use"
+            " --switch. To abandon it anyway, stop this node first"
         )
     return Standing(
         genesis=genesis,
@@ -83,19 +84,18 @@ def _running_standing(home: Home, genesis: Genesis, *, abandon: bool) -> Standin
 
 
 def switch_refusal(home: Home, leaving: Standing) -> Rejected:
-    """Return the error for a join that would end a federation, although the user has not asked for that."""
+    """Return the error for a join that would leave the current federation without the user requesting a switch."""
     return Rejected(
-        f"this home belongs to the federation {leaving.genesis.name!r} already. To leave it for another, run"
-        f" `zenmesh join --switch -{home_option(home.path)}` and paste a ticket, or give it a member's address"
-        " in place of the -"
+        f"this home already belongs to the federation {leaving.genesis.name!r}. To switch to another, run `zenmesh"
+        f" join --switch -{home_option(home.path)}` and paste a ticket, or replace the - with a member's address"
     )
 
 
 def offer_switch(home: Home, leaving: Standing, to: Ticket | str, tell: Callable[[str], None]) -> bool:
-    """Ask the user whether to switch, with a ticket or through a member's address. Return True if it is done."""
+    """Offer to switch federations using a ticket or a member's address. Return True if the swarm switched."""
     root = root_for_switch(home, leaving, None)
     announce_switch(home, leaving)
-    other = to.federation_name if isinstance(to, Ticket) else "that of this address"
+    other = to.federation_name if isinstance(to, Ticket) else "the one at this address"
     if not agrees_to_switch(leaving.genesis.name, other):
         return False
     ticket = to if isinstance(to, Ticket) else pair_at(home, to)
@@ -105,35 +105,42 @@ def offer_switch(home: Home, leaving: Standing, to: Ticket | str, tell: Callable
 
 
 def announce_switch(home: Home, leaving: Standing) -> None:
-    """Say what a switch changes."""
+    """Warn about the consequences of switching federations."""
     name = leaving.genesis.name
     if leaving.is_alone:
-        warn(f"once admitted, this swarm leaves its own federation, {name}, with its memory and its decisions")
+        warn(
+            f"once admitted, this swarm will leave its own federation, {name}, and that federation's memory and"
+            " decisions"
+        )
     else:
         warn(
-            f"the shared entries, decisions and policies of {name} stay behind; the new members can read your entries"
+            f"the shared entries, decisions and policies of {name} are not carried over; members of the new"
+            " federation can read your own entries"
         )
     if leaving.is_member and leaving.others:
-        warn(f"those who stay in {name} see this swarm as offline")
+        warn(f"the remaining members of {name} will see this swarm as offline")
     if leaving.has_backups:
-        warn("this swarm's other nodes do not follow: stop them, and add new backups afterwards")
+        warn("this swarm's other nodes will not switch: stop them, and add new backups afterwards")
     if open_pools := [pool.type for pool in home.config().agents if "*" in pool.lend_to]:
-        warn(f"all members can then use your {', '.join(open_pools)}: `zenmesh lend TYPE --to NAME` limits that")
+        warn(
+            f"all members of the new federation will be able to use your {', '.join(open_pools)}: restrict this with"
+            " `zenmesh lend TYPE --to NAME`"
+        )
 
 
 def tell_who_pays(home: Home) -> None:
-    """Say who pays for each of this swarm's coding agents, now that it has teammates."""
+    """Print who pays for each of this swarm's coding agents, now that it has teammates."""
     for pool in home.config().agents:
         if pool.coding_agent:
-            say(f"In this team, {payer_text(pool.type)}.")
+            say(f"In this federation, {payer_text(pool.type)}.")
 
 
 def switch(home: Home, leaving: Standing, ticket: Ticket, root: SigningKey, tell: Callable[[str], None]) -> None:
-    """Get this swarm admitted with the ticket, and only then take it out of its federation."""
-    from bootstrap.client.visits import get_admitted  # a join without a switch needs no network
+    """Get this swarm admitted with the ticket, and only then remove it from its current federation."""
+    from bootstrap.client.visits import get_admitted  # an ordinary join does not need the networking modules
 
     if ticket.federation == leaving.genesis.federation_id:
-        raise Rejected(f"this home belongs to the federation {leaving.genesis.name!r} already")
+        raise Rejected(f"this home already belongs to the federation {leaving.genesis.name!r}")
     check_join(home, Join(ticket=ticket.text), clock.wall_ms())
     config, node = home.config(), read_key(home.keys, NODE)
     certificate = next_certificate(
@@ -149,7 +156,7 @@ def switch(home: Home, leaving: Standing, ticket: Ticket, root: SigningKey, tell
     try:
         get_admitted(node, applicant, ticket, tell)
     except (Rejected, Unavailable) as error:
-        raise type(error)(f"this swarm stays in its own federation: {error}") from None
+        raise type(error)(f"this swarm remains in its current federation: {error}") from None
     tell(f"The federation {ticket.federation_name} has admitted this swarm.")
     _carry_out(home, leaving, ticket, certificate, tell)
 
@@ -163,7 +170,7 @@ def found_anew(
     root: SigningKey,
     tell: Callable[[str], None],
 ) -> Genesis:
-    """Found a federation with this swarm as its only member, and take the swarm out of its present one."""
+    """Create a federation with this swarm as its only member, and leave the current one."""
     check_name("federation", name)
     certificate = next_certificate(home, leaving, root, None, year_from(clock.wall_ms()))
     genesis = parse_genesis(make_genesis(name, params, certificate, clock.wall_ms(), root, rules))
@@ -181,26 +188,26 @@ def _carry_out(
         with home.lock():
             finish_switch(home)
     kept = (
-        "pools, tasks, conversations and own entries"
+        "pools, tasks, conversations and own memory entries"
         if carries_entries(leaving, to)
         else "pools, tasks and conversations"
     )
-    tell(f"This swarm has left {leaving.genesis.name}. Your {kept} stay.")
+    tell(f"This swarm has left {leaving.genesis.name}. Your {kept} are kept.")
     if (file := memory_file(home, leaving.genesis)).exists():
-        tell(f"The new members do not get your shared memory. Its entries are in {file}.")
+        tell(f"Your shared memory is not sent to the new federation. Its entries were saved in {file}.")
 
 
 def _restart(home: Home, leaving: Genesis) -> None:
-    """Tell the running node to switch, and wait until it has left. Raises NotRunning if there is no node."""
+    """Make the running node switch federations, and wait until it has. Raises NotRunning if there is no node."""
     try:
-        client_of(home).call("join", {})  # it finds the pending join in its home
+        client_of(home).call("join", {})  # the node reads the pending join from its home
     except Rejected:
-        what = "the switch is saved, but this swarm's node runs an older zenmesh"
-        raise ZenmeshError(f"{what}: stop the node, and run `zenmesh up`") from None
+        what = "the switch was saved, but this swarm's node is running an older zenmesh"
+        raise ZenmeshError(f"{what}: stop the node and run `zenmesh up`") from None
     deadline = time.monotonic() + RESTART_S
     while time.monotonic() < deadline:
         with suppress(ZenmeshError):  # it is stopping or starting
             if client_of(home).call("status")["federation_id"] != leaving.federation_id.hex():
                 return
         time.sleep(_POLL_S)
-    raise ZenmeshError("the switch is saved, but this swarm's node has not switched: its log says why")
+    raise ZenmeshError("the switch was saved, but this swarm's node has not completed it: see its log for the reason")

@@ -1,1 +1,1 @@
-"""Commands under "Connect other programs" in `--help`."""
+"""Commands that connect other programs to a node: `access`, `acp`, `hive` and `mcp`."""

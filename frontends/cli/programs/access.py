@@ -1,4 +1,4 @@
-"""`zenmesh access`: grant, list and revoke the access of programs on other hosts."""
+"""`zenmesh access`: grant, list and revoke access for programs on other hosts."""
 
 from __future__ import annotations
 
@@ -16,34 +16,43 @@ from frontends.web.scopes import Scope
 if TYPE_CHECKING:
     from frontends.web.grants import Grant, Grants
 
-Name = Annotated[str, typer.Argument(metavar="NAME", help="A name for the client, such as ci or bob-laptop.")]
+Name = Annotated[str, typer.Argument(metavar="NAME", help="The client's name, such as ci or bob-laptop.")]
 
 
 def grant(
     name: Name,
     scope: Annotated[
         Scope,
-        typer.Option("--scope", help="read: see all. tasks: also submit, and write memory. admin: also move, vote."),
+        typer.Option(
+            "--scope",
+            help=(
+                "What the client may do. read: view everything. tasks: also submit tasks and write memory. admin:"
+                " also migrate agents and vote."
+            ),
+        ),
     ],
     out: Annotated[Path, typer.Option("--out", metavar="FILE", help="The credentials file to write.")],
     expires: Annotated[str, typer.Option("--expires", metavar="DURATION", help="How long access lasts.")] = "365d",
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Let a program on another host use this node. It connects to `zenmesh web` with the credentials file."""
+    """Grant a program on another host access to this node.
+
+    The program connects to `zenmesh web` with the credentials file.
+    """
     life = timedelta(seconds=between("--expires", expires, "1s", "3650d"))
     hand_over({**_row(_grants(home).add(name, scope, life, out)), "file": str(out)}, as_json, _show_grant)
 
 
 def list_(home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """Show who has access, with which scope, and until when."""
+    """List clients with their scope and expiry."""
     hand_over({"grants": [_row(one) for one in _grants(home).all()]}, as_json, _show_list)
 
 
 def revoke(name: Name, home: HomeOption = None, as_json: JsonOption = False) -> None:
-    """End the access of a client. Its certificate and its tokens stop working at once."""
+    """Revoke a client's access. Its certificate and tokens stop working immediately."""
     _grants(home).revoke(name)
-    hand_over({"name": name}, as_json, lambda _: say(f"{name} has no access any more."))
+    hand_over({"name": name}, as_json, lambda _: say(f"Revoked access for {name}."))
 
 
 def _grants(home: str | None) -> Grants:
@@ -61,12 +70,12 @@ def _until(row: Result) -> str:
 
 
 def _show_grant(result: Result) -> None:
-    say(f"{result['name']} has the scope {result['scope']} until {_until(result)}.")
-    say(f"{result['file']} holds a private key: move it to the client over a channel that you trust.")
+    say(f"Granted {result['name']} the {result['scope']} scope until {_until(result)}.")
+    say(f"{result['file']} contains a private key: transfer it to the client over a channel that you trust.")
 
 
 def _show_list(result: Result) -> None:
     if result["grants"]:
         table(["name", "scope", "until"], [[row["name"], row["scope"], _until(row)] for row in result["grants"]])
     else:
-        say("Nobody has access. Grant it with `zenmesh access grant NAME --scope tasks --out FILE`.")
+        say("No clients have access. Grant it with `zenmesh access grant NAME --scope tasks --out FILE`.")

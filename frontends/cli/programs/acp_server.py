@@ -1,4 +1,4 @@
-"""`acp`: let an editor talk to a lent coding agent."""
+"""`zenmesh acp`: connect an editor to a borrowed coding agent."""
 
 from __future__ import annotations
 
@@ -18,23 +18,27 @@ from zenmesh import Client
 
 def acp(
     type_: Annotated[
-        str | None, typer.Option("--type", metavar="TYPE", help="The agent of a new session, if there are several.")
+        str | None,
+        typer.Option(
+            "--type", metavar="TYPE", help="Use this agent type for new sessions, if several are available."
+        ),
     ] = None,
-    to: Annotated[str | None, typer.Option(metavar="SWARM", help="The lender of a new session.")] = None,
+    to: Annotated[str | None, typer.Option(metavar="SWARM", help="Use this lender for new sessions.")] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     max_usd: MaxUsdOption = None,
     no_settings: NoSettingsOption = False,
 ) -> None:
-    """Be the agent of an editor, such as Zed, JetBrains or Neovim.
+    """Run an ACP agent for an editor such as Zed or Neovim.
 
-    It speaks the Agent Client Protocol on standard input and output. Each session is a conversation with a
-    teammate's coding agent about the editor's repository.
+    This speaks the Agent Client Protocol on standard input and output, which JetBrains IDEs also support. Each
+    session is a conversation with a teammate's coding agent about the editor's repository.
     """
     if not all(stat.S_ISFIFO(mode) or stat.S_ISSOCK(mode) for mode in (os.fstat(0).st_mode, os.fstat(1).st_mode)):
         raise UsageError(
-            "an editor starts this command, and talks to it through pipes. In a terminal, use `zenmesh chat`"
+            "this command must be started by an editor, which communicates with it over pipes. In a terminal, use"
+            " `zenmesh chat`"
         )
     from mesh.agents.acp.library import import_acp_lean
 

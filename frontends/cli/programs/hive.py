@@ -1,4 +1,4 @@
-"""`zenmesh hive attach`: make a Hive Mind of claude-flow or ruflo the swarm of this node."""
+"""`zenmesh hive attach`: attach a claude-flow or ruflo Hive Mind as this node's swarm."""
 
 from __future__ import annotations
 
@@ -38,26 +38,28 @@ class Attached(TypedDict):
 
 
 def attach(
-    directory: Annotated[str, typer.Argument(metavar="DIR", help="The project in which `hive-mind init` has run.")],
+    directory: Annotated[str, typer.Argument(metavar="DIR", help="The project in which you ran `hive-mind init`.")],
     share: Annotated[
         Texts, typer.Option(metavar="NAMESPACE", help="Let all members read this namespace. Repeatable.")
     ] = None,
-    vote: Annotated[bool, typer.Option("--vote", help="Let the hive propose, and vote for this swarm.")] = False,
+    vote: Annotated[
+        bool, typer.Option("--vote", help="Let the hive submit proposals and vote for this swarm.")
+    ] = False,
     lend: Annotated[
-        Texts, typer.Option(metavar="ROLE", help="Lend researcher, coder, analyst or tester. Repeatable.")
+        Texts, typer.Option(metavar="ROLE", help="Lend this role: researcher, coder, analyst or tester. Repeatable.")
     ] = None,
-    preset: Annotated[Text, typer.Option(metavar="NAME", help="The coding agent that does the lent roles.")] = None,
-    to: Annotated[Texts, typer.Option(metavar="SWARM", help="A swarm that may borrow them. Repeatable.")] = None,
-    key_file: Annotated[Text, typer.Option(metavar="FILE", help="The file with your API key.")] = None,
+    preset: Annotated[Text, typer.Option(metavar="NAME", help="Use this coding agent for the lent roles.")] = None,
+    to: Annotated[Texts, typer.Option(metavar="SWARM", help="Lend the roles to this swarm. Repeatable.")] = None,
+    key_file: Annotated[Text, typer.Option(metavar="FILE", help="Read your API key from this file.")] = None,
     model: Annotated[Texts, typer.Option(metavar="NAME", help="Allow only this model. Repeatable.")] = None,
-    model_url: Annotated[Text, typer.Option(metavar="URL", help="Another model server.")] = None,
+    model_url: Annotated[Text, typer.Option(metavar="URL", help="Use this model server.")] = None,
     home: HomeOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Connect a hive of claude-flow 2 or ruflo 3 to the federation.
+    """Connect a claude-flow 2 or ruflo 3 hive to the federation.
 
-    It runs until you stop it. The hive uses its own memory commands: it stores a request in the namespace
-    federation:requests, and finds the answer in federation:results.
+    The bridge runs until you stop it. The hive uses its own memory commands: it stores requests in the
+    federation:requests namespace, and reads the responses from federation:results.
     """
     from frontends.hive.bridge import Bridge
     from frontends.hive.hives import ROLES, open_hive
@@ -68,7 +70,7 @@ def attach(
     workers = hive.workers()
     roles = list(dict.fromkeys([*ROLES, *(worker.type for worker in workers)]))
     if unknown := [role for role in lend or () if role not in roles]:
-        raise UsageError(f"--lend {unknown[0]}: the roles of this hive are {', '.join(roles)}")
+        raise UsageError(f"--lend {unknown[0]}: unknown role; this hive's roles are {', '.join(roles)}")
     key_file = key_file and os.path.abspath(os.path.expanduser(key_file))
     pool = {"preset": preset, "lend_to": to, "key_file": key_file, "models": model, "model_url": model_url}
     with (
@@ -100,21 +102,25 @@ def _namespaces(names: Sequence[str]) -> list[str]:
 
     for name in names:
         if name.startswith((FEDERATION, SWARM)):
-            raise UsageError(f"--share {name}: namespaces that begin with {FEDERATION} or {SWARM} are the bridge's")
+            raise UsageError(
+                f"--share {name}: namespaces that start with {FEDERATION} or {SWARM} are reserved for the bridge"
+            )
         if not NAMESPACE.fullmatch(name):
-            raise UsageError(f"--share {name}: give one namespace, of up to 64 letters, digits and . : _ -")
+            raise UsageError(f"--share {name}: expected one namespace of up to 64 letters, digits and . : _ -")
     return list(dict.fromkeys(names))
 
 
 def _lend(home: Home, roles: Sequence[str], given: Mapping[str, object]) -> None:
-    """Lend each role as an ordinary pool, which is tried before it is offered."""
+    """Lend each role as an ordinary pool, which is tested before it is offered."""
     from frontends.cli.lending.lend_change import change_pool
 
     if given and not roles:
-        raise UsageError("--preset, --to and the options for the model need --lend ROLE")
+        raise UsageError("--preset, --to and the model options require --lend ROLE")
     pools = [pool.type for pool in home.config().agents]
     if "preset" not in given and (idle := [role for role in roles if role not in pools]):
-        raise UsageError(f"nothing would execute the role {idle[0]}: name a coding agent, as in --preset claude")
+        raise UsageError(
+            f"no agent is configured for the role {idle[0]}: specify a coding agent, for example --preset claude"
+        )
     for role in roles:
         pool, lent = change_pool(home, role, given)
         for warning in lent["warnings"]:
@@ -131,7 +137,7 @@ def _warn_of_other_voters(config: Config) -> None:
         one for one in sorted({*ROUTINE, *policy.rules}) if policy.is_routine(one) or policy.choice(one) is not None
     ]
     if config.hook.program or policy.default is not None:
-        warn("voting.hook or voting.default in config.toml votes before the hive can")
+        warn("voting.hook or voting.default in config.toml will cast the vote before the hive can")
     elif actions:
         warn(f'the node votes on {", ".join(actions)} before the hive can: set them to "ask" in voting.rules')
 
@@ -147,4 +153,6 @@ def _show(result: Result) -> None:
             "votes": "yes" if result["votes"] else "no",
         }
     )
-    console.say("The hive is attached. It can store requests in federation:requests. Ctrl-C stops the bridge.")
+    console.say(
+        "The hive is attached and can store requests in federation:requests. Press Ctrl-C to stop the bridge."
+    )

@@ -1,4 +1,4 @@
-"""`mcp`: let a coding agent use the federation."""
+"""`zenmesh mcp`: expose the federation to a coding agent over MCP."""
 
 from __future__ import annotations
 
@@ -21,24 +21,29 @@ def mcp(
     as_json: JsonOption = False,
     no_settings: NoSettingsOption = False,
 ) -> None:
-    """Offer tasks and memory as tools to a coding agent.
+    """Serve tasks and memory as MCP tools for a coding agent.
 
-    It speaks the Model Context Protocol on standard input and output, and sends only repositories below the
-    current directory.
+    This speaks the Model Context Protocol on standard input and output. It sends only repositories under the current
+    directory.
     """
     try:
         from frontends.mcp.server import make_server
     except ModuleNotFoundError as error:
         if (error.name or "").partition(".")[0] != "mcp":
             raise
-        raise UsageError(f"this needs the extra zenmesh[mcp]: install it with `{_install_command()}`") from None
+        raise UsageError(
+            f"this command requires the zenmesh[mcp] extra: install it with `{_install_command()}`"
+        ) from None
     if sys.stdin.isatty():
-        warn("a coding agent starts this command, for example after `claude mcp add zenmesh -- zenmesh mcp`")
+        warn(
+            "this command is normally started by a coding agent, for example after `claude mcp add zenmesh --"
+            " zenmesh mcp`"
+        )
     make_server(home, credentials, Path.cwd(), no_settings).run()
 
 
 def _install_command() -> str:
-    """Return the command that installs into this environment. Environments made by uv have no pip."""
+    """Return the command that installs the extra into this environment. Environments created by uv have no pip."""
     python = sys.executable
     installer = [python, "-m", "pip", "install"] if find_spec("pip") else ["uv", "pip", "install", "--python", python]
     return shlex.join([*installer, REQUIREMENT])

@@ -1,1 +1,1 @@
-"""`zenmesh project`: proposes a project's `.zenmesh.toml`, and tries it without a model."""
+"""`zenmesh project`: generate a project's `.zenmesh.toml`, and test it without a model."""

@@ -1,4 +1,4 @@
-"""`project check --allow`: show what a repository's needs open, and store the user's consent."""
+"""`project check --allow`: show the access that a repository requires, and store the user's consent."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from zenmesh.project.needs import lend_options
 
 
 def allow(home: str | None, top: Path, settings: Result) -> None:
-    """Let her own checks of the repository `top` use its hosts and tools. Raises UsageError."""
+    """Allow the user's local checks of the repository `top` to use its hosts and tools. Raises UsageError."""
     from mesh.agents.sandbox import consent
 
     hosts, tools = settings.get("hosts", ()), _tools(settings)
@@ -21,19 +21,19 @@ def allow(home: str | None, top: Path, settings: Result) -> None:
         return
     if not is_home(home):
         command = f"zenmesh lend {CHECKER} {lend_options(hosts, tools)}"
-        raise UsageError(f"only the node's machine can allow that: `{command}`")
+        raise UsageError(f"this can be allowed only on the node's machine: run `{command}` there")
     file, wanted = _file(home, top, settings), consent.proposed(tools)
-    opened = f"your own checks of {top.resolve()} may use {', '.join([*hosts, *tools])}"
+    opened = f"your local checks of {top.resolve()} may use {', '.join([*hosts, *tools])}"
     if wanted.places:
         opened += f", and read {_described(wanted.places)}"
-        if can_ask() and consent.given(file) != wanted and not agrees(f"With --allow, {opened}. Go on?"):
+        if can_ask() and consent.given(file) != wanted and not agrees(f"With --allow, {opened}. Continue?"):
             raise UsageError("nothing was allowed")
     consent.save(file, wanted)
-    warn(f"{opened}. To end that, remove {file}")
+    warn(f"{opened}. To revoke this, delete {file}")
 
 
 def tell_what_it_would_open(home: str | None, top: Path, settings: Result) -> None:
-    """Name the directories that `--allow` would open in this shell, unless she has allowed the repository's needs."""
+    """List the directories that `--allow` would expose from this shell, unless the user has already consented."""
     from mesh.agents.sandbox import consent
 
     if is_home(home) and consent.given(_file(home, top, settings)) is None:
@@ -43,7 +43,7 @@ def tell_what_it_would_open(home: str | None, top: Path, settings: Result) -> No
 
 
 def _tools(settings: Result) -> list[str]:
-    """Return the tools that must come from this machine. An image brings its own."""
+    """Return the tools that must come from this machine. An image provides its own."""
     return [] if settings.get("image") else list(settings.get("tools", ()))
 
 

@@ -1,4 +1,4 @@
-"""`project init` and `project check`."""
+"""The commands `project init` and `project check`."""
 
 from __future__ import annotations
 
@@ -35,20 +35,23 @@ from zenmesh.project.project_file import FILE, project_fields
 
 LOG_LINES = 30
 LOOK_S = 0.2
-CANNOT_START = (126, 127)  # the exit statuses for a program that is missing
+CANNOT_START = (126, 127)  # the shell's exit statuses for a program that is missing or not executable
 
-DirectoryArgument = Annotated[str, typer.Argument(metavar="[DIR]", help="The project. Default: this directory.")]
+DirectoryArgument = Annotated[
+    str, typer.Argument(metavar="[DIR]", help="The project directory. Default: the current directory.")
+]
 
 
 def init(
     directory: DirectoryArgument = ".",
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only print the proposal.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Print the generated file without writing it.")] = False,
     as_json: JsonOption = False,
     image: Annotated[bool, typer.Option("--image", help="Use the dev container's image and commands.")] = False,
 ) -> None:
-    """Propose a .zenmesh.toml from the project's lock files.
+    """Generate a .zenmesh.toml from the project's lock files.
 
-    It also reads a devcontainer.json. It runs nothing, needs no node, and never replaces a file.
+    A devcontainer.json is also read, if present. This command runs nothing, does not require a node, and never
+    overwrites a file.
     """
     proposal, file = propose(top := _directory(directory), image), top / FILE
     exists = os.path.lexists(file)
@@ -58,16 +61,16 @@ def init(
     if as_json:
         return
     if not proposal.files:
-        warn(f"{top} has no lock file or manifest that is known: write the commands yourself")
+        warn(f"no supported lock file or manifest found in {top}: fill in the commands yourself")
     needs = lend_options(proposal.hosts, proposal.tools)
     if needs := f"{needs} --allow-image {parse(proposal.image).repository}".strip() if image else needs:
-        warn(f"a lender allows what it needs with `zenmesh lend TYPE {needs}`")
+        warn(f"a lender can allow what the project needs with `zenmesh lend TYPE {needs}`")
     if is_written:
         allow = ["--allow"] * bool(proposal.hosts or proposal.tools)
         trial = shlex.join(["zenmesh", "project", "check", *[str(top)] * (directory != "."), *allow])
-        warn(f"wrote {file}. Try it with `{trial}`, and commit it. With --to SWARM, a lender tries it")
+        warn(f"wrote {file}. Test it with `{trial}`, then commit it. Add --to SWARM to test it on a lender")
     elif exists:
-        warn(f"{file} is there already, and stays as it is: this was only a proposal")
+        warn(f"{file} already exists and was not changed: the output above is only a suggestion")
 
 
 def check(
@@ -78,23 +81,23 @@ def check(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     type_: Annotated[
-        str | None, typer.Option("--type", metavar="TYPE", help="Try it at a lender of this type of agent.")
+        str | None, typer.Option("--type", metavar="TYPE", help="Run the test on a lender of this agent type.")
     ] = None,
-    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Try it at this lender.")] = None,
+    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Run the test on this lender.")] = None,
     history: shared.HistoryOption = False,
     allow: Annotated[
-        bool, typer.Option("--allow", help="Open its hosts and tools to your own checks of this repository.")
+        bool, typer.Option("--allow", help="Allow your local checks of this repository to use its hosts and tools.")
     ] = False,
 ) -> int:
-    """Try the project's set-up and check without a model.
+    """Test the project's setup and check without a model.
 
-    They run on a copy of your files in your own closed sandbox or in a lender's, with the project's image and
-    services. Exit 0 if they pass, 6 if not.
+    The commands run on a copy of your files, in your own closed sandbox or a lender's, with the project's image and
+    services. Exits with 0 if they pass, or 6 if not.
     """
     top = _directory(directory)
     settings = project_fields(top, lambda _: None, command is not None) | given(setup=setup, check=command)
     if not any(settings.get(name) for name in ("setup", "check", "services", "image")):
-        raise UsageError(f"{top} has no set-up and no check: `zenmesh project init` proposes a {FILE}")
+        raise UsageError(f"{top} has no setup or check command: run `zenmesh project init` to generate a {FILE}")
     if allow:
         allowing.allow(home, top, settings)
     with Bar() as bar:
@@ -118,15 +121,18 @@ def check(
         allowing.tell_what_it_would_open(home, top, settings)
     if unnamed and not (as_json or check_ran):
         lines = " and ".join(f"{name} = {json.dumps(getattr(proposal, name))}" for name in unnamed)
-        warn(f"{FILE} does not say what the project needs. It may be {lines}")
+        warn(f"{FILE} does not declare what the project needs. Try adding {lines}")
     if not (as_json or history) and has_version_from_git(Directory(top)):
-        warn("its version comes from git's tags. Only --history sends them, with all commits, here and in a task")
+        warn(
+            "the project derives its version from git tags. They are sent only with --history, which also sends all"
+            " commits, both here and in a task"
+        )
     return int(FailureKind.REJECTED)
 
 
 def _directory(name: str) -> Path:
     if not name or not (path := Path(name).expanduser()).is_dir():
-        raise UsageError(f"{name!r} is no directory; the current one is '.'")
+        raise UsageError(f"{name!r} is not a directory; use '.' for the current directory")
     return path
 
 
@@ -138,27 +144,31 @@ def _show_outcome(task: Task, settings: Result) -> None:
     info, short = task.info, task.id[:8]
     if info["state"] != "DONE":
         show_text(log := "\n".join(f"    {line}" for line in task.logs().splitlines()[-LOG_LINES:]))
-        warn((info["error"] or "it was cancelled") + f"; `zenmesh task logs {short}` shows more" * bool(log))
+        warn(
+            (info["error"] or "the test was cancelled") + f"; run `zenmesh task logs {short}` for details" * bool(log)
+        )
         return
-    where = "" if info["type"] == CHECKER else f" at {info['swarm']}"
+    where = "" if info["type"] == CHECKER else f" on {info['swarm']}"
     for what, name in (("set-up", "setup"), ("check", "check")):
-        say(f"the {what} has passed{where}" if settings.get(name) else f"there is no {what}")
+        say(f"the {what} passed{where}" if settings.get(name) else f"no {what} is configured")
     if has_changes(task):
-        warn(f"these commands change your files, and would do so in every task: `zenmesh task diff {short}`")
+        warn(f"these commands modify your files, and would do so in every task: see `zenmesh task diff {short}`")
 
 
 def _type_at(node: Client, swarm: str) -> str:
-    """Return the type of a lender's only coding agent, or else of her only agent. Raises UsageError."""
+    """Return the type of a lender's only coding agent, or else of its only agent. Raises UsageError."""
     end = time.monotonic() + STARTING_S  # either node may just have started
     while not (types := _types_at(node, swarm)) and time.monotonic() < end:
         time.sleep(LOOK_S)
     if len(types) == 1:
         return types.pop()
     if types:
-        raise UsageError(f"{swarm} offers you {', '.join(sorted(types))}: name one with --type")
+        raise UsageError(
+            f"{swarm} offers you several agent types ({', '.join(sorted(types))}): specify one with --type"
+        )
     if offline_members(node.status(), [swarm]):
-        raise UsageError(f"{swarm} is offline: try again when that node runs")
-    raise UsageError(f"{swarm} offers you no agent now: `zenmesh agents` shows who does")
+        raise UsageError(f"{swarm} is offline: try again when its node is running")
+    raise UsageError(f"{swarm} is not currently offering you any agents: see `zenmesh agents`")
 
 
 def _types_at(node: Client, swarm: str) -> set[str]:

@@ -1,4 +1,4 @@
-"""Reads what can be had of a dev container without building it: its base image, its commands and its variables."""
+"""Extracts a dev container's base image, commands and environment variables without building it."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from zenmesh.images import devcontainer
 from zenmesh.images.names import parse
 from zenmesh.project.needs import are_variables
 
-_LIFECYCLE = ("onCreateCommand", "updateContentCommand", "postCreateCommand")  # in the order in which they run
+_LIFECYCLE = ("onCreateCommand", "updateContentCommand", "postCreateCommand")  # in execution order
 _VARIABLE = re.compile(r"\$\{(\w+)(?::?-([^}]*))?\}|\$(\w+)")
 _CANNOT_RUN = re.compile(r"(?<![\w.-])(sudo|apt(-get|-key)?|docker(-compose)?)(?![\w./-])|\$\{(local|container)")
 _CHANGES_SHELL = re.compile(r"\b(cd|exit|exec|set)(?![\w./-])")
@@ -32,7 +32,7 @@ class Container:
     image: str = ""
     commands: list[str] = field(default_factory=list)
     env: dict[str, str] = field(default_factory=dict)
-    missing: list[str] = field(default_factory=list)  # what the real one has beyond these
+    missing: list[str] = field(default_factory=list)  # parts of the dev container that could not be extracted
 
 
 def container_in(here: Directory) -> Container:
@@ -52,7 +52,7 @@ def container_in(here: Directory) -> Container:
         parse(name)
         found.image = name
     if not found.image:
-        found.missing.append(f"an image, since {file} leads to no plain name of one")
+        found.missing.append(f"an image, since {file} does not resolve to a plain image name")
     if features := _table(settings, "features"):
         found.missing.append(f"the features {', '.join(one.rpartition('/')[2] for one in features)}")
     for command in (one for step in _LIFECYCLE for one in _commands(settings.get(step))):
@@ -64,7 +64,7 @@ def container_in(here: Directory) -> Container:
         if are_variables({variable: value}) and "${" not in value and value.isprintable():
             found.env[variable] = value
         else:
-            found.missing.append(f"the variable {variable}")
+            found.missing.append(f"the environment variable {variable}")
     return found
 
 
@@ -73,14 +73,17 @@ def _table(settings: dict[str, Any], key: str) -> dict[str, Any]:
 
 
 def _commands(value: object) -> Iterator[str]:
-    """Yield the commands of a step, which is a line for the shell, a list of words, or a table of both."""
+    """Yield the commands of a lifecycle step, which is a shell line, an argument list, or a table of either."""
     for one in value.values() if isinstance(value, dict) else [value]:
         if one and isinstance(one, str | list):
             yield one if isinstance(one, str) else shlex.join(map(str, one))
 
 
 def _on_its_own(command: str) -> str:
-    """Keep a command from moving or ending the set-up's shell: a dev container starts one for each."""
+    """Use a subshell if a command could alter or exit the setup shell.
+
+    A dev container starts one shell per command.
+    """
     if not _CHANGES_SHELL.search(command):
         return command
     return f"({command}\n)" if re.search(r"#|<<", command) else f"({command})"
@@ -90,7 +93,7 @@ def _base_image(beside: Directory, settings: dict[str, Any], missing: list[str])
     build = _table(settings, "build")
     dockerfile = build.get("dockerfile") or settings.get("dockerFile")
     if files := settings.get("dockerComposeFile"):
-        missing.append("the other services of Docker Compose, which can become [services]")
+        missing.append("the other Docker Compose services, which you can add as [services]")
         for file in map(str, reversed(files) if isinstance(files, list) else [files]):
             build = _service(beside.text(file), str(settings.get("service")))
             if "build" in build:
@@ -104,14 +107,15 @@ def _base_image(beside: Directory, settings: dict[str, Any], missing: list[str])
         return str(settings.get("image") or "")
     image, steps = _stage(beside.text(str(dockerfile)), _table(build, "args"), str(build.get("target")))
     if steps:
-        missing.append(f"{counted(steps, 'step')} of its Dockerfile, since zenmesh builds no images")
+        missing.append(f"{counted(steps, 'step')} of its Dockerfile, since zenmesh does not build images")
     return image
 
 
 def _service(compose: str, name: str) -> dict[str, Any]:
-    """Return the plain `key: value` lines of a service, at any depth. That is enough of YAML for a proposal."""
+    """Return a service's plain `key: value` lines at any depth. A suggestion does not need a full YAML parser."""
     blocks = re.findall(rf"(?m)^( +){re.escape(name)}:.*\n((?:\1 .*\n|[ \r]*(?:#.*)?\n)*)", compose + "\n")
-    _, block = min(blocks, default=("", ""))  # the least indented: `depends_on` may name it too
+    # Take the least indented match, since `depends_on` may also name the service.
+    _, block = min(blocks, default=("", ""))
     return dict(re.findall(r"""(?m)^ +(\w+): *["']?([^\s"'#]*)""", block))
 
 

@@ -1,7 +1,7 @@
-"""Recognises the package managers of a directory by their files, and knows their usual commands.
+"""Detects a directory's package managers from their files, and provides their usual commands.
 
-The files are only read, and any of them may be broken. Nothing of their text gets into a command, except for names
-that are plain words, and for versions.
+The files are only read, and any of them may be malformed. Only plain names and versions from them are ever included
+in a command.
 """
 
 from __future__ import annotations
@@ -17,11 +17,12 @@ from typing import Any, NamedTuple
 
 from mesh.agents.gateway.mirrors.names import NPM, answered
 
-MAX_BYTES = 8 << 20  # that are read of a file
+MAX_BYTES = 8 << 20  # the maximum number of bytes read from a file
 WORD = re.compile(r"\w[\w.-]*", re.ASCII)
 
 _PYTEST = re.compile(r"\bpytest\b")
-_RSPEC = re.compile(r"(?<![\w-])rspec(-core|-rails)?(?![\w-])")  # its matchers or a linter's rules bring no runner
+# rspec's matchers and lint rules do not include the test runner.
+_RSPEC = re.compile(r"(?<![\w-])rspec(-core|-rails)?(?![\w-])")
 _GRADLE = (  # the wrapper's download is redirected to GitHub
     *("services.gradle.org", "github.com", "release-assets.githubusercontent.com"),
     *("plugins.gradle.org", "plugins-artifacts.gradle.org"),
@@ -30,23 +31,23 @@ _RANGE = re.compile(r"[\^~<>=]* ?\d[\w.^~<>=|* -]{0,60}", re.ASCII)
 _LOCKED_PNPM = re.compile(
     r"packageManagerDependencies:\s(?: {6}.*\s)*? {6}pnpm:\s+specifier: .*\s+version: (\d[\w.-]*)"
 )
-_PNPMS = {"5": "7", "6": "8"}  # by the version of the lock file that each writes
+_PNPMS = {"5": "7", "6": "8"}  # keyed by the lock file version that each writes
 _YARNS = {"4": "2", "5": "3", "6": "3"}
-_REQUIREMENTS = ("", "-dev", "_dev", "-test", "_test", "-tests")  # after "requirements"
+_REQUIREMENTS = ("", "-dev", "_dev", "-test", "_test", "-tests")  # suffixes of "requirements"
 
 
 class Manager(NamedTuple):
     """A package manager that a directory uses. `check` is empty if no tests are known."""
 
-    file: str  # that shows it
+    file: str  # the file that identifies it
     setup: str
     check: str
     tools: tuple[str, ...]  # the programs that it needs
-    hosts: tuple[str, ...] = ()  # from which it downloads, beside those that its lock file names
+    hosts: tuple[str, ...] = ()  # download hosts, in addition to those in its lock file
 
 
 class Directory:
-    """The files of one directory. A missing or broken file is empty."""
+    """Read access to a directory's files. A missing or unreadable file is treated as empty."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -62,7 +63,7 @@ class Directory:
         return ""
 
     def table(self, name: str, *keys: str) -> dict[str, Any]:
-        """Return the table at `keys` in a file of TOML or JSON."""
+        """Return the table at `keys` in a TOML or JSON file."""
         value: object = None
         with suppress(ValueError, RecursionError):
             value = (tomllib.loads if name.endswith(".toml") else json.loads)(self.text(name))
@@ -72,13 +73,13 @@ class Directory:
 
 
 def has_version_from_git(here: Directory) -> bool:
-    """Return True if the project's build takes its version from git's tags."""
+    """Return True if the project's build derives its version from git tags."""
     builders = r"setuptools[-_]scm|hatch-vcs|dynamic-versioning|versioneer|git describe"
     return any(re.search(builders, here.text(name)) for name in ("pyproject.toml", "setup.py", "Makefile"))
 
 
 def _with_pytest(here: Directory, *keys: str) -> str:
-    """Return the name of a list in `pyproject.toml` that has pytest: the one called `dev`, or else the first."""
+    """Return the name of a `pyproject.toml` dependency list that includes pytest, preferring `dev`."""
     lists = here.table("pyproject.toml", *keys)
     names = [name for name, packages in lists.items() if WORD.fullmatch(name) and _PYTEST.search(str(packages))]
     return "dev" if "dev" in names else next(iter(names), "")
@@ -98,7 +99,7 @@ def _python(here: Directory) -> Manager | None:
         more = " --all-packages" * bool(here.table("pyproject.toml", "tool", "uv", "workspace"))
         more += f" --group {group}" * (group != "dev") if group else f" --extra {extra}" * bool(extra)
         return Manager("uv.lock", f"uv sync --frozen{more}", tests("uv run --no-sync python", "uv.lock"), ("uv",))
-    poetry = "POETRY_VIRTUALENVS_IN_PROJECT=1 poetry install"  # a venv among the caches would outlive its set-up
+    poetry = "POETRY_VIRTUALENVS_IN_PROJECT=1 poetry install"  # a venv in the cache directory would outlive its setup
     for lock, tool, setup in (
         ("poetry.lock", "poetry", poetry + f" --extras {extra}" * bool(extra)),
         ("pdm.lock", "pdm", "pdm sync" + f" --group {extra}" * bool(extra)),
@@ -117,13 +118,15 @@ def _python(here: Directory) -> Manager | None:
     install = ".venv/bin/pip install"
     if "pytest" in check and not (extra or any(_PYTEST.search(here.text(name)) for name in lists)):
         wanted.append(f"--group {group}" if group else "pytest")
-        install = f"{install} 'pip>=25.1' && {install}" if group else install  # an older pip knows no groups
+        # Older pip versions do not support groups.
+        install = f"{install} 'pip>=25.1' && {install}" if group else install
     return Manager(files[0], f"python3 -m venv .venv && {install} {' '.join(wanted)}", check, ("python3",))
 
 
 def _node(here: Directory) -> Manager | None:
     script = here.table("package.json", "scripts").get("test")
-    has_tests = isinstance(script, str) and "no test specified" not in script  # as `npm init` writes it
+    # The placeholder that `npm init` writes.
+    has_tests = isinstance(script, str) and "no test specified" not in script
     is_classic = "yarn lockfile v1" in here.text("yarn.lock")[:200]
     for file, tool, setup in (
         ("pnpm-lock.yaml", "pnpm", "pnpm install --frozen-lockfile"),
@@ -136,7 +139,7 @@ def _node(here: Directory) -> Manager | None:
     ):
         if here.has(file):
             if package := _package_of(here, tool, is_classic):
-                forget = "hash -r && " if tool == "npm" else ""  # the shell remembers where the old npm is
+                forget = "hash -r && " if tool == "npm" else ""  # the shell caches the path of the old npm
                 setup = f"npm install -g {package} && {forget}{setup}"
             hosts = ("registry.yarnpkg.com",) * (tool == "yarn")
             return Manager(
@@ -146,7 +149,7 @@ def _node(here: Directory) -> Manager | None:
 
 
 def _package_of(here: Directory, tool: str, is_classic: bool) -> str:
-    """Return the package with the project's version of its manager. Since version 25, Node.js has no Corepack."""
+    """Return the npm package for the project's package manager version. Node.js 25 and later have no Corepack."""
     pinned = _pinned(here, tool)
     if tool == "pnpm":
         lock = here.text("pnpm-lock.yaml")
@@ -159,14 +162,14 @@ def _package_of(here: Directory, tool: str, is_classic: bool) -> str:
         return pinned and shlex.quote(f"npm@{pinned}")
     if tool != "yarn":
         return ""
-    if is_classic or "yarnPath:" in here.text(".yarnrc.yml"):  # Yarn 1 starts the version in the repository
+    if is_classic or "yarnPath:" in here.text(".yarnrc.yml"):  # Yarn 1 launches the version stored in the repository
         return "yarn@1"
     form = re.search(r"^__metadata:\s+version: (\d+)", here.text("yarn.lock"), re.MULTILINE)
     return shlex.quote(f"@yarnpkg/cli-dist@{pinned or _YARNS.get(form[1] if form else '', '4')}")
 
 
 def _pinned(here: Directory, tool: str) -> str:
-    """Return the version or the range that package.json names for this manager, or ""."""
+    """Return the version or range that package.json specifies for this manager, or ""."""
     name, _, version = str(here.table("package.json").get("packageManager")).partition("@")
     named = here.table("package.json", "devEngines").get("packageManager")
     for engine in ({"name": name, "version": version}, *(named if isinstance(named, list) else [named])):
@@ -224,7 +227,7 @@ _REGISTRIES = {
 
 
 def managers_in(here: Directory) -> Iterator[tuple[str, Manager]]:
-    """Yield each language of a directory, with its package manager."""
+    """Yield each language used in a directory, with its package manager."""
     for language, find in _LANGUAGES.items():
         if manager := find(here):
             registry = answered("pypi") if language == "python" else _REGISTRIES[language]

@@ -1,4 +1,4 @@
-"""Writes the text of a `.zenmesh.toml` for a project. What is only a guess becomes a comment."""
+"""Generates a `.zenmesh.toml` for a project. Settings that are only guesses are commented out."""
 
 from __future__ import annotations
 
@@ -13,20 +13,20 @@ from frontends.cli.project.managers import WORD, Directory, Manager, managers_in
 from zenmesh.errors import UsageError
 from zenmesh.project.needs import HOST, MAX_NEEDS, are_names
 
-MAX_PARTS = 12  # package managers in one project
+MAX_PARTS = 12  # the maximum number of package managers in one project
 
 _NO_PART = re.compile(r"(docs?|examples?|samples?|tests?|fixtures|bench(es|marks?)?|fuzz|vendor|node_modules|venv)")
-_DOWNLOAD = re.compile(  # the addresses of packages and indexes in lock files, but not those of sponsors
+_DOWNLOAD = re.compile(  # package and index URLs in lock files, but not funding URLs
     r"""(?:\b(?:registry|url|git) ?= ?|"resolved": |^  resolved |^  remote: |tarball: |RegistryServer: |index-url |"""
     r"""\bgit\+)"?https?://([a-z0-9][a-z0-9.:-]*)(?![^/"\s])""",
     re.MULTILINE,
 )
-_FROM_GIT = re.compile(  # a dependency in a repository. The sandbox fetches one of SSH with HTTPS
+_FROM_GIT = re.compile(  # a git dependency; the sandbox fetches SSH URLs over HTTPS
     r"""(?:\bgit\+|\bgit ?= ?["'])https?://(?:[\w.-]+@)?([a-z0-9][a-z0-9.:-]*)/"""
     r"""|(?:ssh://|["'])git@([a-z0-9][a-z0-9.-]*)(?:/|:(?!\d+/))"""
 )
 _OWN_PAGES = re.compile(r'^\[project\.urls][^[]*|"repository": *("[^"]*"|{[^}]*})|^repository *=.*', re.MULTILINE)
-_SERVICES = {  # by the clients that a lock file may name
+_SERVICES = {  # keyed by the client libraries that a lock file may list
     r"psycopg2?(-binary)?|asyncpg|pg|pgx|tokio-postgres|postgresql": """\
 [services.db]
 command = '''
@@ -42,17 +42,17 @@ ready = 'redis-cli ping | grep PONG'""",
 
 
 class Proposal(NamedTuple):
-    """The text of the file, and what a sandbox needs to run it."""
+    """The generated file's text, and what a sandbox needs to run it."""
 
     text: str
-    files: list[str]  # from which it was made
-    tools: list[str]  # empty with an image, which brings its own
+    files: list[str]  # the files it was generated from
+    tools: list[str]  # empty with an image, which provides its own
     hosts: list[str]
-    image: str  # that the dev container names, or is built on
+    image: str  # the image that the dev container uses or is based on
 
 
 class _Part(NamedTuple):
-    directory: str  # "." for the top
+    directory: str  # "." for the project root
     manager: Manager
 
     @property
@@ -64,7 +64,10 @@ class _Part(NamedTuple):
 
 
 def propose(top: Path, on_image: bool = False) -> Proposal:
-    """Return a proposal for the project in `top`, perhaps on its dev container. Raises OSError and UsageError."""
+    """Generate settings for the project in `top`, optionally using its dev container.
+
+    Raises OSError and UsageError.
+    """
     here, parts = Directory(top), list(_parts(top))[:MAX_PARTS]
     container = container_in(here)
     if on_image and not container.image:
@@ -76,13 +79,13 @@ def propose(top: Path, on_image: bool = False) -> Proposal:
         checks, tools = ["make test"], [*tools, "make"]
     hosts = list(dict.fromkeys(host for part in parts for host in _hosts(here, part)))[:MAX_NEEDS]
     env = {name: value for name, value in container.env.items() if on_image or "/" not in value}
-    if "uv" in tools and here.has(".python-version"):  # else uv downloads that version from GitHub
+    if "uv" in tools and here.has(".python-version"):  # otherwise uv downloads that version from GitHub
         env = {"UV_PYTHON": "python3", **env}
     blocks = [
         _setting(
-            "setup", list(dict.fromkeys(setups)), "It installs the dependencies before the agent starts.", "make deps"
+            "setup", list(dict.fromkeys(setups)), "Installs the dependencies before the agent starts.", "make deps"
         ),
-        _setting("check", checks, "It must pass after the agent's answer.", "make test"),
+        _setting("check", checks, "Must pass after the agent finishes.", "make test"),
         _needs(hosts, [] if on_image else tools),
         _variables(env),
         _image(container, tools, on_image),
@@ -98,7 +101,9 @@ def propose(top: Path, on_image: bool = False) -> Proposal:
 
 
 def _parts(top: Path) -> Iterator[_Part]:
-    """Yield the package managers at the top, then those of other languages one level down, as in `frontend`."""
+    """Yield the package managers at the root, then those for other languages one level down, such as in
+    `frontend`.
+    """
     at_top = dict(managers_in(Directory(top)))
     yield from (_Part(".", manager) for manager in at_top.values())
     for path in sorted(top.iterdir()):
@@ -117,7 +122,7 @@ def _hosts(here: Directory, part: _Part) -> Iterator[str]:
     if re.search(r'"(?:version|resolved)": "(?:github:|git\+ssh://git@github\.com)', here.text(part.file)):
         yield from ("github.com", "codeload.github.com")  # npm fetches such a commit as an archive
     for name in (part.manager.file, ".npmrc", ".yarnrc.yml"):
-        if name not in ("setup.py", "pyproject.toml"):  # there `url` is the project's own page
+        if name not in ("setup.py", "pyproject.toml"):  # in these files, `url` is the project's home page
             found = _DOWNLOAD.findall(here.text(f"{part.directory}/{name}"))
             yield from (host for host in dict.fromkeys(found) if are_names([host], HOST))
     for name in (part.manager.file, "pyproject.toml", "package.json", "Cargo.toml"):
@@ -132,31 +137,35 @@ def _needs(hosts: list[str], tools: list[str]) -> str:
 
 def _variables(env: dict[str, str]) -> str:
     lines = [f"env.{name} = {_quoted(value)}" for name, value in env.items()][:MAX_NEEDS]
-    return "\n".join(["# Variables for the commands and the agent. Lenders can read them.", *lines]) if lines else ""
+    return (
+        "\n".join(["# Environment variables for the commands and the agent. Lenders can read them.", *lines])
+        if lines
+        else ""
+    )
 
 
 def _image(container: Container, tools: list[str], is_chosen: bool) -> str:
-    """Return the lines about the dev container. Unless it is chosen, the project runs without it."""
+    """Return the lines about the dev container. The project runs without its image unless `is_chosen` is set."""
     if not container.file:
         return ""
     if is_chosen:
-        lines = ["The image of the dev container." + f" It must have {', '.join(tools)}." * bool(tools)]
+        lines = ["The dev container's image." + f" It must provide {', '.join(tools)}." * bool(tools)]
     else:
-        lines = ["The agent has its lender's tools, and not those of the dev container."]
+        lines = ["The agent uses its lender's tools, not those in the dev container."]
         if container.image:
-            lines.append(f"`zenmesh project init --image` proposes its image, {container.image}.")
-            lines += (f"The set-up then begins with: {command}" for command in container.commands)
+            lines.append(f"Run `zenmesh project init --image` to use its image, {container.image}.")
+            lines += (f"The setup would then start with: {command}" for command in container.commands)
     lines += (f"Missing: {what}" for what in container.missing)
     return "\n".join([*map(_comment, lines), f"image = {_quoted(container.image * is_chosen)}"])
 
 
 def _quoted(text: str) -> str:
-    return json.dumps(text, ensure_ascii=False)  # TOML has the same escapes, but no pairs of surrogates
+    return json.dumps(text, ensure_ascii=False)  # TOML has the same escapes, except for surrogate pairs
 
 
 def _setting(name: str, commands: list[str], meaning: str, example: str) -> str:
     if not commands:
-        return f'# {meaning} None was found.\n# {name} = "{example}"'
+        return f'# {meaning} No command was detected.\n# {name} = "{example}"'
     value = (
         _quoted(commands[0])
         if len(commands) == 1

@@ -1,1 +1,1 @@
-"""Commands under "Get work done" in `--help`."""
+"""Commands for tasks, plans, conversations, agents and shared memory."""

@@ -1,4 +1,4 @@
-"""Commands about agents: list them, and hold or book some for longer work."""
+"""Commands to list agents, and to lease or book them for longer work."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from zenmesh.common.checker import CHECKER
 from zenmesh.common.coded_rows import field_code
 from zenmesh.common.policy import access_text
 
-_ABILITIES = {"steer": "take words in a turn", "questions": "ask", "plan": "plan", "images": "see images"}
+_ABILITIES = {"steer": "be steered mid-turn", "questions": "ask", "plan": "plan", "images": "view images"}
 
 
 def agents(
@@ -27,10 +27,13 @@ def agents(
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
     everyone: Annotated[
-        bool, typer.Option("--all", help="Show every member's agents and who holds them, offline members too.")
+        bool,
+        typer.Option(
+            "--all", help="Show the agents of all members, including offline ones, and who has leased them."
+        ),
     ] = False,
 ) -> None:
-    """Show the agents of this swarm, and those that others lend."""
+    """List your own agents and those that you can borrow."""
     node = node_of(home, credentials)
     result = node.call("agents")
     if everyone:
@@ -41,18 +44,18 @@ def agents(
 
 
 def leases(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
-    """Show what you hold, have booked, or have lent."""
+    """List leases and bookings, both borrowed and lent."""
     hand_over(node_of(home, credentials).call("leases"), as_json, _show_leases)
 
 
 def request(
-    type_: Annotated[str, typer.Argument(metavar="TYPE", help="What kind of agent: see `zenmesh agents`.")],
-    count: Annotated[int, typer.Option("--count", min=1, max=1000, metavar="N", help="How many.")] = 1,
-    duration: Annotated[str, typer.Option("--for", metavar="DURATION", help="For how long.")] = "2h",
+    type_: Annotated[str, typer.Argument(metavar="TYPE", help="The agent type, as listed by `zenmesh agents`.")],
+    count: Annotated[int, typer.Option("--count", min=1, max=1000, metavar="N", help="The number of agents.")] = 1,
+    duration: Annotated[str, typer.Option("--for", metavar="DURATION", help="How long to lease them.")] = "2h",
     budget: Annotated[
-        float | None, typer.Option("--budget", metavar="N", help="The highest price of one agent for an hour.")
+        float | None, typer.Option("--budget", metavar="N", help="The maximum price per agent per hour.")
     ] = None,
-    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Only agents of this swarm.")] = None,
+    to: Annotated[str | None, typer.Option("--to", metavar="SWARM", help="Lease only from this swarm.")] = None,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
@@ -62,14 +65,17 @@ def request(
     ] = None,
     within: Annotated[
         str | None,
-        typer.Option("--within", metavar="DURATION", help="Book a window that starts within this time, after --at."),
+        typer.Option("--within", metavar="DURATION", help="Allow the booking to start up to this long after --at."),
     ] = None,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show the lenders' offers.")] = False,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the lenders' offers without booking.")] = False,
     context: Annotated[
-        str | None, typer.Option("--context", metavar="TEXT", help="What the agents are for. Their lender reads it.")
+        str | None, typer.Option("--context", metavar="TEXT", help="Tell the lender what the agents are for.")
     ] = None,
 ) -> None:
-    """Hold agents now, or book them for later. Your tasks of this type run on them; `release` gives them back."""
+    """Lease agents now, or book them for later.
+
+    Your tasks of this type then run on them. Use `zenmesh release` to return them.
+    """
     duration_s = round(between("--for", duration, "1s", "30d"))
     within_s = 0 if within is None else round(between("--within", within, "0s", "30d"))
     node = node_of(home, credentials)
@@ -92,12 +98,12 @@ def request(
 
 
 def release(
-    lease: Annotated[str, typer.Argument(metavar="LEASE", help="The lease or booking, or the beginning of its id.")],
+    lease: Annotated[str, typer.Argument(metavar="LEASE", help="The lease or booking ID, or a prefix of it.")],
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """Give an agent or a booking back before its time is over. A lender cancels a booking in the same way."""
+    """Release a lease or booking early. A lender can also use this command to cancel a booking."""
     node = node_of(home, credentials)
     if not give_back(node, lease, as_json):
         hand_over(node.call("lease/release", {"lease": lease}), as_json, _show_released)
@@ -119,29 +125,32 @@ def _show_agents(result: Result) -> None:
         ]
         table(["agent", "state", "for", "task", "sandbox"], rows)
         for problem, remedy in {pool["problem"]: pool["remedy"] for pool in pools if pool["problem"]}.items():
-            say(f"there is no sandbox, because {problem}. To fix it: {remedy}")
+            say(f"no sandbox is available, because {problem}. To fix this: {remedy}")
         for row in result["agents"]:
             if row.get("problem"):
                 say(f"{row['agent']}: {row['problem']}")
         for pool in pools:
             for refused in pool.get("refused_hosts", ()):
-                say(f"{pool['type']}: a task was refused {refused['host']}. To allow it: {refused['command']}")
+                say(
+                    f"{pool['type']}: a task was denied access to {refused['host']}. To allow it, run:"
+                    f" {refused['command']}"
+                )
             for request in pool.get("requests", ()):
                 say(f"{pool['type']}: a project needs {request['needs']}. To allow it: {request['remedy']}")
             for note in pool.get("notes", ()):
                 say(f"{pool['type']}: {note}")
         if result.get("draining"):
-            say("this node drains, and takes no new work: `zenmesh drain --undo` ends that")
+            say("this node is draining and is not accepting new tasks: run `zenmesh drain --undo` to resume")
     else:
-        say("this swarm has no agents of its own: `zenmesh lend` adds some")
+        say("this swarm has no agents of its own: run `zenmesh lend` to add some")
     if result["offers"]:
         say("")
         rows = [
             [row["swarm"], row["type"], _free(row), f"{row['cost']:g}", " ".join(row["tags"]), *_reach(row)]
             for row in result["offers"]
         ]
-        table(["lent by", "type", "free", "cost an hour", "tags", "hosts", "tools"], rows)
-        say("a lender can read what you send, and sees your tasks' commands, changed files and hosts")
+        table(["lent by", "type", "free", "cost per hour", "tags", "hosts", "tools"], rows)
+        say("a lender can read what you send, and can see your tasks' commands, changed files and hosts")
     pools = {(row["swarm"], row["type"]): row for row in (*result["agents"], *result["offers"])}
     if projects := result.get("projects", []):
         _show_projects(projects)
@@ -157,7 +166,7 @@ def _show_agents(result: Result) -> None:
     if allowing := [row for row in pools.values() if row.get("images") and row["type"] != CHECKER]:
         say("")
         table(
-            ["type", "of", "allows images of"],
+            ["type", "of", "allowed images"],
             ([one["type"], one["swarm"], " ".join(one["images"])] for one in allowing),
         )
     _show_images({pool["type"]: pool["images"] for pool in result.get("pools", ()) if "images" in pool})
@@ -174,25 +183,25 @@ def _show_projects(projects: list[Result]) -> None:
     table(["project", "type", "takes", "commit", "about"], map(row, projects))
     for project in projects:
         if project["unavailable"]:
-            say(f"{project['name']} takes nothing now: {project['unavailable']}")
+            say(f"{project['name']} is currently unavailable: {project['unavailable']}")
 
 
 def _show_images(pools: Result) -> None:
-    """List the images on this node's disk, and say why a pool offers none."""
+    """List the images stored on this node, and explain why any pool cannot run images."""
     if stored := {name: mib for pool in pools.values() for name, mib in pool["stored"].items()}:
         say("")
         table(
-            ["image on this disk", "MiB"],
+            ["stored image", "MiB"],
             ([name[: name.index("@") + 20], f"{mib:,}"] for name, mib in stored.items()),
         )
-        say(f"they take {sum(stored.values()):,} of {max(pool['limit_mib'] for pool in pools.values()):,} MiB")
+        say(f"using {sum(stored.values()):,} of {max(pool['limit_mib'] for pool in pools.values()):,} MiB")
     for type_, pool in pools.items():
         if pool["problem"]:
-            say(f"{type_} offers no images: {pool['problem']}")
+            say(f"{type_} cannot run images: {pool['problem']}")
 
 
 def _purpose(pool: Result) -> list[str | None]:
-    changes = f"the project of {pool['swarm']}" if pool.get("works_on") else "your files"
+    changes = f"{pool['swarm']}'s project" if pool.get("works_on") else "your files"
     return [pool["type"], pool["swarm"], changes, pool.get("about") or None]
 
 
@@ -212,13 +221,13 @@ def _reach(offer: Result) -> tuple[str, str | None]:
 
 
 def _free(offer: Result) -> str:
-    """Describe how many agents of an offer are free. A total of 0 means that the lender drains."""
-    return f"{offer['free']} of {offer['total']}" if offer["total"] else "none: it drains"
+    """Describe how many of an offer's agents are free. A total of 0 means that the lender is draining."""
+    return f"{offer['free']} of {offer['total']}" if offer["total"] else "none (draining)"
 
 
 def _show_leases(result: Result) -> None:
     if not any(result.get(part) for part in ("leases", "lent", "bookings", "promised")):
-        say("none: `zenmesh request TYPE` holds an agent")
+        say("no leases or bookings. Use `zenmesh request TYPE` to lease an agent")
     if result["leases"]:
         _show_held(result["leases"])
     if result.get("bookings"):
@@ -261,11 +270,11 @@ def _show_held(rows: list[dict[str, Any]]) -> None:
 
 
 def _show_released(row: Result) -> None:
-    say(f"{row['agent']} is back with {row['swarm']}")
+    say(f"returned {row['agent']} to {row['swarm']}")
 
 
 def has_failed(agent: Result) -> bool:
-    """Return True if an agent has a problem, other than that it is starting."""
+    """Return True if an agent has a problem other than still starting up."""
     passing = Code.AGENT_STARTING, Code.AGENT_RESTARTING
     return bool(agent.get("problem")) and field_code(agent, "problem") not in passing
 

@@ -1,4 +1,4 @@
-"""The text of `zenmesh agents --all`: the pools of every member, and who holds or has booked their agents."""
+"""Formats `zenmesh agents --all`: every member's pools, and who has leased or booked their agents."""
 
 from __future__ import annotations
 
@@ -11,34 +11,34 @@ from frontends.text.times import duration_text
 from zenmesh.common.policy import allowed_text
 from zenmesh.common.times import time_text
 
-_LATEST_MS = 1 << 47  # a member may report a time that no calendar has
+_LATEST_MS = 1 << 47  # a member may report a timestamp that is out of range
 _NO_HOLDERS = {
-    "asking": "no answer yet",
-    "unreachable": "no answer",
+    "asking": "no response yet",
+    "unreachable": "no response",
     "refused": "this swarm's policy has `read: false`",
-    "unsupported": "it needs zenmesh 0.5 or newer",
+    "unsupported": "this requires zenmesh 0.5 or newer on the lender",
 }
 
 
 def show_all_agents(result: Result) -> None:
     members = result["federation"]["members"]
-    columns = ["swarm", "load", "free memory", "type", "free", "cost an hour"]
+    columns = ["swarm", "load", "free memory", "type", "free", "cost per hour"]
     table(columns, [row for member in members for row in _pools(member)])
     if held := [row for member in members for row in _held(member)]:
         say("")
-        table(["agent", "of", "state", "held by", "for up to"], held)
+        table(["agent", "of", "state", "leased by", "time left"], held)
     if booked := [row for member in members for row in _booked(member)]:
         say("")
         table(["type", "of", "agents", "booked by", "from", "until"], booked)
     lenders = [member for member in members if member["connected"] and member["pools"]]
     for answer, why in _NO_HOLDERS.items():
         if names := [member["swarm"] for member in lenders if member["answer"] == answer]:
-            say(f"who holds the agents of {', '.join(names)} is not known: {why}")
+            say(f"cannot show who has leased the agents of {', '.join(names)}: {why}")
     show_policy(result)
 
 
 def show_policy(result: Result) -> None:
-    """Say which types the policy allows, if it limits them."""
+    """Print the agent types that the policy allows, if it restricts them."""
     if (allowed := result.get("allowed_types")) is not None:
         say(allowed_text(allowed))
 
@@ -56,8 +56,8 @@ def _free(member: Result, pool: Result) -> str:
     if not pool["allowed"]:
         return f"{pool['total']}, forbidden by policy"
     if not pool["total"]:
-        return "none: it drains" if member["connected"] else "none: it drained"
-    return f"{pool['total']} last offered" if pool["free"] is None else f"{pool['free']} of {pool['total']}"
+        return "none (draining)" if member["connected"] else "none (drained)"
+    return f"{pool['total']} when last seen" if pool["free"] is None else f"{pool['free']} of {pool['total']}"
 
 
 def _held(member: Result) -> Iterator[list[str]]:

@@ -16,11 +16,11 @@ if TYPE_CHECKING:
 
 
 def show_negotiation(result: Result, count: int, duration_s: int) -> None:
-    """Print the offers, and what was booked of `count` agents for `duration_s`."""
+    """Print the offers and the resulting bookings for a request of `count` agents for `duration_s`."""
     from mesh.protocol.work.messages import UNUSED_MS
 
     rows = [[row["swarm"], *_terms(row), None if row["in_time"] else "too late"] for row in result["offers"]]
-    table(["offer of", "agents", "starts", "for", "cost an hour", "note"], rows)
+    table(["offered by", "agents", "starts", "for", "cost per hour", "note"], rows)
     for refusal in result["refusals"]:
         say(f"{refusal['swarm']}: {refusal['reason']}")
     if not (bookings := result["bookings"]):
@@ -30,21 +30,24 @@ def show_negotiation(result: Result, count: int, duration_s: int) -> None:
     if (booked := sum(row["count"] for row in bookings)) < count:
         say(f"only {booked} of {count} agents could be booked for that time")
     if any(_length_s(row) < 0.9 * duration_s for row in bookings):
-        say(f"the policy allows less than {duration_text(duration_s)} at a time")
-    say(f"in that window, your {bookings[0]['type']} tasks get these agents first")
-    say(f"a booking expires if unused in its first {UNUSED_MS // 60_000} minutes; `zenmesh release ID` gives it back")
+        say(f"the policy limits bookings to less than {duration_text(duration_s)}")
+    say(f"during that window, your {bookings[0]['type']} tasks have priority on these agents")
+    say(
+        f"a booking expires if it is not used in its first {UNUSED_MS // 60_000} minutes; run `zenmesh release ID`"
+        " to release it"
+    )
 
 
 def show_bookings(bookings: Sequence[Result]) -> None:
     rows = [[row["booking"][:8], row["type"], row["swarm"], *_terms(row), row["state"]] for row in bookings]
-    table(["booking", "type", "swarm", "agents", "starts", "for", "cost an hour", "state"], rows)
+    table(["booking", "type", "swarm", "agents", "starts", "for", "cost per hour", "state"], rows)
     for row in bookings:
         if row["reason"]:
             say(f"{row['booking'][:8]}: {row['reason']}")
 
 
 def give_back(node: zenmesh.Client, beginning: str, as_json: bool) -> bool:
-    """Release or cancel the booking whose id begins so. Return False if there is none."""
+    """Release or cancel the booking with this ID prefix. Return False if there is none."""
     known = node.leases()
     held, given = (
         [row["booking"] for row in rows if row["booking"].startswith(beginning)]
@@ -53,9 +56,9 @@ def give_back(node: zenmesh.Client, beginning: str, as_json: bool) -> bool:
     if not (beginning and (held or given)):
         return False
     if len(held) + len(given) + sum(row["lease"].startswith(beginning) for row in known["leases"]) > 1:
-        raise UsageError(f"several leases or bookings begin with {beginning}: give more of the id")
+        raise UsageError(f"several leases or bookings match {beginning}: specify more of the ID")
     row = node.release_booking(held[0]) if held else node.cancel_booking(given[0])
-    what = f"at {row['swarm']} is released" if held else f"of {row['swarm']} is cancelled"
+    what = f"with {row['swarm']} was released" if held else f"made by {row['swarm']} was cancelled"
     hand_over(row, as_json, lambda _: say(f"the booking {row['booking'][:8]} {what}"))
     return True
 
@@ -66,6 +69,9 @@ def _terms(window: Result) -> list[str]:
 
 
 def _length_s(window: Result) -> int:
-    """Return the length of a window. A long one is rounded to minutes: it may be a moment shorter than asked."""
+    """Return a window's length.
+
+    Long windows are rounded to minutes, as they may be slightly shorter than requested.
+    """
     seconds = (window["ends_ms"] - window["starts_ms"]) / 1000
     return int(round(seconds) if seconds < 600 else 60 * round(seconds / 60))

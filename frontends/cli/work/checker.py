@@ -1,4 +1,4 @@
-"""Warns if the borrower's own sandbox lacks what a check needs, while there is still time to add it."""
+"""Warns early if the borrower's local sandbox is missing something that a check needs."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def warn_of_checker(home: str | None, tasks: Sequence[tuple[Path, Result]]) -> N
     """Warn if the local sandbox lacks what the checks of `tasks` need. A node on another machine is skipped."""
     if not (tasks and is_home(home)):
         return
-    with suppress(ZenmeshError):  # the tasks are submitted, so this must not fail the command
+    with suppress(ZenmeshError):  # the tasks are already submitted, so this must not fail the command
         pool = next((pool for pool in home_of(home).config().agents if pool.type == CHECKER), None)
         lacks: list[str] = []
         has_image = False
@@ -54,18 +54,24 @@ def warn_of_checker(home: str | None, tasks: Sequence[tuple[Path, Result]]) -> N
             _warn_of_programs()
         if lacks:
             command = f"zenmesh lend {CHECKER} {' '.join(dict.fromkeys(lacks))}"
-            warn(f"your own sandbox runs the check too, and seems to lack this. Add it now: {command}")
+            warn(
+                "the check also runs in your local sandbox, which may be missing a tool or an allowed host. To add"
+                f" it, run: {command}"
+            )
 
 
 def _warn_of_programs() -> None:
     from mesh.agents.sandbox.images.pulling import INSTALL, missing_programs
 
     if missing := missing_programs():
-        warn(f"your own sandbox runs the check on the image too, but {missing}. Add that now ({INSTALL})")
+        warn(
+            f"the check also runs on the image in your local sandbox, but {missing}. Install what is missing now"
+            f" ({INSTALL})"
+        )
 
 
 def lacks_of(pool: Pool | None, setup: str, check: str, services: Sequence[Result] = ()) -> Iterator[str]:
-    """Yield the `lend` options that the checker pool lacks for these commands. `pool` None is the built-in pool."""
+    """Yield the `lend` options that the checker pool needs for these commands. None means the built-in pool."""
     from mesh.agents.sandbox.program import PYTHON
     from mesh.agents.sandbox.sandbox import is_below
     from mesh.agents.sandbox.system import SYSTEM
@@ -75,7 +81,7 @@ def lacks_of(pool: Pool | None, setup: str, check: str, services: Sequence[Resul
     shown = [*SYSTEM, *PYTHON, *map(os.path.expanduser, pool.readable if pool else ())]
     search = [*needs_of(tools).path, *(one for one in os.get_exec_path() if is_below(Path(one), shown))]
     lacking = []
-    has_setup = bool(setup.strip())  # it may install the programs of all that runs after it
+    has_setup = bool(setup.strip())  # the setup may install the programs used by everything after it
     early = [one for one in services if not (has_setup and one.get("after_setup"))]
     scripts = [*(one[key] for one in early for key in ("command", "ready")), setup if has_setup else check]
     for program in dict.fromkeys(words[0] for script in scripts for words in commands_in(script)):
@@ -83,7 +89,7 @@ def lacks_of(pool: Pool | None, setup: str, check: str, services: Sequence[Resul
             continue
         if not shutil.which(program, path=os.pathsep.join(search)):
             lacking.append(program)
-    for tool in (*tools, *lacking) if lacking else ():  # repeat the old tools: --tool replaces them
+    for tool in (*tools, *lacking) if lacking else ():  # repeat the existing tools, since --tool replaces the list
         yield f"--tool {shlex.quote(tool)}"
     if _DOWNLOAD.search(setup) and not (pool and pool.allow_hosts):
         yield "--allow-host HOST"

@@ -21,60 +21,79 @@ from zenmesh.presets import MOVABLE, listed
 TITLE = 40  # characters in the list
 _COPIES = {
     "deleted": "has deleted its copies",
-    "asked": "has not confirmed yet. Your node goes on asking",
-    "unreachable": "cannot be reached. Your node asks it when it is back",
-    "too_old": f"needs {needed_for(Feature.DELETION)} to delete its copies. Your node asks it once it is upgraded",
-    "left": "cannot be asked: the node with the copies is no longer in the federation",
+    "asked": "has not confirmed the deletion yet. Your node will keep retrying",
+    "unreachable": "is unreachable. Your node will request the deletion when it is back online",
+    "too_old": (
+        f"needs {needed_for(Feature.DELETION)} to delete its copies. Your node will request the deletion once it is"
+        " upgraded"
+    ),
+    "left": "cannot be asked to delete its copies: the node that has them is no longer in the federation",
 }
 
 
 def list_(
     repo: Annotated[
-        str | None, typer.Option("--repo", metavar="DIR", help="Only the conversations of this directory.")
+        str | None, typer.Option("--repo", metavar="DIR", help="Show only conversations for this directory.")
     ] = None,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", min=1, help="Only the newest N.")] = 20,
+    limit: Annotated[
+        int, typer.Option("--limit", metavar="N", min=1, help="Show only the N most recent conversations.")
+    ] = 20,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """List your conversations, the one with the newest turn first."""
+    """List your conversations, most recently active first."""
     found = list(islice(node_of(home, credentials).conversations(directory=repo), limit + 1))
     hand_over({"conversations": found[:limit]}, as_json, _show_list)
     if len(found) > limit:
-        warn("there are older conversations: raise --limit")
+        warn("increase --limit to see older conversations")
 
 
 def show(
     conversation: Annotated[
-        str, typer.Argument(metavar="ID", help="The conversation or any of its turns. Default: the last one here.")
+        str,
+        typer.Argument(
+            metavar="ID",
+            help="The ID of the conversation or of any of its turns. Default: the latest one in this directory.",
+        ),
     ] = "last",
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show a conversation with its prompts and answers."""
+    """Show a conversation's prompts and responses."""
     hand_over(node_of(home, credentials).conversation(conversation), as_json, _show_turns)
 
 
 def export(
     conversation: Annotated[
-        str, typer.Argument(metavar="ID", help="The conversation or any of its turns. Default: the last one here.")
+        str,
+        typer.Argument(
+            metavar="ID",
+            help="The ID of the conversation or of any of its turns. Default: the latest one in this directory.",
+        ),
     ] = "last",
     program: Annotated[
         str | None,
-        typer.Option("--for", metavar="AGENT", help=f"{listed(MOVABLE)}. Default: the conversation's own."),
+        typer.Option(
+            "--for",
+            metavar="AGENT",
+            help=f"Export for this agent: {listed(MOVABLE)}. Default: the one used in the conversation.",
+        ),
     ] = None,
     repo: Annotated[
         str | None,
-        typer.Option("--repo", metavar="DIR", help="Where you go on. Default: the directory that was sent."),
+        typer.Option(
+            "--repo", metavar="DIR", help="The directory to continue in. Default: the directory that was sent."
+        ),
     ] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Go on with a conversation in your own coding agent.
+    """Export a conversation to your local coding agent.
 
-    This writes its messages as a new conversation of that program, and prints the command that resumes it.
+    This saves the messages as a new conversation in that agent, and prints the command to resume it.
     """
     exported = node_of(home, credentials).export_conversation(conversation, program=program, directory=repo)
     hand_over(exported, as_json, _show_exported)
@@ -83,19 +102,21 @@ def export(
 def _show_exported(result: Result) -> None:
     for warning in result["warnings"]:
         warn(warning)
-    warn(f"exported {counted(result['messages'], 'message')}. To go on:")
+    warn(f"exported {counted(result['messages'], 'message')}. To resume the conversation, run:")
     say(result["command"])
 
 
 def dismiss(
-    conversation: Annotated[str, typer.Argument(metavar="ID", help="The conversation or any of its turns.")],
+    conversation: Annotated[
+        str, typer.Argument(metavar="ID", help="The ID of the conversation or of any of its turns.")
+    ],
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Take a conversation off the list of what waits for you.
+    """Remove a conversation from the "Waiting for you" list.
 
-    It keeps its changes, and you can still go on with it.
+    Its changes are kept, and you can still resume it.
     """
     node = node_of(home, credentials)
     fields = {"conversation": node.conversation(conversation)["id"]}
@@ -103,20 +124,23 @@ def dismiss(
 
 
 def rm(
-    conversation: Annotated[str, typer.Argument(metavar="ID", help="The conversation or any of its turns.")],
+    conversation: Annotated[
+        str, typer.Argument(metavar="ID", help="The ID of the conversation or of any of its turns.")
+    ],
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Delete a conversation with its files, here and at its lenders.
+    """Delete a conversation locally and on its lenders.
 
-    Changes that you have not applied are lost. A change that waits for a review is withdrawn.
+    Its files are deleted too, so changes that you have not applied are lost. A change that is awaiting review is
+    withdrawn.
     """
     hand_over(node_of(home, credentials).remove_conversation(conversation), as_json, show_removed)
 
 
 def show_removed(result: Result) -> None:
-    """Say what was removed, and which lenders have confirmed that."""
+    """Print what was removed, and which lenders have confirmed the deletion."""
     say(f"removed {counted(result['removed'], 'task')}, {result['bytes']:,} bytes")
     for lender in result.get("lenders", ()):
         say(f"{lender['swarm']} {_COPIES[lender['copies']]}")
@@ -126,7 +150,7 @@ def show_removed(result: Result) -> None:
 
 def _show_list(result: Result) -> None:
     if not result["conversations"]:
-        say("no conversations: `zenmesh chat` begins one")
+        say("no conversations. Run `zenmesh chat` to start one")
         return
     rows = [
         [

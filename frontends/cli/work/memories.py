@@ -1,7 +1,7 @@
-"""`memory …`: the data that swarms share, as JSON under keys.
+"""`zenmesh memory`: read and write the JSON key-value data that swarms share.
 
-A swarm writes its own namespace and reads everyone's; with `--shared` all of them write the same value. Sets and
-counts are always shared. What `get` prints is JSON either way; `--json` only changes how failures are told.
+A swarm writes to its own namespace and can read all of them. With `--shared`, all swarms write to the same value.
+Sets and counters are always shared. `get` always prints JSON, so `--json` changes only how it reports failures.
 """
 
 from __future__ import annotations
@@ -21,25 +21,27 @@ from zenmesh.client.session import given
 
 Key = Annotated[str, typer.Argument(metavar="KEY", help="The key.")]
 SwarmOption = Annotated[
-    str | None, typer.Option("--swarm", metavar="SWARM", help="Only this swarm (its name or its id).")
+    str | None, typer.Option("--swarm", metavar="SWARM", help="Read only this swarm's memory, by name or ID.")
 ]
-ReplicatedOption = Annotated[bool, typer.Option("--replicated", help="Return once enough other members hold it too.")]
+ReplicatedOption = Annotated[
+    bool, typer.Option("--replicated", help="Wait until the write is replicated to enough other members.")
+]
 Element = Annotated[str, typer.Argument(metavar="ELEMENT", help="The element, as JSON or plain text.")]
 
-_QUOTE = "quote a text twice, once for the shell and once for JSON: '\"hello\"'"
-PIPED = "`jq -Rs .` makes JSON of a text"
+_QUOTE = "quote a string twice, once for the shell and once for JSON: '\"hello\"'"
+PIPED = "`jq -Rs .` converts text to JSON"
 
 
 def put(
     key: Key,
-    value: Annotated[str, typer.Argument(metavar="JSON", help="The value, as JSON text; - reads it from stdin.")],
+    value: Annotated[str, typer.Argument(metavar="JSON", help="The value, as JSON. Use - to read standard input.")],
     shared: Annotated[bool, typer.Option("--shared", help="Write the shared value. The last write wins.")] = False,
     replicated: ReplicatedOption = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """Write a value into this swarm's memory. Returns once it is durable here."""
+    """Write a value to this swarm's memory. Waits until the write is durable on this node."""
     text = typed_text(value)
     found = parsed(text) if value != "-" else parsed(text, "standard input", PIPED)
     operation = "shared/put" if shared else "memory/put"
@@ -55,7 +57,7 @@ def add(
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """Put an element into a set that all swarms share."""
+    """Add an element to a shared set."""
     fields = {"key": key, "element": _element(element), "replicated": replicated}
     hand_over(node_of(home, credentials).call("shared/add", fields), as_json, _show_written)
 
@@ -68,23 +70,26 @@ def discard(
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """Take an element out of a set that all swarms share."""
+    """Remove an element from a shared set."""
     fields = {"key": key, "element": _element(element), "replicated": replicated}
     hand_over(node_of(home, credentials).call("shared/discard", fields), as_json, _show_written)
 
 
 def incr(
     key: Key,
-    by: Annotated[int, typer.Argument(metavar="N", help="How much to add. A negative number subtracts.")] = 1,
+    by: Annotated[int, typer.Argument(metavar="N", help="The amount to add. A negative number subtracts.")] = 1,
     once: Annotated[
-        str | None, typer.Option("--once", metavar="ID", help="A repeated command with the same ID counts only once.")
+        str | None,
+        typer.Option(
+            "--once", metavar="ID", help="Make the increment idempotent: repeating it with the same ID has no effect."
+        ),
     ] = None,
     replicated: ReplicatedOption = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """Add to a count that all swarms share, and print it."""
+    """Increment a shared counter and print its value."""
     fields: dict[str, object] = {"key": key, "by": by, "replicated": replicated}
     if once is not None:
         fields["id"] = once
@@ -94,12 +99,12 @@ def incr(
 def get(
     key: Key,
     swarm: SwarmOption = None,
-    shared: Annotated[bool, typer.Option("--shared", help="The value, set or count that all swarms share.")] = False,
+    shared: Annotated[bool, typer.Option("--shared", help="Read the shared value, set or counter.")] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """Print the values of a key, as {swarm: value}. With --swarm or --shared the value alone."""
+    """Print the values of a key, as {swarm: value}. With --swarm or --shared, print only the value."""
     _either(shared, swarm)
     if shared:
         print_json(node_of(home, credentials).call("shared/get", {"key": key})["value"])
@@ -110,14 +115,18 @@ def get(
 
 
 def ls(
-    prefix: Annotated[str, typer.Argument(metavar="PREFIX", help="Only keys with this prefix.")] = "",
+    prefix: Annotated[str, typer.Argument(metavar="PREFIX", help="List only keys with this prefix.")] = "",
     swarm: SwarmOption = None,
-    shared: Annotated[bool, typer.Option("--shared", help="The keys that all swarms share, by kind.")] = False,
+    shared: Annotated[bool, typer.Option("--shared", help="List the shared keys, by kind.")] = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
-    limit: Annotated[int | None, typer.Option("--limit", metavar="N", min=1, help="Only the first N keys.")] = None,
-    after: Annotated[str | None, typer.Option("--after", metavar="KEY", help="Only keys after this one.")] = None,
+    limit: Annotated[
+        int | None, typer.Option("--limit", metavar="N", min=1, help="List only the first N keys.")
+    ] = None,
+    after: Annotated[
+        str | None, typer.Option("--after", metavar="KEY", help="List only keys after this one.")
+    ] = None,
 ) -> None:
     """List the keys of every swarm."""
     _either(shared, swarm)
@@ -128,18 +137,18 @@ def ls(
     else:
         hand_over({**result, "keys": _by_name(result["keys"])}, as_json, _show_keys)
     if "next" in result and not as_json:
-        warn(f"there are more keys: add --after {shlex.quote(result['next'])}")
+        warn(f"to see more keys, add --after {shlex.quote(result['next'])}")
 
 
 def rm(
     key: Key,
-    shared: Annotated[bool, typer.Option("--shared", help="Remove the shared value, set or count.")] = False,
+    shared: Annotated[bool, typer.Option("--shared", help="Remove the shared value, set or counter.")] = False,
     replicated: ReplicatedOption = False,
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
 ) -> None:
-    """Remove a key of this swarm's own memory."""
+    """Remove a key from this swarm's memory."""
     operation = "shared/remove" if shared else "memory/remove"
     hand_over(
         node_of(home, credentials).call(operation, {"key": key, "replicated": replicated}), as_json, _show_removed
@@ -148,7 +157,7 @@ def rm(
 
 def _either(shared: bool, swarm: str | None) -> None:
     if shared and swarm is not None:
-        raise UsageError("--shared and --swarm exclude each other: what is shared belongs to no swarm")
+        raise UsageError("--shared cannot be used with --swarm, because shared keys do not belong to any swarm")
 
 
 def _element(text: str) -> object:
@@ -158,7 +167,7 @@ def _element(text: str) -> object:
     except UsageError:
         if text.startswith("--"):
             raise UsageError(
-                f"no such option: {text}; give a text that begins with a dash as JSON: '\"{text}\"'"
+                f"no such option: {text}; to pass a string that starts with a dash, write it as JSON: '\"{text}\"'"
             ) from None
         return text
 
@@ -170,12 +179,12 @@ def _by_name(rows: dict[str, Any]) -> dict[str, Any]:
 def parsed(text: str, what: str = "the value", hint: str = _QUOTE) -> object:
     try:
         value: object = json.loads(text, parse_constant=_refuse)
-        json.dumps(value, ensure_ascii=False, allow_nan=False).encode()  # 1e999 is read as infinity
+        json.dumps(value, ensure_ascii=False, allow_nan=False).encode()  # 1e999 is parsed as infinity
     except UnicodeEncodeError as error:
         half = escape(error.object[error.start])
-        raise UsageError(f"{what} holds an unpaired surrogate ({half}): the text was probably cut") from None
+        raise UsageError(f"{what} contains an unpaired surrogate ({half}): the text was probably truncated") from None
     except (ValueError, RecursionError) as error:
-        raise UsageError(f"{what} is not JSON ({error}); {hint}") from None
+        raise UsageError(f"{what} is not valid JSON ({error}); {hint}") from None
     return value
 
 
@@ -184,7 +193,7 @@ def _refuse(constant: str) -> NoReturn:
 
 
 def _show_written(result: Result) -> None:
-    held = "held by enough other members" if result["replicated"] else "durable here"
+    held = "replicated to enough other members" if result["replicated"] else "saved locally"
     print(clean(f"{result['key']}: {held} (record {result['seq']} of {result['swarm']}, term {result['term']})"))
 
 

@@ -1,4 +1,4 @@
-"""The `plan` commands: run a file of steps, follow it, cancel it, and have one drafted."""
+"""The `plan` commands: run, follow, cancel and draft plans."""
 
 from __future__ import annotations
 
@@ -41,35 +41,45 @@ from zenmesh.plans.steps import works_on
 if TYPE_CHECKING:
     from zenmesh.results import Agents
 
-MAX_TOLD = 10  # causes for which steps run again
-SAME_INPUTS = "text, agent, files, rules, set-up, check and earlier steps"
+MAX_TOLD = 10  # the maximum number of rerun reasons to print
+SAME_INPUTS = "text, agent, files, rules, setup, check and earlier steps"
 
-PlanArgument = Annotated[str, typer.Argument(metavar="NAME", help="The plan: see `zenmesh plan list`.")]
+PlanArgument = Annotated[
+    str, typer.Argument(metavar="NAME", help="The plan's name, as listed by `zenmesh plan list`.")
+]
 
 
 def run(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="A TOML file of steps.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="The plan, as a TOML file.")],
     wait: Annotated[
-        bool, typer.Option("--wait", help="Wait, then make the branches. Exit 0 if all steps are done, else 6.")
+        bool,
+        typer.Option(
+            "--wait",
+            help="Wait for the plan, then create its branches. Exit with 0 if all steps succeed, or 6 if not.",
+        ),
     ] = False,
     dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only check it, and show the order and the most that it can cost.")
+        bool,
+        typer.Option("--dry-run", help="Validate the plan and show its order and maximum cost, without running it."),
     ] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     keep_base: Annotated[
-        bool, typer.Option("--keep-base", help="Go on with the files of the last run, though you have changed yours.")
+        bool, typer.Option("--keep-base", help="Reuse the files from the last run, even if yours have changed since.")
     ] = False,
     pr: Annotated[
-        bool, typer.Option("--pr", help="Wait, then push the branches, and open or update their pull requests.")
+        bool,
+        typer.Option(
+            "--pr", help="Wait for the plan, then push its branches and open or update their pull requests."
+        ),
     ] = False,
     pr_base: pulls.BaseOption = None,
     pr_allow: pulls.AllowOption = None,
     pr_draft: pulls.DraftOption = False,
     no_settings: NoSettingsOption = False,
 ) -> int:
-    """Run the steps of a plan. A second run does only what is missing or has changed."""
+    """Run the steps of a plan. Running it again executes only the steps that are unfinished or have changed."""
     publisher = pulls.Publisher.of(pr, None, pr_base, pr_allow, pr_draft)
     with _each_fault_on_a_line(as_json), Bar() as bar:
         read = PlanFile(file)
@@ -103,42 +113,49 @@ def status(
 
 
 def list_(home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False) -> None:
-    """List your plans, the newest first."""
+    """List your plans, newest first."""
     hand_over({"plans": node_of(home, credentials).plans()}, as_json, _show_list)
 
 
 def cancel(
     name: PlanArgument, home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False
 ) -> None:
-    """Cancel the steps of a plan that have not ended."""
+    """Cancel a plan's unfinished steps."""
     hand_over(node_of(home, credentials).plan(_name_of(name)).cancel(), as_json, _show_with_advice)
 
 
 def draft(
-    goal: Annotated[str, typer.Argument(metavar="GOAL", help="What the plan must reach; - reads standard input.")],
-    out: Annotated[Path, typer.Option("--out", metavar="FILE", help="The new file.")] = Path("plan.toml"),
+    goal: Annotated[
+        str, typer.Argument(metavar="GOAL", help="What the plan should achieve. Use - to read standard input.")
+    ],
+    out: Annotated[Path, typer.Option("--out", metavar="FILE", help="Write the plan to this new file.")] = Path(
+        "plan.toml"
+    ),
     type_: Annotated[
-        str | None, typer.Option("--type", metavar="TYPE", help="The agent that writes it. Default: a coding agent.")
+        str | None,
+        typer.Option(
+            "--type", metavar="TYPE", help="Use this agent type to write the plan. Default: a coding agent."
+        ),
     ] = None,
     to: ToOption = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Have a borrowed agent write a plan for the agents on offer. You read it, and run it."""
+    """Have an agent draft a plan for the available agents. You then review the plan and run it."""
     from zenmesh.plans.draft import draft as written
 
     if out.exists() or not out.parent.is_dir():
-        raise UsageError(f"{out} exists, or its directory does not: name another file with --out")
+        raise UsageError(f"{out} already exists, or its directory is missing: specify another file with --out")
     node = node_of(home, credentials, restricted=True)
     type_ = type_ or coding_offers(node, to=to or several(restrictions().get("to")))[0].type
     with _each_fault_on_a_line(as_json), Bar() as bar:
-        bar.show("an agent writes the plan", 0, None)
+        bar.show("an agent is writing the plan", 0, None)
         text = written(node, typed_text(goal), type_, out, tuple(to or ()))
     with out.open("x", encoding="utf-8") as file:
         file.write(text)
     hand_over({"file": str(out), "text": text}, as_json, lambda _: print(text, end=""))
-    warn(f"an agent wrote {out}. Read it, then: zenmesh plan run {out} --dry-run")
+    warn(f"an agent wrote {out}. Review it, then run: zenmesh plan run {out} --dry-run")
 
 
 @contextmanager
@@ -156,11 +173,11 @@ def _each_fault_on_a_line(as_json: bool) -> Iterator[None]:
 def _keeps_base(bar: Bar, change: str) -> bool:
     bar.hide()
     say(f"You have changed {change} since the last run.")
-    return not agrees("Run the steps that are done again, on your new files? No keeps their work.")
+    return not agrees("Rerun the completed steps on your new files? Answer no to keep their results.")
 
 
 def _checked_here(file: PlanFile, plan: Result) -> list[tuple[Path, Result]]:
-    """Return the repository and the fields of each step whose check is still to run in this node's sandbox."""
+    """Return the repository and fields of each step whose check has yet to run in this node's sandbox."""
     open_ = [step for step in plan["steps"] if step["state"] != "DONE"]
     names = {step["name"] for step in open_}
     merged = {need for step in open_ if step["merge"] for need in step["needs"]}
@@ -172,21 +189,21 @@ def _checked_here(file: PlanFile, plan: Result) -> list[tuple[Path, Result]]:
 
 
 def _tell_reuse(plan: Result) -> None:
-    """Name the steps that are kept from the last run, and say why each other one runs again."""
+    """List the steps that are reused from the last run, and explain why each of the others is rerun."""
     new, causes = set(plan["new"]), dict[str, list[str]]()
     if kept := [step["name"] for step in plan["steps"] if step["name"] not in new]:
         count = f"{len(kept):,} of {len(plan['steps']):,}"
-        warn(f"steps that are kept from the last run: {count} ({some(kept)}). They have the same {SAME_INPUTS}")
+        warn(f"reusing steps from the last run: {count} ({some(kept)}). They have the same {SAME_INPUTS}")
     for name, why in plan.get("again", {}).items():
         causes.setdefault(why, []).append(name)
     for why, names in islice(causes.items(), MAX_TOLD):
-        warn(f"run again: {some(names)} ({why})")
+        warn(f"rerunning: {some(names)} ({why})")
     if len(causes) > MAX_TOLD:
-        warn(f"run again: {sum(map(len, islice(causes.values(), MAX_TOLD, None))):,} more steps")
+        warn(f"rerunning: {sum(map(len, islice(causes.values(), MAX_TOLD, None))):,} more steps")
 
 
 def _tell_warnings(plan: Result) -> None:
-    """Print the warnings of the steps, each once, and then those of the whole plan."""
+    """Print each distinct step warning once, followed by the warnings for the whole plan."""
     sys.stdout.flush()
     steps: dict[str, list[str]] = {}
     for step in plan["steps"]:
@@ -197,7 +214,7 @@ def _tell_warnings(plan: Result) -> None:
 
 
 def _name_of(given: str) -> str:
-    """Return the name of a plan. `given` is that name, or the path of the plan's file."""
+    """Return a plan's name, given either the name or the path of the plan's file."""
     return PlanFile(Path(given)).name if given.endswith(".toml") and Path(given).is_file() else given
 
 
@@ -219,14 +236,17 @@ def _follow(plan: Plan, file: PlanFile, as_json: bool, publisher: pulls.Publishe
             show(plan.info)
             plan.wait(on_change=show)
     except (KeyboardInterrupt, NotRunning):
-        warn(f"the plan goes on: `zenmesh plan show {plan.name}`, or `zenmesh plan cancel {plan.name}`")
+        warn(
+            f"the plan is still running: check it with `zenmesh plan show {plan.name}`, or stop it with `zenmesh"
+            f" plan cancel {plan.name}`"
+        )
         raise
     by_place = publisher.branches(plan) if publisher else plan.branches(file.branch)
     branches = [{"directory": place, **branch_row(made)} for place, made in by_place.items()]
     if publisher and plan.info["state"] == "DONE":
         saved = publisher.plan(plan, file, by_place)
         branches = [{**made, "pull_request": saved.get(made["directory"])} for made in branches]
-        plan.refresh()  # the drafts have added to its cost
+        plan.refresh()  # drafting the pull requests has added to its cost
     elif publisher:
         warn("nothing is pushed until all steps are done")
     if as_json:
@@ -247,7 +267,7 @@ def _is_open(step: Result) -> bool:
 
 
 def _news(step: Result) -> str:
-    where = f" at {step['swarm']}" if step["swarm"] else ""
+    where = f" on {step['swarm']}" if step["swarm"] else ""
     why = f": {step['reason']}" if step["reason"] and (step["state"] != "RUNNING" or step.get("review")) else ""
     return f"{step['state'].lower()}{where}{why}"
 
@@ -277,21 +297,21 @@ def _show_with_advice(plan: Result, file: str = "FILE") -> None:
 
 
 def _advise(plan: Result, file: str) -> None:
-    """Say what to do next. The command that makes the branches also repeats the steps that have failed."""
+    """Print the next steps. The command that creates the branches also reruns any failed steps."""
     sys.stdout.flush()
     has_files, counts = any(step["origin"] for step in plan["steps"]), plan["counts"]
     command = f"`zenmesh plan run {shlex.quote(file)} --wait{' --keep-base' * has_files}`"
     if counts.get("FAILED") or counts.get("CANCELLED"):
-        warn(f"`zenmesh task show TASK` says more. {command} runs the failed and cancelled steps again")
+        warn(f"see `zenmesh task show TASK` for details. Run {command} to retry the failed and cancelled steps")
     elif plan["state"] != "DONE":
-        warn(f"{command} follows the plan, and makes its branches")
+        warn(f"run {command} to follow the plan and create its branches")
     elif has_files:
-        warn(f"{command} makes the branches, if you do not have them yet")
+        warn(f"run {command} to create the branches if you do not have them yet")
 
 
 def _show_list(result: Result) -> None:
     if not result["plans"]:
-        say("no plans: `zenmesh plan run FILE` runs one")
+        say("no plans. Use `zenmesh plan run FILE` to run one")
         return
     rows = [
         [plan["name"], plan["state"].lower(), ago(plan["started_ms"]), _counts(plan), _cost(plan)]
@@ -301,7 +321,7 @@ def _show_list(result: Result) -> None:
 
 
 def _most_usd(file: PlanFile, plan: Result) -> float | None:
-    """Return the most dollars that this run can spend, or None if only the lenders' quotas limit it."""
+    """Return the maximum cost of this run in dollars, or None if only the lenders' quotas limit it."""
     limits = {step.name: step.fields.get("max_usd") for step in file.steps}
     dearest = None if None in limits.values() else max(filter(None, limits.values()))  # assumed for merge steps
     open_ = [limits.get(step["name"], dearest) for step in plan["steps"] if step["state"] != "DONE"]
@@ -316,10 +336,10 @@ def _show_order(file: PlanFile, agents: Agents, plan: Result) -> None:
     rows: list[tuple[int, str, str, str | None, str]] = []
     for step in plan["steps"]:
         stages[step["name"]] = stage = 1 + max((stages[need] for need in step["needs"]), default=0)
-        own = written.get(step["name"])  # a merge is not in the file
+        own = written.get(step["name"])  # merge steps are not in the file
         types = several(own.fields.get("type") if own else None) or [step["type"]]
         if step["name"] not in plan["new"]:
-            what = step["reason"] if step.get("review") == "waiting" else f"{step['state'].lower()} already"
+            what = step["reason"] if step.get("review") == "waiting" else f"already {step['state'].lower()}"
         elif own is None:
             what = "runs if there is a conflict or its check fails"
         elif works_on(own, types, agents):
@@ -332,8 +352,8 @@ def _show_order(file: PlanFile, agents: Agents, plan: Result) -> None:
     table(["order", "step", "type", "needs", "what happens"], sorted(rows, key=itemgetter(0)))
     most = plan["most_usd"]
     say(
-        "only the lenders' quotas limit its cost: set max_usd"
+        "the plan's cost is limited only by the lenders' quotas: set max_usd to cap it"
         if most is None
-        else f"it can cost {usd_text(most)} at most"
+        else f"the plan can cost at most {usd_text(most)}"
     )
     _tell_warnings(plan)

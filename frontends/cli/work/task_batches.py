@@ -1,7 +1,7 @@
-"""`task map`: one task for each line of a file.
+"""`task map`: run one task for each line of a file.
 
-A batch has a random key, which stays in the user's state directory until the batch has ended. So the same command
-resumes an interrupted batch, but runs a finished batch again from the start.
+A batch has a random key, which is stored in the user's state directory until the batch finishes. Repeating the
+command therefore resumes an interrupted batch, but reruns a finished batch from the start.
 """
 
 from __future__ import annotations
@@ -31,11 +31,16 @@ from zenmesh import TaskFailed, TaskOptions, UsageError
 
 @shared.with_task_options
 def map_(
-    type_: Annotated[str, typer.Option("--type", metavar="TYPE", help="What kind of agent: see `zenmesh agents`.")],
-    file: Annotated[str, typer.Argument(metavar="FILE", help="One input on each line; - is standard input.")] = "-",
-    text: Annotated[bool, typer.Option("--text", help="Each line is a text, not JSON.")] = False,
+    type_: Annotated[
+        str, typer.Option("--type", metavar="TYPE", help="The agent type, as listed by `zenmesh agents`.")
+    ],
+    file: Annotated[
+        str, typer.Argument(metavar="FILE", help="A file with one input per line. Use - to read standard input.")
+    ] = "-",
+    text: Annotated[bool, typer.Option("--text", help="Treat each line as text instead of JSON.")] = False,
     key: Annotated[
-        str | None, typer.Option("--key", metavar="K", help="Name the batch. A rerun skips its finished lines.")
+        str | None,
+        typer.Option("--key", metavar="K", help="Name the batch, so that a rerun skips the finished lines."),
     ] = None,
     *,
     options: TaskOptions,
@@ -44,9 +49,9 @@ def map_(
     as_json: JsonOption = False,
     no_settings: NoSettingsOption = False,
 ) -> int:
-    """Run one task for each line of a file. The results are JSON lines, in order.
+    """Run one task for each line of a file. The results are printed in order as JSON lines.
 
-    A failed task prints null, and the exit code is 6. After Ctrl-C, the same command goes on where it was.
+    A failed task prints null and sets the exit code to 6. After Ctrl-C, run the same command to resume.
     """
     node, inputs = node_of(home, credentials, restricted=not no_settings), _read_inputs(file, text)
     places = [os.path.abspath(place) for place in (options["repo"], options["dir"]) if place]
@@ -56,7 +61,7 @@ def map_(
         tasks = node.map_tasks(type_, inputs.values(), as_json=not text, key=key, **options)
         for done, (line, task) in enumerate(zip(inputs, tasks, strict=True), 1):
             if resumed and done == 1:
-                warn(f"resuming batch {key}: finished tasks are not done again")
+                warn(f"resuming batch {key}: skipping finished tasks")
             try:
                 result = task.result()
             except TaskFailed as error:
@@ -71,29 +76,29 @@ def map_(
     if as_json:
         print_json({"key": key, "tasks": rows})
     if failed:
-        warn(f"{failed:,} of {len(inputs):,} tasks failed: run it with --key {key} to try only these again")
+        warn(f"{failed:,} of {len(inputs):,} tasks failed: rerun with --key {key} to retry only those")
     return int(FailureKind.REJECTED) if failed else 0
 
 
 def _read_inputs(file: str, text: bool) -> dict[int, object]:
-    """Return the inputs by line number. A bad line is reported before any task is submitted."""
+    """Return the inputs by line number. An invalid line is reported before any task is submitted."""
     name = "standard input" if file == "-" else file
     if file == "-" and sys.stdin.isatty():
-        warn("type one input on each line, then Ctrl-D")
+        warn("type one input per line, then press Ctrl-D")
     try:
         content = saved_text(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes())
     except UnicodeError as error:
-        raise UsageError(f"{name} is not a text in UTF-8 ({error})") from None
+        raise UsageError(f"{name} is not valid UTF-8 text ({error})") from None
     lines = enumerate(content.removesuffix("\n").split("\n") if content else (), 1)
     if text:
         return dict(lines)
-    hint = "add --text if the lines are texts"
+    hint = "add --text if the lines are plain text"
     return {number: parsed(line, f"line {number} of {name}", hint) for number, line in lines if line.strip()}
 
 
 @contextmanager
 def _batch_key(given: str | None, work: object) -> Iterator[tuple[str, bool]]:
-    """Yield the key of the batch and whether it was interrupted before. Forget the key once the batch has ended."""
+    """Yield the batch's key and whether it is being resumed. Delete the stored key once the batch finishes."""
     state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
     record = Path(state, "zenmesh", "batches", sha256(json.dumps([given, work]).encode()).hexdigest())
     key, resumed, how = given or os.urandom(6).hex(), False, "the same command"
@@ -107,8 +112,8 @@ def _batch_key(given: str | None, work: object) -> Iterator[tuple[str, bool]]:
     try:
         yield key, resumed
     except KeyboardInterrupt:
-        warn(f"the submitted tasks go on: {how} resumes the batch")
-        warn(f"to stop them: zenmesh task cancel --batch {shlex.quote(key)}")
+        warn(f"the submitted tasks are still running: run {how} to resume the batch")
+        warn(f"to stop them, run: zenmesh task cancel --batch {shlex.quote(key)}")
         raise
     with suppress(OSError):
         record.unlink()

@@ -1,4 +1,4 @@
-"""`--branch`: the work of an agent as a git branch."""
+"""`--branch`: save an agent's work as a git branch."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ if TYPE_CHECKING:
 
 
 def check_branch(name: str, repo: StrPath | None, turn: Task | None) -> None:
-    """Raise before a task starts if its branch could not be made. `turn` is a task of the conversation, if any."""
+    """Fail before a task starts if its branch cannot be created. `turn` is a task in the conversation, if any."""
     from zenmesh import files
     from zenmesh.files.borrower import origins
 
     if repo is None and not (turn and turn.info.get("repo")):
-        raise UsageError("--branch needs a repository: add --repo DIR")
+        raise UsageError("--branch requires a repository: add --repo DIR")
     sent = turn and turn.info.get("sent_files")
     origin = origins.recall(bytes.fromhex(sent)) if sent else None
     if (directory := repo or (origin and origin.directory)) and Path(directory).expanduser().is_dir():
@@ -35,7 +35,7 @@ def check_branch(name: str, repo: StrPath | None, turn: Task | None) -> None:
 def make_branch(
     task: Task, name: str, directory: str | None, source: str | None = None, include: Sequence[str] = ()
 ) -> Result:
-    """Make the branch, and return it as a JSON row. Errors name the task, whose id the user may not know yet."""
+    """Create the branch and return it as a JSON row. Errors include the task ID, which the user may not know yet."""
     from zenmesh.files import DirectoryError
 
     try:
@@ -50,12 +50,12 @@ def branch_row(branch: Branch) -> Result:
 
 
 def show_branch(result: Result) -> None:
-    """Print the commits of the branch, the oldest first."""
+    """Print the branch's commits, oldest first."""
     from zenmesh.files.git.inert import BREAK
 
     name, commits = result["branch"]["name"], result["branch"]["commits"]
     if not commits:
-        say("no changes, so no branch was made")
+        say("no changes, so no branch was created")
         return
     say(f"branch {name} has {counted(len(commits), 'commit')}:")
     for commit in commits:

@@ -1,4 +1,4 @@
-"""`task diff` and `task apply`: what an agent changed in the files that it got."""
+"""`task diff` and `task apply`: show and apply an agent's changes to the files that it received."""
 
 from __future__ import annotations
 
@@ -29,33 +29,40 @@ if TYPE_CHECKING:
 
 _BOLD = "1"
 _COLOURS = {"+": "32", "-": "31", "@": "36"}
-_LONG_DIFF = 500  # lines; the start of a longer diff may have left the terminal's history
+_LONG_DIFF = 500  # lines; the start of a longer diff may have scrolled out of the terminal's history
 
 RepoOption = Annotated[
-    str | None, typer.Option("--repo", metavar="DIR", help="Your files are here. Default: where they came from.")
+    str | None,
+    typer.Option(
+        "--repo", metavar="DIR", help="The directory that contains your files. Default: the one they were sent from."
+    ),
 ]
 IncludeOption = Annotated[
     list[str] | None,
-    typer.Option("--include", metavar="PATTERN", help="Take these new files although git ignores them. Repeatable."),
+    typer.Option(
+        "--include",
+        metavar="PATTERN",
+        help="Include new files that match this pattern, even if git ignores them. Repeatable.",
+    ),
 ]
 
 
 def diff(
     task: TaskArgument,
-    names: Annotated[bool, typer.Option("--names", help="Only list the changed files.")] = False,
+    names: Annotated[bool, typer.Option("--names", help="List only the names of the changed files.")] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     repo: RepoOption = None,
     include: IncludeOption = None,
 ) -> None:
-    """Print what `task apply` would take, as a patch for `git apply`."""
+    """Print a task's changes as a patch for `git apply`. These are the changes that `task apply` would merge."""
     warnings: list[str] = []
     try:
         found = Client(node_of(home, credentials), on_warning=warnings.append).task(task)
         _show_diff(found, repo, include or (), names=names, as_json=as_json)
         sys.stdout.flush()
-    finally:  # after the diff, which would push them out of the window
+    finally:  # print warnings after the diff, which would otherwise scroll them out of view
         for warning in warnings:
             warn(warning)
 
@@ -74,7 +81,7 @@ def _show_diff(found: Task, repo: str | None, patterns: Sequence[str], *, names:
 
 def apply(
     task: Annotated[
-        str | None, typer.Argument(metavar="ID", help="The task, or the beginning of its id. --undo needs none.")
+        str | None, typer.Argument(metavar="ID", help="The task ID, or a prefix of it. Optional with --undo.")
     ] = None,
     repo: RepoOption = None,
     home: NodeOption = None,
@@ -82,35 +89,38 @@ def apply(
     as_json: JsonOption = False,
     branch: BranchOption = None,
     source: Annotated[
-        str | None, typer.Option("--from", metavar="NAME", help="With --branch: take this other branch of the agent.")
+        str | None,
+        typer.Option("--from", metavar="NAME", help="With --branch, use this other branch created by the agent."),
     ] = None,
     include: IncludeOption = None,
     conflicts: Annotated[
-        bool, typer.Option("--conflicts", help="Write git's markers where lines conflict, and exit 1.")
+        bool, typer.Option("--conflicts", help="Write git conflict markers where lines conflict, and exit with 1.")
     ] = False,
-    undo: Annotated[bool, typer.Option("--undo", help="Take back the last apply. Your later edits stay.")] = False,
+    undo: Annotated[bool, typer.Option("--undo", help="Undo the last apply, keeping your later edits.")] = False,
     pr: pulls.PrOption = False,
     pr_base: pulls.BaseOption = None,
     pr_allow: pulls.AllowOption = None,
     pr_draft: pulls.DraftOption = False,
 ) -> int:
-    """Merge the agent's changes into your files. A conflict changes nothing."""
+    """Merge the agent's changes into your files. If there is a conflict, nothing is changed."""
     publisher = pulls.Publisher.of(pr, branch, pr_base, pr_allow, pr_draft)
     if source is not None and branch is None and not pr:
-        raise UsageError("--from needs --branch NAME")
+        raise UsageError("--from requires --branch NAME")
     if branch is not None and (undo or conflicts):
-        raise UsageError("--undo and --conflicts are for your working tree, which --branch leaves alone")
+        raise UsageError(
+            "--undo and --conflicts cannot be used with --branch, which does not modify your working tree"
+        )
     if pr and (undo or conflicts):
-        raise UsageError("--undo and --conflicts are for your working tree, which --pr leaves alone")
+        raise UsageError("--undo and --conflicts cannot be used with --pr, which does not modify your working tree")
     if undo and include:
-        raise UsageError("--undo takes back the whole apply, so it has no --include")
+        raise UsageError("--include cannot be used with --undo, which reverts the whole apply")
     found = None if task is None else node_of(home, credentials).task(task)
     if found is not None:
         check_own_files(found)
     if undo:
         changes = _undo(found, repo, conflicts)
     elif found is None:
-        raise UsageError("the id of the task is missing: `zenmesh task list` shows it")
+        raise UsageError("a task ID is required: see `zenmesh task list`")
     elif publisher:
         hand_over({"id": found.id, **publisher.task(found, repo, source, include or ())}, as_json, _show_published)
         return 0
@@ -133,8 +143,8 @@ def apply_changes(
 
 
 def has_changes(task: Task) -> bool:
-    """Return False if a task leaves nothing to apply. Files that are left out are named in warnings."""
-    with suppress(ZenmeshError):  # `task diff` will say what is wrong
+    """Return False if a task has nothing to apply. Excluded files are reported as warnings."""
+    with suppress(ZenmeshError):  # `task diff` will report the error
         return bool(task.changes())
     return True
 
@@ -142,7 +152,9 @@ def has_changes(task: Task) -> bool:
 def _show_proposed(task: Task, as_json: bool) -> None:
     """Print the change to a lender's project, which arrives only as text."""
     if not task.info["ended_ms"]:
-        raise UsageError(f"task {task.id[:8]} has not ended, and its diff comes with its answer: wait for it")
+        raise UsageError(
+            f"task {task.id[:8]} has not finished, so its diff is not available yet: wait for it to finish"
+        )
     if as_json:
         print_json({"id": task.id, "diff": task.diff().decode(), "review": task.info["review"]})
     elif task.info["state"] != "DONE":
@@ -167,7 +179,7 @@ def _undo(task: Task | None, directory: str | None, conflicts: bool) -> list[Res
 
 @contextmanager
 def _explained(task: Task | None, verb: str = "apply") -> Iterator[None]:
-    """Turn a DirectoryError into an OperationFailed that names the task, whose id the user may not know yet."""
+    """Convert a DirectoryError to an OperationFailed that includes the task ID, which the user may not know yet."""
     from zenmesh.files import Conflict, DirectoryError
 
     try:
@@ -176,7 +188,7 @@ def _explained(task: Task | None, verb: str = "apply") -> Iterator[None]:
         command = f"`zenmesh task {verb}`" if task is None else f"`zenmesh task {verb} {task.id[:8]}`"
         text = str(error) if task is None else f"task {task.id[:8]}: {error}"
         if isinstance(error, Conflict):
-            text += f". With --conflicts, {command} writes the rest and marks these"
+            text += f". Run {command} with --conflicts to apply the rest and mark the conflicts"
         raise OperationFailed(Coded(error.error_code, text)) from error
 
 
@@ -202,7 +214,7 @@ def show_preview(preview: Preview, as_json: bool) -> None:
     sys.stdout.flush()
     git = f", and {preview.git_bytes:,} bytes of git data" * bool(preview.git_bytes)
     personal = f", and {counted(len(preview.personal), 'personal file')}" * bool(preview.personal)
-    warn(f"a task would send {counted(count, 'file')} with {size:,} bytes{git}{personal}. Nothing was sent")
+    warn(f"a task would send {counted(count, 'file')} ({size:,} bytes){git}{personal}. Nothing was sent")
 
 
 def _rows(changes: Iterable[Change]) -> list[Result]:
@@ -210,9 +222,12 @@ def _rows(changes: Iterable[Change]) -> list[Result]:
 
 
 def show_patch(patch: bytes, *, exact: bool = True) -> None:
-    """Print a patch. With `exact`, a pipe gets the raw bytes. A terminal gets colours, and nothing invisible."""
+    """Print a patch.
+
+    With `exact`, a pipe receives the raw bytes. A terminal gets colours and no hidden characters.
+    """
     if not patch:
-        warn("the agent changed nothing")
+        warn("the agent made no changes")
     elif exact and not on_terminal():
         sys.stdout.buffer.write(patch)
     else:

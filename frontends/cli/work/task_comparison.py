@@ -7,12 +7,12 @@ from frontends.cli.console import say, table
 from frontends.text.costs import cost_text
 from wire.text import counted
 
-NAMED = 2  # the most test files that one table row names
+NAMED = 2  # the maximum number of test files listed in one table row
 
 _VERDICTS = {
-    "own_tests": "passed only with its tests",
+    "own_tests": "passed only with its own tests",
     "not_run": "could not run",
-    "unchanged": "changed nothing",
+    "unchanged": "no changes",
     "no_result": "no result",
 }
 
@@ -27,20 +27,23 @@ def show_comparison(task: Result) -> None:
         [one["task"][:8], one["type"], one["swarm"], _verdict(one), _size(one), _tests(one), cost_text(one["cost"])]
         for one in candidates
     ]
-    table(["task", "type", "swarm", "check", "size", "touched tests", "cost"], rows)
+    table(["task", "type", "swarm", "check", "size", "changed tests", "cost"], rows)
     for one in candidates:
         if why := _why(one, has_logs=not comparison["no_sandbox"]):
             say(f"{one['task'][:8]}: {why}")
         for warning in one.get("unreadable", ()):
             say(f"{one['task'][:8]}: warning: {warning}")
     if comparison["no_sandbox"]:
-        say("the check column is the lenders' word: this machine has no closed sandbox")
+        say("the check results are as reported by the lenders, because this machine has no closed sandbox")
     elif any(one["checks"] for one in candidates):
-        say(f"checked in your own sandbox: {task['check']['command']}")
+        say(f"checked in your local sandbox: {task['check']['command']}")
     if winner and len(candidates) > 1:
         doubted = {one["task"] for one in candidates if one.get("unreadable")}
-        readable = " and can be read" * bool(doubted and winner not in doubted)
-        say(f"proposed: {winner[:8]}, the smallest that passes{readable}. Task {task['id'][:8]} has its result")
+        readable = " and is readable" * bool(doubted and winner not in doubted)
+        say(
+            f"proposed: {winner[:8]}, the smallest change that passes{readable}. Its result is available as task"
+            f" {task['id'][:8]}"
+        )
 
 
 def _verdict(one: Result) -> str:
@@ -60,9 +63,9 @@ def _tests(one: Result) -> str | None:
 
 
 def _why(one: Result, has_logs: bool) -> str:
-    """Explain a verdict neutrally: a check may fail only here because it is flaky or needs the lender's tools."""
+    """Explain a verdict neutrally. A check may fail only locally because it is flaky or needs the lender's tools."""
     is_refuted = one["verdict"] == "failed" and one["lender_says_passed"]
-    parts = ["its lender said that it passed" * bool(is_refuted), one["why"]]
+    parts = ["its lender reported that it passed" * bool(is_refuted), one["why"]]
     if has_logs and one["why"] and one["checks"] and one["verdict"] != "no_result":
         parts.append(f"see `zenmesh task logs {one['checks'][0][:8]}`")
     return "; ".join(filter(None, parts))

@@ -21,19 +21,19 @@ if TYPE_CHECKING:
 PRIORITIES = ("low", "normal", "high", "critical")
 STATES = ("queued", "running", "done", "failed", "cancelled")
 
-_PARSED = ("priority", "deadline_s")  # the command line takes these as texts
+_PARSED = ("priority", "deadline_s")  # the command line accepts these as strings
 _DEFAULTS = {"priority": "normal", "retries": 0}
 
 
 def option(name: str) -> Any:
-    """Return the option of a setting, for typer."""
+    """Return the Typer option for a setting."""
     setting = SETTINGS[name]
     flag, _, metavar = setting.flag.partition(" ")
     least, most = setting.bounds if setting.bounds and name not in _PARSED else (None, None)
     return typer.Option(flag, metavar=metavar or None, min=least, max=most, help=setting.help)
 
 
-TaskArgument = Annotated[str, typer.Argument(metavar="ID", help="The task, or the beginning of its id.")]
+TaskArgument = Annotated[str, typer.Argument(metavar="ID", help="The task ID, or a prefix of it.")]
 ExcludeOption = Annotated[list[str] | None, option("exclude")]
 IncludeOption = Annotated[list[str] | None, option("include")]
 HistoryOption = Annotated[bool, option("history")]
@@ -46,37 +46,45 @@ EffortOption = Annotated[str | None, option("effort")]
 PlanOption = Annotated[bool, option("plan")]
 AttachOption = Annotated[list[str] | None, option("attach")]
 ProjectOption = Annotated[
-    str | None, typer.Option("--project", metavar="NAME", help="A project of `zenmesh agents`, in place of --type.")
+    str | None,
+    typer.Option("--project", metavar="NAME", help="Use this project from `zenmesh agents` instead of --type."),
 ]
 OutOption = Annotated[
-    Path | None, typer.Option("--out", metavar="DIR", help="Put the agent's files into this new or empty directory.")
+    Path | None, typer.Option("--out", metavar="DIR", help="Save the agent's files to this new or empty directory.")
 ]
-ApplyOption = Annotated[bool, typer.Option("--apply", help="Wait, then merge the agent's changes into your files.")]
+ApplyOption = Annotated[
+    bool, typer.Option("--apply", help="Wait for the task, then merge the agent's changes into your files.")
+]
 BranchOption = Annotated[
     str | None,
     typer.Option(
-        "--branch", metavar="NAME", help="Put the agent's commits on this branch. Your files stay the same."
+        "--branch", metavar="NAME", help="Put the agent's commits on this branch, without modifying your files."
     ),
 ]
-RawOption = Annotated[bool, typer.Option("--raw", help="Wait, then print exactly the bytes that the agent printed.")]
-QuietOption = Annotated[bool, typer.Option("--quiet", "-q", help="Do not show the agent's words while it works.")]
-StateFilter = Annotated[
-    str | None, typer.Option("--state", metavar="STATE", help=f"Only tasks in this state: {', '.join(STATES)}.")
+RawOption = Annotated[
+    bool, typer.Option("--raw", help="Wait for the task, then print the agent's exact output bytes.")
 ]
-TypeFilter = Annotated[str | None, typer.Option("--type", metavar="TYPE", help="Only tasks of this type.")]
+QuietOption = Annotated[bool, typer.Option("--quiet", "-q", help="Hide the agent's live output.")]
+StateFilter = Annotated[
+    str | None,
+    typer.Option("--state", metavar="STATE", help=f"Include only tasks in this state: {', '.join(STATES)}."),
+]
+TypeFilter = Annotated[
+    str | None, typer.Option("--type", metavar="TYPE", help="Include only tasks of this agent type.")
+]
 
 
 def annotation(name: str) -> Any:
-    """Return the type of a setting's parameter, with its option."""
+    """Return the annotated parameter type for a setting, including its option."""
     type_: Any = str if name in _PARSED else SETTINGS[name].type
     type_ = list[str] if type_ is list else type_
     return Annotated[type_ if type_ is bool or name in _DEFAULTS else type_ | None, option(name)]
 
 
 def with_task_options(command: Callable[..., int]) -> Callable[..., int]:
-    """Replace a command's parameter `options` with the settings that it offers, and does not declare itself.
+    """Expand a command's `options` parameter into the task settings that it supports but does not declare itself.
 
-    Typer has no groups of options.
+    This is needed because Typer has no reusable option groups.
     """
     own = inspect.signature(command, eval_str=True).parameters
     group = {
@@ -111,9 +119,9 @@ def _value(setting: Setting, given: Any) -> object:
 
 
 def priority_of(text: str) -> Priority:
-    """Check `--priority`. Raises UsageError."""
+    """Validate `--priority`. Raises UsageError."""
     if text not in PRIORITIES:
-        raise UsageError(f"--priority {text}: there are {', '.join(PRIORITIES)}")
+        raise UsageError(f"--priority {text}: expected one of {', '.join(PRIORITIES)}")
     return cast("Priority", text)
 
 
@@ -123,7 +131,7 @@ def deadline_of(text: str | None) -> int | None:
 
 
 def state_of(text: str | None) -> str | None:
-    """Check `--state`, and return it in upper case, as the node expects. Raises UsageError."""
+    """Validate `--state`, and return it in upper case, as the node expects. Raises UsageError."""
     if text is not None and text.lower() not in STATES:
-        raise UsageError(f"--state {text}: there are {', '.join(STATES)}")
+        raise UsageError(f"--state {text}: expected one of {', '.join(STATES)}")
     return text and text.upper()

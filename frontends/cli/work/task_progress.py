@@ -56,7 +56,7 @@ class Bar:
         elif rows:
             from rich.text import Text
 
-            self._progress.refresh()  # a print draws the bar again as it was at the last refresh
+            self._progress.refresh()  # printing redraws the bar as it was at the last refresh
             self._progress.console.print(Text("\n").join(map(styled_row, rows)))
 
     def transfer(self, done: int, total: int) -> None:
@@ -64,7 +64,7 @@ class Bar:
         self.show(f"files: {done / 1e6:,.1f} MB", done, total or None)
 
     def close(self) -> None:
-        """Remove the bar for good."""
+        """Remove the bar permanently."""
         self._wanted = False
         self.hide()
 
@@ -96,10 +96,10 @@ def _start(above: Callable[[], list[Row]]) -> Progress:
 
 
 def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> str:
-    """Show a task's progress until it ends, and return the agent's last answer as it was shown.
+    """Show a task's progress until it ends, and return the agent's last response as it was displayed.
 
-    Without a terminal, a task that still waits after `silent_s` says why, each reason once. With `attached`, the
-    user is prompted for the agent's questions.
+    Without a terminal, if the task is still queued after `silent_s`, each reason is printed once. With `attached`,
+    the user is prompted to answer the agent's questions.
     """
     began, told, terminal = time.monotonic(), None, sys.stderr.isatty()
     last_words = LastWords()
@@ -136,7 +136,7 @@ def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> 
 
 
 def show_events(events: Iterable[TaskEvent]) -> bool:
-    """Print each event at once, on standard output. Return False if there was nothing to show."""
+    """Print each event to standard output as it arrives. Return False if there was nothing to show."""
     view, shown = EventView(styled=on_terminal()), False
     console = rich_console() if on_terminal() else None
 
@@ -164,7 +164,7 @@ def has_live_output(task: Task) -> bool:
 
 
 def show_event(event: Event) -> None:
-    """Print one line of live output at once."""
+    """Print one line of live output immediately."""
     show_events([{"seq": event.seq, "kind": event.kind, "text": event.text}])
 
 
@@ -175,6 +175,6 @@ def _where(task: Result) -> str:
         why = "; ".join(filter(None, (task["reason"], expected_text(task.get("expected_ms")))))
         return f"{task['type']}: waiting ({why or 'for an agent'})"
     if task.get("question"):
-        return f"{task['agent']} of {task['swarm']} waits for your answer"
+        return f"{task['agent']} on {task['swarm']} is waiting for your answer"
     note = f": {task['note']}" if task["note"] else ""
-    return f"{task['agent']} of {task['swarm']}{note}"
+    return f"{task['agent']} on {task['swarm']}{note}"

@@ -1,4 +1,4 @@
-"""Shows an agent's question or plan in a terminal, and reads the answer or names the command that gives it."""
+"""Shows an agent's question or plan in a terminal, and reads the answer or prints the command for answering."""
 
 from __future__ import annotations
 
@@ -17,23 +17,23 @@ from zenmesh.common.consent import CONSENT
 if TYPE_CHECKING:
     from zenmesh.results import QuestionField, TaskEvent
 
-LOOK_S = 1.0  # between two checks whether somebody else has answered
+LOOK_S = 1.0  # how often to check whether another client has answered
 
 
 def how_to_answer(task: Result) -> str:
-    """Name the commands that answer a task's question, or judge its plan."""
+    """Describe the commands that answer a task's question or respond to its plan."""
     command, question = f"zenmesh task answer {task['id'][:8]}", task.get("question")
     if question is None or question["kind"] == "plan":
-        return f"`{command} --approve` approves the plan, `{command} TEXT` asks for changes"
+        return f"run `{command} --approve` to approve the plan, or `{command} TEXT` to request changes"
     if question["id"].startswith(CONSENT):
-        return f"`{command} yes --question {question['id']}` allows it, `{command} no` refuses"
+        return f"run `{command} yes --question {question['id']}` to allow it, or `{command} no` to deny it"
     if len(question["fields"]) > 1:
-        return f"`{command} --field NAME=ANSWER …` answers it, with a number or any text"
-    return f"`{command} ANSWER` answers it, with a number or any text"
+        return f"run `{command} --field NAME=ANSWER …` to answer with option numbers or free text"
+    return f"run `{command} ANSWER` to answer with an option number or free text"
 
 
 def chosen(field: QuestionField, typed: str) -> list[str]:
-    """Return the labels that numbers like "1, 3" stand for. Any other text is the answer itself."""
+    """Convert option numbers such as "1, 3" to their labels. Any other text is returned as the answer itself."""
     labels = [option["label"] for option in field["options"]]
     by_number = {str(number): label for number, label in enumerate(labels, 1)}
     numbers = typed.replace(",", " ").split() if field["multiple"] else [typed.strip()]
@@ -49,16 +49,16 @@ def ask(task: Task) -> None:
     try:
         if not has_keyboard():
             raise EOFError
-        termios.tcflush(sys.stdin, termios.TCIFLUSH)  # a key that was pressed before must approve nothing
+        termios.tcflush(sys.stdin, termios.TCIFLUSH)  # an earlier keypress must not approve anything
         (_judge if question["kind"] == "plan" else _answer)(task, question)
     except EOFError:
-        warn(f"the agent waits: {how_to_answer(task.info)}")
+        warn(f"the agent is waiting: {how_to_answer(task.info)}")
     except Rejected:
-        warn("the agent no longer waits for this")
+        warn("the agent is no longer waiting for this answer")
 
 
 def _judge(task: Task, plan: TaskEvent) -> None:
-    typed = _read(task, plan, "Approve this plan? y, n, or what to change: ")
+    typed = _read(task, plan, "Approve this plan? Enter y, n, or what to change: ")
     if typed.lower() in ("y", "yes", "n", "no"):
         task.answer(plan["id"], approve=typed.lower().startswith("y"))
     else:
@@ -79,13 +79,13 @@ def _answer(task: Task, question: TaskEvent) -> None:
 
 
 def _read(task: Task, question: TaskEvent, prompt: str) -> str:
-    """Read a line that is not empty. Raises EOFError, and Rejected when the question has been closed."""
+    """Read a non-empty line. Raises EOFError, or Rejected if the question has been closed."""
     while True:
         print(harmless(prompt), end="", file=sys.stderr, flush=True)
         while not select.select([sys.stdin], [], [], LOOK_S)[0]:
             if (still := task.refresh().get("question")) is None or still["id"] != question["id"]:
                 print(file=sys.stderr)
-                raise Rejected("it is closed")
+                raise Rejected("the question is closed")
         if not (line := os.read(sys.stdin.fileno(), 1 << 16)):
             print(file=sys.stderr)
             raise EOFError
@@ -94,7 +94,7 @@ def _read(task: Task, question: TaskEvent, prompt: str) -> str:
 
 
 def has_keyboard() -> bool:
-    """Return True if this is a terminal's foreground job. A background job is stopped when it reads input."""
+    """Return True if this is the terminal's foreground job. A background job is suspended when it reads input."""
     try:
         return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
     except (OSError, ValueError, AttributeError):

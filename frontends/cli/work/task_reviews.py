@@ -24,6 +24,6 @@ def check_own_files(task: Task) -> None:
     if task.info.get("works_on"):
         short, owner = task.id[:8], task.info["swarm"] or "its lender"
         raise UsageError(
-            f"task {short} changes a project of {owner}, and none of your files. "
-            f"`zenmesh task diff {short}` shows the change, `zenmesh task wait {short} --review` the decision"
+            f"task {short} changes a project owned by {owner}, not your files. Run `zenmesh task diff {short}` to"
+            f" see the change, or `zenmesh task wait {short} --review` for the decision"
         )

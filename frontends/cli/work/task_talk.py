@@ -1,4 +1,4 @@
-"""`task say` and `task answer`: talk to the agent of a conversation."""
+"""`task say` and `task answer`: send messages and answers to a conversation's agent."""
 
 from __future__ import annotations
 
@@ -20,20 +20,23 @@ from zenmesh.common.consent import CONSENT
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent
 
-Turn = Annotated[str, typer.Argument(metavar="ID", help="A task, its conversation, or last.")]
-WaitOption = Annotated[bool, typer.Option("--wait", help="Then wait for the result, as `task wait` does.")]
+Turn = Annotated[str, typer.Argument(metavar="ID", help="A task ID, a conversation ID, or `last`.")]
+WaitOption = Annotated[bool, typer.Option("--wait", help="Also wait for the result, like `task wait`.")]
 
 
 def say(
     task: Turn,
-    text: Annotated[str, typer.Argument(metavar="TEXT", help="Your words; - reads standard input.")],
+    text: Annotated[str, typer.Argument(metavar="TEXT", help="The message. Use - to read standard input.")],
     attach: shared.AttachOption = None,
     wait: WaitOption = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Tell an agent something while it works. After its turn, the words are the next turn."""
+    """Send a message to an agent while it is working.
+
+    If its turn has already ended, the message starts the next turn.
+    """
     node = node_of(home, credentials)
     last = _last_turn(node, task)
     turn = last.say(typed_text(text), attach or ())
@@ -46,33 +49,39 @@ def say(
 def answer(
     task: Turn,
     text: Annotated[
-        str | None, typer.Argument(metavar="TEXT", help="An option's number, any text, or what a plan must change.")
+        str | None,
+        typer.Argument(metavar="TEXT", help="An option number, free text, or the changes to make to a plan."),
     ] = None,
     field: Annotated[
-        list[str] | None, typer.Option("--field", metavar="NAME=ANSWER", help="Answer one part. Repeatable.")
+        list[str] | None,
+        typer.Option("--field", metavar="NAME=ANSWER", help="Answer one part of a multi-part question. Repeatable."),
     ] = None,
-    approve: Annotated[bool, typer.Option("--approve", help="Let the agent carry out its plan.")] = False,
-    reject: Annotated[bool, typer.Option("--reject", help="Refuse its plan.")] = False,
+    approve: Annotated[bool, typer.Option("--approve", help="Approve the agent's plan.")] = False,
+    reject: Annotated[bool, typer.Option("--reject", help="Reject the agent's plan.")] = False,
     wait: WaitOption = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
     named: Annotated[
         str | None,
-        typer.Option("--question", metavar="ID", help="Answer only this one. Your node needs it for a yes."),
+        typer.Option(
+            "--question",
+            metavar="ID",
+            help="Answer only the question with this ID. Required to approve a consent request from your node.",
+        ),
     ] = None,
 ) -> int:
-    """Answer an agent's question, or approve or reject its plan. Without an answer, it asks you."""
+    """Answer an agent's question, or approve or reject its plan. If you give no answer, you are prompted for one."""
     if approve and reject:
-        raise UsageError("--approve and --reject exclude each other")
+        raise UsageError("--approve cannot be used with --reject")
     node = node_of(home, credentials)
     last = _last_turn(node, task)
     question, text = last.info.get("question"), None if text is None else typed_text(text)
     if named and named != (question and question["id"]):
-        raise Rejected(f"task {last.id[:8]} has no longer that question open")
+        raise Rejected(f"that question is no longer open in task {last.id[:8]}")
     if question and not (text or field or approve or reject):
         if as_json or not has_keyboard():
-            raise UsageError(f"the answer is missing: {how_to_answer(last.info)}")
+            raise UsageError(f"an answer is required: {how_to_answer(last.info)}")
         console.show_text("\n".join(line for line, _ in question_lines(question)))
         ask(last)
         return deliver_turns(node, last, as_json) if wait else 0
@@ -80,14 +89,24 @@ def answer(
     if question and len(fields := question.get("fields", [])) == 1 and text and not answers:
         answers, text = {fields[0]["name"]: chosen(fields[0], text)}, None
     if question and question["id"].startswith(CONSENT) and not (named or reject or (_is_no(answers) and not approve)):
-        asked = "\n".join(line for line, _ in question_lines(question))  # it may not be the one that she has read
-        raise UsageError(f"this answer must name its question:\n{asked}\n{how_to_answer(last.info)}")
+        # It may not be the question that the user read.
+        asked = "\n".join(line for line, _ in question_lines(question))
+        raise UsageError(
+            f"this answer requires --question with the question's ID:\n{asked}\n{how_to_answer(last.info)}"
+        )
     verdict = approve if approve or reject else None
     turn = last.answer(question["id"] if question else None, answers=answers or None, text=text, approve=verdict)
     if wait:
         return deliver_turns(node, turn, as_json)
-    short, what = turn.id[:8], "has your answer" if turn is last else "is the next turn, with your answer"
-    hand_over(turn.info, as_json, lambda _: console.say(f"task {short} {what}: `zenmesh task wait {short}`"))
+    short, what = (
+        turn.id[:8],
+        "received your answer" if turn is last else "was submitted as the next turn, with your answer",
+    )
+    hand_over(
+        turn.info,
+        as_json,
+        lambda _: console.say(f"task {short} {what}: run `zenmesh task wait {short}` for the result"),
+    )
     return 0
 
 
@@ -103,13 +122,13 @@ def _last_turn(node: Client, name: str) -> Task:
 
 
 def _answers(question: TaskEvent | None, given: list[str]) -> dict[str, list[str]]:
-    """Parse the `--field NAME=ANSWER` options. Unknown names are passed on, and the node refuses them."""
+    """Parse the `--field NAME=ANSWER` options. Unknown names are passed through for the node to reject."""
     fields = {field["name"]: field for field in (question.get("fields", ()) if question else ())}
     answers: dict[str, list[str]] = {}
     for one in given:
         name, equals, typed = one.partition("=")
         if not equals:
-            raise UsageError(f"--field {one}: write NAME=ANSWER")
+            raise UsageError(f"--field {one}: expected NAME=ANSWER")
         answers.setdefault(name, []).extend(chosen(fields[name], typed) if name in fields else [typed])
     return answers
 
@@ -117,14 +136,19 @@ def _answers(question: TaskEvent | None, given: list[str]) -> dict[str, list[str
 def _where_words_go(node: Client, turn: Task, *, is_new: bool) -> str:
     info, short = turn.info, turn.id[:8]
     if info.get("comparison"):
-        return f"the attempts of task {short} take no words: yours become the next turn of the winner"
+        return (
+            f"the attempts of task {short} cannot receive messages: yours will become the winning attempt's next turn"
+        )
     if is_new or info["state"] != "RUNNING":
-        what = "is the next turn" if is_new else "begins with your words too"
-        return f"task {short} {what}: `zenmesh task wait {short}` brings its result"
+        what = "was submitted as the next turn" if is_new else "will include your message when it starts"
+        return f"task {short} {what}: run `zenmesh task wait {short}` for the result"
     found = node.agents()
     pools = [one for one in found["offers"] if (one["swarm"], one["type"]) == (info["swarm"], info["type"])]
     own = [one for one in found["agents"] if (one["swarm"], one["type"]) == (info["swarm"], info["type"])]
     abilities = [one.get("abilities", []) for one in pools] + [one.get("abilities", []) for one in own]
     if abilities and "steer" not in abilities[0]:
-        return f"{info['agent']} of {info['swarm']} takes no words in a turn: it gets them after its answer"
-    return f"your words are on their way to {info['agent']} of {info['swarm']}"
+        return (
+            f"{info['agent']} on {info['swarm']} cannot receive messages mid-turn: yours will be delivered after it"
+            " responds"
+        )
+    return f"sending your message to {info['agent']} on {info['swarm']}"

@@ -1,4 +1,4 @@
-"""Prints tasks and their results for people."""
+"""Prints tasks and their results in human-readable form."""
 
 from __future__ import annotations
 
@@ -38,11 +38,14 @@ def show_result(task: Task) -> None:
         shown, same = "", True
     plain_program = task.info.get("exit_status") is not None
     if not same or (plain_program and not _says_the_same(task.output(), shown, value)):
-        warn(f"this is not exactly what the agent printed: `zenmesh task wait {task.id[:8]} --raw` gives the bytes")
+        warn(
+            f"this differs from the agent's exact output: use `zenmesh task wait {task.id[:8]} --raw` for the raw"
+            " bytes"
+        )
 
 
 def _says_the_same(output: bytes, shown: str, value: object) -> bool:
-    """Return True if the shown result equals `output`, except for a final newline or the layout of JSON."""
+    """Return True if the displayed result equals `output`, ignoring a final newline and JSON formatting."""
     literally = partial(json.loads, parse_float=str, object_pairs_hook=list)
     with suppress(ValueError, RecursionError):
         text = output.decode()
@@ -51,28 +54,28 @@ def _says_the_same(output: bytes, shown: str, value: object) -> bool:
 
 
 def show_failure(task: Result, with_output: bool) -> None:
-    """Say on standard error why a task has no result."""
+    """Print why a task has no result to standard error."""
     short = task["id"][:8]
     if with_output and task.get("output"):
         with redirect_stdout(sys.stderr):
             show_text(task["output"])
     if (check := task.get("check")) and check["status"] == "failed" and check["output"].strip():
-        warn("the output of its check ends with:")
+        warn("the check's output ends with:")
         with redirect_stdout(sys.stderr):
             show_text("\n".join(f"    {line}".rstrip() for line in _output_of(check)))
     what = "was cancelled" if task["state"] == "CANCELLED" else f"failed: {task['error']}"
-    hint = f"; `zenmesh task logs {short}` shows its log" if task["agent"] else ""
+    hint = f"; run `zenmesh task logs {short}` to see its log" if task["agent"] else ""
     warn(f"task {short} {what}{hint}")
     if task.get("repo") and task["files"] and (task.get("conversation") or task.get("check")):
-        warn(f"its changes are kept, and not applied: see `zenmesh task diff {short}`")
+        warn(f"its changes were kept but not applied: see `zenmesh task diff {short}`")
         more = " --conversation-usd N" if field_code(task, "error") == Code.CONVERSATION_LIMIT else ""
-        warn(f"to go on from them: zenmesh task submit --continue {short}{more} --text …")
+        warn(f"to continue from them, run: zenmesh task submit --continue {short}{more} --text …")
 
 
 def show_submitted(task: Result) -> None:
-    """Print the id and state of a submitted task, and the command that waits for it."""
+    """Print the ID and state of a submitted task, and the command that waits for it."""
     short = task["id"][:8]
-    say(f"task {short} is {task['state'].lower()}: `zenmesh task wait {short}` brings its result")
+    say(f"task {short} is {task['state'].lower()}: run `zenmesh task wait {short}` for the result")
 
 
 def show_task(task: Result) -> None:
@@ -86,7 +89,7 @@ def show_task(task: Result) -> None:
             "type": task["type"],
             "input": _input(task),
             "state": state,
-            "agent": f"{task['agent']} of {task['swarm']}" if task["agent"] else None,
+            "agent": f"{task['agent']} on {task['swarm']}" if task["agent"] else None,
             "model": task.get("model"),
             "effort": task.get("effort"),
             "image": task.get("image"),
@@ -95,7 +98,7 @@ def show_task(task: Result) -> None:
             "waits": task["reason"] if state == "QUEUED" else None,
             "expected": expected_text(task.get("expected_ms")) or None,
             "begun": task["reason"] if state == "RUNNING" else None,
-            "result": f"large: see `zenmesh task wait {task['id'][:8]} --raw`"
+            "result": f"too large to show: use `zenmesh task wait {task['id'][:8]} --raw`"
             if task.get("output_files")
             else result,
             "error": task["error"],
@@ -125,7 +128,7 @@ def show_task(task: Result) -> None:
 
 
 def _words(words: Result) -> str:
-    return f"{' '.join(words['text'].split())[: 2 * BRIEF]}{'' if words['said'] else ' (not heard)'}"
+    return f"{' '.join(words['text'].split())[: 2 * BRIEF]}{'' if words['said'] else ' (not delivered)'}"
 
 
 def check_lines(check: Result | None) -> list[str] | None:
@@ -133,7 +136,7 @@ def check_lines(check: Result | None) -> list[str] | None:
     if check is None:
         return None
     status = {"passed": "passed", "failed": f"failed with exit status {check['exit_status']}"}
-    after = f", in run {check['rounds'] + 1}" if check["rounds"] else ""
+    after = f", on attempt {check['rounds'] + 1}" if check["rounds"] else ""
     first = f"`{check['command']}` {status.get(check['status'], 'has not run')}{after}"
     return [first, *_output_of(check)]
 
@@ -154,7 +157,7 @@ def tokens(task: Result) -> str | None:
 
 def _attempt(attempt: Result) -> str:
     began = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(attempt["started_ms"] / 1000))
-    where = f"{began}  {attempt['agent']} of {attempt['swarm']}"
+    where = f"{began}  {attempt['agent']} on {attempt['swarm']}"
     if attempt["ended_ms"] is None:
         return f"{where}, running"
     return f"{where}, {(attempt['ended_ms'] - attempt['started_ms']) / 1000:.1f} s: {attempt['cause'] or 'done'}"
@@ -163,9 +166,9 @@ def _attempt(attempt: Result) -> str:
 def show_tasks(result: Result, filtered: bool) -> None:
     """Print one page of tasks as a table."""
     if not result["tasks"]:
-        say("no tasks match" if filtered else "no tasks: `zenmesh task submit --type TYPE --wait` runs one")
+        say("no tasks match" if filtered else "no tasks. Use `zenmesh task submit --type TYPE --wait` to run one")
         if not filtered:
-            say("`zenmesh lent list` shows what others ran on your agents")
+            say("to see what others have run on your agents, use `zenmesh lent list`")
         return
     rows = [
         [row["id"][:8], row["type"], row["state"], row["swarm"], row["agent"], f"{row['progress']:.0%}", _brief(row)]
@@ -173,13 +176,13 @@ def show_tasks(result: Result, filtered: bool) -> None:
     ]
     table(["task", "type", "state", "swarm", "agent", "done", "note"], rows)
     if result.get("next") is not None:
-        warn(f"there are older tasks: add --before {result['next']}")
+        warn(f"to see older tasks, add --before {result['next']}")
 
 
 def _brief(task: Result) -> str | None:
-    """Return a short note for the task list: why the task waits or failed, its progress note, or its input."""
+    """Return a short note for the task list: why the task is waiting or failed, its progress note, or its input."""
     said = {"QUEUED": task["reason"], "RUNNING": task["note"], "FAILED": task["error"]}.get(task["state"])
-    said = "it waits for your answer" if task.get("question") else said or review_text(task) or _input(task)
+    said = "waiting for your answer" if task.get("question") else said or review_text(task) or _input(task)
     return said and shortened(said, BRIEF)
 
 

@@ -1,4 +1,4 @@
-"""`task …`: have agents of the federation do work, and fetch the results."""
+"""`zenmesh task`: submit tasks to the federation's agents, and fetch the results."""
 
 from __future__ import annotations
 
@@ -43,13 +43,13 @@ from zenmesh.conversation.settings import user_settings, with_defaults
 if TYPE_CHECKING:
     from zenmesh.results import TaskEvent
 
-SILENT_S = 10.0  # without a terminal, print why a task waits after this time
-PAGE = 50  # tasks of a list on a terminal
+SILENT_S = 10.0  # without a terminal, print why a task is waiting after this long
+PAGE = 50  # the default page size on a terminal
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Delivery:
-    """The actions to take once a task has ended. They are checked before the work, not after hours of it."""
+    """The actions to take once a task has finished. They are validated up front, not after hours of work."""
 
     out: Path | None
     apply: bool
@@ -61,11 +61,11 @@ class _Delivery:
 
     def __post_init__(self) -> None:
         if self.raw and self.as_json:
-            raise UsageError("--raw and --json exclude each other")
+            raise UsageError("--raw cannot be used with --json")
         if self.apply and self.branch is not None:
-            raise UsageError("--apply and --branch exclude each other")
+            raise UsageError("--apply cannot be used with --branch")
         if self.apply and self.publisher:
-            raise UsageError("--apply and --pr exclude each other")
+            raise UsageError("--apply cannot be used with --pr")
         if self.out is not None:
             from zenmesh.files import check_out
 
@@ -73,7 +73,7 @@ class _Delivery:
 
     @property
     def attached(self) -> bool:
-        """True if a person sees the agent's questions."""
+        """True if a user is present to see the agent's questions."""
         return sys.stderr.isatty() and not (self.quiet or self.as_json)
 
 
@@ -81,23 +81,29 @@ class _Delivery:
 def submit(
     type_: Annotated[
         list[str] | None,
-        typer.Option("--type", metavar="TYPE", help="What kind of agent: see `zenmesh agents`. Several: --best-of."),
+        typer.Option(
+            "--type", metavar="TYPE", help="The agent type, as listed by `zenmesh agents`. Repeatable with --best-of."
+        ),
     ] = None,
     text: Annotated[
-        str | None, typer.Option("--text", metavar="TEXT", help="A prompt or other text; - reads standard input.")
+        str | None,
+        typer.Option("--text", metavar="TEXT", help="Send this prompt or other text. Use - to read standard input."),
     ] = None,
     input_: Annotated[
-        str | None, typer.Option("--input", metavar="JSON", help="The input as JSON; - reads standard input.")
+        str | None,
+        typer.Option("--input", metavar="JSON", help="Send this JSON input. Use - to read standard input."),
     ] = None,
     input_file: Annotated[
-        str | None, typer.Option("--input-file", metavar="FILE", help="The input is this file's exact bytes.")
+        str | None, typer.Option("--input-file", metavar="FILE", help="Send this file's exact bytes as the input.")
     ] = None,
     continues: Annotated[
-        str | None, typer.Option("--continue", metavar="ID", help="Go on with a conversation: its id, or last.")
+        str | None,
+        typer.Option("--continue", metavar="ID", help="Continue the conversation with this ID, or `last`."),
     ] = None,
     *,
     wait: Annotated[
-        bool, typer.Option("--wait", help="Wait for the result: exit 0 if it is done, 6 if it failed.")
+        bool,
+        typer.Option("--wait", help="Wait for the result. Exit with 0 if the task succeeded, or 6 if it failed."),
     ] = False,
     apply: shared.ApplyOption = False,
     branch: shared.BranchOption = None,
@@ -106,12 +112,19 @@ def submit(
     out: shared.OutOption = None,
     options: TaskOptions,
     key: Annotated[
-        str | None, typer.Option("--key", metavar="K", help="The same key returns the same task, unless that failed.")
+        str | None,
+        typer.Option(
+            "--key",
+            metavar="K",
+            help="An idempotency key: reusing it returns the same task, unless that task failed.",
+        ),
     ] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
-    dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list the files that would be sent.")] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="List the files that would be sent, without submitting.")
+    ] = False,
     no_settings: NoSettingsOption = False,
     pr: pulls.PrOption = False,
     pr_base: pulls.BaseOption = None,
@@ -119,7 +132,7 @@ def submit(
     pr_draft: pulls.DraftOption = False,
     project: shared.ProjectOption = None,
 ) -> int:
-    """Have an idle agent of the federation do a task. Your own agents come first."""
+    """Submit a task to an idle agent in the federation. Your own agents are preferred."""
     settings = user_settings(warn, ignored=no_settings or bool(project) or not (options["repo"] or continues))
     type_, options = with_defaults(settings, type_ or (), options, Derived.TURN if continues else None)
     if dry_run:
@@ -131,15 +144,17 @@ def submit(
     takes_files = apply or branch is not None or pr
     wait = wait or raw or takes_files
     if not type_ and continues is None and project is None:
-        raise UsageError("--type is missing: `zenmesh agents` lists the types")
+        raise UsageError("--type is required: run `zenmesh agents` to list the types")
     best_of = options["best_of"]
     types = [name.strip() for one in type_ for name in one.split(",")] if best_of else type_[-1:]
     if len(set(type_)) > 1 and not best_of:
-        warn(f"only the last --type counts, {types[0]}: --best-of N tries several")
+        warn(f"using only the last --type, {types[0]}: add --best-of N to try several")
     if len(given(text=text, input=input_, input_file=input_file)) > 1:
-        raise UsageError("give only one of --text, --input and --input-file")
+        raise UsageError("specify only one of --text, --input or --input-file")
     if out is not None and not wait:
-        raise UsageError("--out needs --wait; or give --files, and later `zenmesh task wait ID --out DIR`")
+        raise UsageError(
+            "--out requires --wait. Alternatively, use --files now and run `zenmesh task wait ID --out DIR` later"
+        )
     delivery = _Delivery(
         out=out, apply=apply, branch=branch, raw=raw, quiet=quiet, as_json=as_json, publisher=publisher
     )
@@ -152,10 +167,10 @@ def submit(
         if before is not None and takes_files:
             check_own_files(before)
         if apply and not (sent or (before and before.info.get("sent_files"))):
-            raise UsageError("--apply needs files that the agent can change: add --repo DIR")
+            raise UsageError("--apply requires files that the agent can change: add --repo DIR")
         if publisher:
             publisher.check_task(before, options["repo"], may_exist=key is not None)
-        elif branch is not None and key is None:  # with a key, the task and its branch may exist already
+        elif branch is not None and key is None:  # with a key, the task and its branch may already exist
             check_branch(branch, options["repo"], before)
         value, data = _json_input(input_), _exact_input(text, input_file, opened)
         task = node.submit(types, value, data=data, key=key, continues=before, project=project, **options)
@@ -181,14 +196,17 @@ def wait(
     as_json: JsonOption = False,
     branch: shared.BranchOption = None,
     review: Annotated[
-        bool, typer.Option("--review", help="Also wait for the owner of the project. Exit 0 if she accepts.")
+        bool,
+        typer.Option(
+            "--review", help="Also wait for the project owner's review. Exit with 0 if the change is accepted."
+        ),
     ] = False,
     pr: pulls.PrOption = False,
     pr_base: pulls.BaseOption = None,
     pr_allow: pulls.AllowOption = None,
     pr_draft: pulls.DraftOption = False,
 ) -> int:
-    """Wait for a task, and print its result. Exit 0 if it is done, 6 if it failed."""
+    """Wait for a task and print its result. Exits with 0 if it succeeded, or 6 if it failed."""
     publisher = pulls.Publisher.of(pr, branch, pr_base, pr_allow, pr_draft)
     delivery = _Delivery(
         out=out, apply=apply, branch=branch, raw=raw, quiet=quiet, as_json=as_json, publisher=publisher
@@ -199,7 +217,7 @@ def wait(
         if apply or out is not None or branch is not None or pr:
             check_own_files(found)
         if (apply or out is not None) and not found.info.get("want_files", True):
-            raise UsageError("its files were not asked for: `zenmesh task submit` needs --files or --repo")
+            raise UsageError("this task's files were not requested: submit it with --files or --repo")
         if publisher:
             publisher.check_task(found, None)
         elif branch is not None:
@@ -227,7 +245,7 @@ def _deliver_review(node: Client, turn: Task, delivery: _Delivery, bar: Bar) -> 
 
 
 def deliver(turn: Task, *, apply: bool, publisher: pulls.Publisher | None, as_json: bool) -> int:
-    """Wait for a turn that another command has sent, and take its work. Return the exit code."""
+    """Wait for a turn that another command submitted, and deliver its result. Return the exit code."""
     delivery = _Delivery(
         out=None, apply=apply, branch=None, raw=False, quiet=False, as_json=as_json, publisher=publisher
     )
@@ -236,7 +254,7 @@ def deliver(turn: Task, *, apply: bool, publisher: pulls.Publisher | None, as_js
 
 
 def deliver_turns(node: Client, turn: Task, as_json: bool) -> int:
-    """Print the turn that got a message, and the next turn if the message came too late. Return the exit code."""
+    """Print the turn that received a message, and the next one if the message was too late. Return the exit code."""
     delivery = _Delivery(out=None, apply=False, branch=None, raw=False, quiet=False, as_json=as_json)
     while as_json and (later := turn.wait().get("next_turn")):  # only one object is printed
         turn = node.task(later)
@@ -251,7 +269,7 @@ def show(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the state of a task, its attempts and its result."""
+    """Show a task's state, attempts and result."""
     hand_over(node_of(home, credentials).task(task).info, as_json, task_text.show_task)
 
 
@@ -259,44 +277,53 @@ def list_(
     state: shared.StateFilter = None,
     type_: shared.TypeFilter = None,
     swarm: Annotated[
-        str | None, typer.Option("--swarm", metavar="SWARM", help="Only tasks that ran at this swarm.")
+        str | None, typer.Option("--swarm", metavar="SWARM", help="Include only tasks that ran on this swarm.")
     ] = None,
-    parent: Annotated[str | None, typer.Option("--parent", metavar="ID", help="Only this task's subtasks.")] = None,
+    parent: Annotated[
+        str | None, typer.Option("--parent", metavar="ID", help="Include only this task's subtasks.")
+    ] = None,
     limit: Annotated[
-        int | None, typer.Option("--limit", metavar="N", min=1, help=f"Only the newest N. On a terminal: {PAGE}.")
+        int | None,
+        typer.Option(
+            "--limit", metavar="N", min=1, help=f"Show only the N most recent tasks. Default on a terminal: {PAGE}."
+        ),
     ] = None,
     before: Annotated[
-        int | None, typer.Option("--before", metavar="N", help="Show older tasks. The previous page prints N.")
+        int | None,
+        typer.Option("--before", metavar="N", help="Show older tasks. N is printed at the end of the previous page."),
     ] = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """List the tasks that this node submitted, the newest last."""
+    """List the tasks that this node submitted, newest last."""
     node = node_of(home, credentials)
     fields = given(state=shared.state_of(state), type=type_, swarm=swarm, parent=parent, limit=limit, before=before)
     brief = {} if as_json else given(results=False, limit=PAGE if on_terminal() else None)
     try:
         page = node.call("task/list", brief | fields)
-    except UsageError:  # an older node takes no fields; any other error is raised again below
+    except UsageError:  # an older node accepts no fields; any other error is raised again below
         page = node.call("task/list", fields)
     hand_over(page, as_json, lambda page: task_text.show_tasks(page, filtered=bool(fields)))
 
 
 def check(
-    tasks: Annotated[list[str], typer.Argument(metavar="ID", help="A task, or several to compare.")],
+    tasks: Annotated[list[str], typer.Argument(metavar="ID", help="A task ID, or several to compare.")],
     command: shared.CheckOption = None,
     setup: shared.SetupOption = None,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Run a task's check in your own closed sandbox. Exit 0 if it passes, 6 if not."""
+    """Run a task's check in your local closed sandbox. Exits with 0 if it passes, or 6 if not."""
     task = node_of(home, credentials).check(tasks, check=command, setup=setup)
     try:
         follow(task, as_json, SILENT_S, False)
     except (KeyboardInterrupt, NotRunning):
-        warn(f"the check goes on: `zenmesh task wait {task.id[:8]}`, or `zenmesh task cancel {task.id[:8]}`")
+        warn(
+            f"the check is still running: follow it with `zenmesh task wait {task.id[:8]}`, or stop it with `zenmesh"
+            f" task cancel {task.id[:8]}`"
+        )
         raise
     hand_over(task.info, as_json, show_comparison)
     if task.info["state"] == "DONE":
@@ -314,7 +341,7 @@ def logs(
     as_json: JsonOption = False,
     events: Annotated[bool, typer.Option("--events", help="Print each event as a line of JSON.")] = False,
 ) -> None:
-    """Print what the agent has said and done."""
+    """Print the agent's messages and actions."""
     found = node_of(home, credentials).task(task)
     coming = found.typed_events(follow=follow_) if has_live_output(found) else iter(())
     if events:
@@ -334,7 +361,7 @@ def logs(
     elif found.info["ended_ms"]:
         warn("the agent wrote no log")
     else:
-        warn("the agent has written nothing yet: --follow waits for it, and its log comes when the task ends")
+        warn("the agent has no output yet: use --follow to wait for it. The log is available once the task finishes")
 
 
 def cancel(
@@ -342,9 +369,11 @@ def cancel(
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
-    batch: Annotated[bool, typer.Option("--batch", help="Stop the whole batch with this key or this task.")] = False,
+    batch: Annotated[
+        bool, typer.Option("--batch", help="Cancel the whole batch that has this key or contains this task.")
+    ] = False,
 ) -> None:
-    """Stop a task and its subtasks, wherever they run."""
+    """Cancel a task and its subtasks, wherever they are running."""
     if batch:
         done = node_of(home, credentials).call("task/cancel-batch", {"batch": task[:MAX_KEY]})
         hand_over(
@@ -353,45 +382,49 @@ def cancel(
         return
     node = node_of(home, credentials)
     row = node.call("task/cancel", {"task": _id_of(node, task)})
-    hand_over(row, as_json, lambda row: say(f"task {row['id'][:8]} is cancelled"))
+    hand_over(row, as_json, lambda row: say(f"cancelled task {row['id'][:8]}"))
     if row.get("checkpoint_due") and not as_json:
-        warn(f"its work is kept. To go on from it: zenmesh task submit --continue {row['id'][:8]} --text …")
+        warn(f"its work was kept. To continue from it, run: zenmesh task submit --continue {row['id'][:8]} --text …")
 
 
 def rm(
-    tasks: Annotated[list[str] | None, typer.Argument(metavar="ID", help="Task ids, or their first digits.")] = None,
+    tasks: Annotated[list[str] | None, typer.Argument(metavar="ID", help="Task IDs, or prefixes of them.")] = None,
     state: shared.StateFilter = None,
     type_: shared.TypeFilter = None,
     older_than: Annotated[
         str | None,
-        typer.Option("--older-than", metavar="DURATION", help="Only tasks that ended before this age, such as 7d."),
+        typer.Option(
+            "--older-than",
+            metavar="DURATION",
+            help="Delete only tasks that finished longer ago than this, such as 7d.",
+        ),
     ] = None,
-    fetched: Annotated[bool, typer.Option("--fetched", help="Only tasks whose result was read.")] = False,
-    all_: Annotated[bool, typer.Option("--all", help="All ended tasks.")] = False,
+    fetched: Annotated[bool, typer.Option("--fetched", help="Delete only tasks whose result has been read.")] = False,
+    all_: Annotated[bool, typer.Option("--all", help="Delete all finished tasks.")] = False,
     home: NodeOption = None,
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Delete ended tasks with their files, here and at their lenders."""
+    """Delete finished tasks locally and on their lenders. Their files are deleted too."""
     fields = given(state=shared.state_of(state), type=type_, fetched=fetched or None)
     if older_than is not None:
         fields["older_than_s"] = round(between("--older-than", older_than, "0s", "3650d"))
     if not (tasks or fields or all_):
-        raise UsageError("say which tasks to delete: ids, --state, --type, --older-than, --fetched or --all")
+        raise UsageError("specify which tasks to delete: IDs, --state, --type, --older-than, --fetched or --all")
     node = node_of(home, credentials)
     if tasks:
         fields["tasks"] = [_id_of(node, task) for task in tasks]
     elif can_ask() and not as_json and (unapplied := _unapplied(node, fields)):
-        say("Your files lack the changes of these conversations:")
+        say("These conversations have changes that you have not applied:")
         for line in unapplied:
             say(f"  {line}")
-        if not agrees("They may be deleted too. Go on?"):
-            raise UsageError("nothing was deleted. `zenmesh task apply ID` takes the changes")
+        if not agrees("These changes may be deleted too. Continue?"):
+            raise UsageError("nothing was deleted. Use `zenmesh task apply ID` to apply the changes")
     hand_over(node.call("task/rm", fields or {"all": True}), as_json, show_removed)
 
 
 def _unapplied(node: Client, filters: Result) -> list[str]:
-    """Name the unapplied work that the filters of `task/rm` may match. Only the node knows what was fetched."""
+    """List unapplied work that the `task/rm` filters may match. Only the node can evaluate the `fetched` filter."""
     ended_by_ms = (time.time() - filters.get("older_than_s", 0)) * 1000
     return [
         f"{work['id'][:8]}  {row['title']}"
@@ -409,7 +442,7 @@ def _id_of(node: Client, task: str) -> str:
 
 
 def _unless_logged(events: list[TaskEvent], task: Task) -> list[TaskEvent]:
-    """Return `events`, or none if the task is a plain program with a log. The log also has the lender's notes."""
+    """Return `events`, or [] if the task is a plain program with a log, which also includes the lender's notes."""
     return (
         events
         if any(event["kind"] in ("tool_start", "todos", "said", "question", "plan") for event in events)
@@ -420,8 +453,8 @@ def _unless_logged(events: list[TaskEvent], task: Task) -> list[TaskEvent]:
 
 def _json_input(text: str | None) -> object:
     if text == "-":
-        return parsed(typed_text(text), "standard input", f"--text - sends a text as it is, and {PIPED}")
-    return None if text is None else parsed(text, "--input", "--text sends a text as it is")
+        return parsed(typed_text(text), "standard input", f"use --text - to send plain text, or {PIPED}")
+    return None if text is None else parsed(text, "--input", "use --text to send plain text")
 
 
 def _exact_input(text: str | None, file: str | None, opened: ExitStack) -> bytes | BinaryIO | None:
@@ -429,8 +462,8 @@ def _exact_input(text: str | None, file: str | None, opened: ExitStack) -> bytes
         return sys.stdin.buffer if file == "-" else opened.enter_context(Path(file).open("rb"))
     if text != "-":
         return None if text is None else text_bytes(text)
-    if not (piped := sys.stdin.buffer.read()):  # the program before the pipe has probably failed
-        raise UsageError("nothing came on standard input; --input-file - takes an empty input")
+    if not (piped := sys.stdin.buffer.read()):  # an earlier command in the pipeline has probably failed
+        raise UsageError("standard input is empty. To send an empty input on purpose, use --input-file -")
     return piped
 
 
@@ -440,7 +473,10 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None, *
     try:
         last_words = follow(task, delivery.quiet or delivery.as_json, SILENT_S, delivery.attached)
     except (KeyboardInterrupt, NotRunning):
-        warn(f"the task goes on: `zenmesh task wait {short}`, or `zenmesh task cancel {short}`")
+        warn(
+            f"the task is still running: follow it with `zenmesh task wait {short}`, or stop it with `zenmesh task"
+            f" cancel {short}`"
+        )
         raise
     done = task.info["state"] == "DONE"
     extra: dict[str, object] = {}
@@ -473,7 +509,10 @@ def _deliver(task: Task, delivery: _Delivery, bar: Bar, sent_from: str | None, *
         shown = delivery.raw or _on_screen(task.info.get("output"), last_words)
         task_text.show_failure(task.info, with_output=not shown)
     for request in () if delivery.as_json else task.info.get("requests", ()):
-        warn(f"its agent has requested a change: `zenmesh task wait {request[:8]} --review` waits for the decision")
+        warn(
+            f"the agent requested a change in another project: run `zenmesh task wait {request[:8]} --review` to"
+            " wait for the decision"
+        )
     return 0 if done else int(FailureKind.REJECTED)
 
 
@@ -482,12 +521,12 @@ def _on_screen(result: object, last_words: str) -> bool:
     return (
         streams.share_a_file()
         and isinstance(result, str)
-        and "".join(result.split()) == "".join(last_words.split()) != ""  # long lines came in parts
+        and "".join(result.split()) == "".join(last_words.split()) != ""  # long lines were streamed in parts
     )
 
 
 def _facts(task: Result) -> list[str]:
-    """Return phrases for the final line: the task's tokens and cost, and "its check passed" if so."""
+    """Return phrases for the final line: the task's tokens and cost, and whether its check passed."""
     spent, cost, check = task_text.tokens(task), cost_text(task.get("cost")), task.get("check")
     facts = [spent and ", ".join(filter(None, [f"tokens: {spent}", cost]))]
     return list(filter(None, [*facts, check and check["status"] == "passed" and "its check passed"]))
@@ -502,11 +541,14 @@ def _show_review(task: Result, hints: bool) -> None:
     if not hints:
         return
     if later := task.get("next_turn"):
-        warn(f"the conversation goes on: `zenmesh task wait {later[:8]} --review`")
+        warn(f"the conversation has another turn: run `zenmesh task wait {later[:8]} --review`")
     elif task.get("plan"):
-        warn(f"no plan is approved yet: {how_to_answer(task)}")
+        warn(f"no plan has been approved yet: {how_to_answer(task)}")
     elif review and review["state"] == "waiting":
-        warn(f"`zenmesh task diff {short}` shows it, `zenmesh task wait {short} --review` waits for the decision")
+        warn(
+            f"run `zenmesh task diff {short}` to see the change, or `zenmesh task wait {short} --review` to wait for"
+            " the decision"
+        )
 
 
 def _show_next_steps(done: Task, applied: object, branch: object, pull: Any) -> None:
@@ -521,12 +563,17 @@ def _show_next_steps(done: Task, applied: object, branch: object, pull: Any) -> 
     elif task.get("repo") and not has_changes(done):
         steps.append("it changed no files")
     elif task.get("repo"):
-        steps.append(f"`zenmesh task diff {short}` shows its changes, `zenmesh task apply {short}` takes them")
+        steps.append(
+            f"run `zenmesh task diff {short}` to see its changes, or `zenmesh task apply {short}` to apply them"
+        )
     if told := bool(steps or applied is not None or branch is not None):
         warn("; ".join([f"task {short} is {'done' if applied is None else 'applied'}", *steps]))
     if later := task.get("next_turn"):
-        warn(f"your last words came too late for it, and are the next turn: `zenmesh task wait {later[:8]}`")
+        warn(
+            "your last message arrived too late for this turn, so it starts the next one: run `zenmesh task wait"
+            f" {later[:8]}`"
+        )
     elif task.get("plan"):
-        warn(f"no plan is approved yet: {how_to_answer(task)}")
+        warn(f"no plan has been approved yet: {how_to_answer(task)}")
     elif told:
-        warn(f"for another turn: zenmesh task submit --continue {short} --text …{' --pr' * bool(pull)}")
+        warn(f"to continue, run: zenmesh task submit --continue {short} --text …{' --pr' * bool(pull)}")

@@ -1,4 +1,4 @@
-"""`usage`: what others spent on this node's agents, and what this node spent."""
+"""`zenmesh usage`: what borrowers spent on this node's agents, and what this node spent as a borrower."""
 
 from __future__ import annotations
 
@@ -27,20 +27,23 @@ def usage(
         bool, typer.Option("--month", help="Show a month's totals for each swarm, type and model.")
     ] = False,
     month: Annotated[
-        str | None, typer.Argument(metavar="MONTH", help="After --month: last, or such as 2026-03. Default: this.")
+        str | None,
+        typer.Argument(
+            metavar="MONTH", help="The month for --month: this, last, or a month such as 2026-03. Default: this."
+        ),
     ] = None,
-    as_csv: Annotated[bool, typer.Option("--csv", help="Print the month as CSV, for a spreadsheet.")] = False,
+    as_csv: Annotated[bool, typer.Option("--csv", help="Print the month's usage as CSV.")] = False,
 ) -> None:
-    """Show tokens and their cost, as lender and as borrower."""
+    """Show token usage and cost, as lender and as borrower."""
     if not (monthly or as_csv) and month is None:
         hand_over(node_of(home, credentials).call("usage", {"days": days or 30}), as_json, _show)
         return
     if days is not None:
-        raise UsageError("--days goes with neither --month nor --csv")
+        raise UsageError("--days cannot be used with --month or --csv")
     if as_csv and as_json:
-        raise UsageError("give --csv or --json, not both")
+        raise UsageError("--csv cannot be used with --json")
     if month is not None and not re.fullmatch(r"this|last|[0-9]{4}-(0[1-9]|1[0-2])", month):
-        raise UsageError(f"--month {month}: write this, last, or a month such as 2026-03")
+        raise UsageError(f"--month {month}: expected 'this', 'last', or a month such as 2026-03")
     result = node_of(home, credentials).call("usage/month", {"month": month or "this"})
     hand_over(result, as_json, print_csv if as_csv else _show_month)
 
@@ -53,7 +56,7 @@ def _show(result: Result) -> None:
             ["day (UTC)", "swarm", "type", "input tokens", "from cache", "output tokens", "est. cost", "quota"], rows
         )
     else:
-        say("no tokens were spent; only agents that use the model gateway are counted")
+        say("no token usage recorded. Only agents that use the model gateway are counted")
 
 
 def _row(who: str, row: Result) -> list[str | None]:
@@ -83,8 +86,8 @@ def _show_month(result: Result) -> None:
         say(f"{month} (UTC), borrowed from others: {cost_text(borrowed['total']['cost']) or 'no price is known'}")
         _show_totals(borrowed, "swarm", "type")
     if not (lent["rows"] or borrowed["rows"]):
-        others = f"; there are totals for {', '.join(result['months'])}" if result["months"] else ""
-        say(f"no tokens are recorded for {month}{others}")
+        others = f"; totals are available for {', '.join(result['months'])}" if result["months"] else ""
+        say(f"no token usage recorded for {month}{others}")
 
 
 def _show_totals(side: Result, *fields: str) -> None:

@@ -1,4 +1,4 @@
-"""Applies the user's settings file to a command, and offers him once to send his personal files."""
+"""Applies the user's settings file to a command, and offers once to send the user's personal files."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ if TYPE_CHECKING:
     from zenmesh.personal.settings_file import UserSettings
 
 NoSettingsOption = Annotated[
-    bool, typer.Option("--no-settings", help="Ignore your settings file: no defaults, no personal files.")
+    bool, typer.Option("--no-settings", help="Ignore your settings file, including its defaults and personal files.")
 ]
 
 
 def offer_personal(settings: UserSettings | None, check: Callable[[], object] = lambda: None) -> None:
-    """Ask on the terminal which personal files may travel, unless the settings say so already.
+    """Ask interactively which personal files may be sent, unless the settings already specify that.
 
-    `check` runs before the question, and raises an error if no task could be sent anyway.
+    `check` runs before the prompt, and raises an error if no task could be sent anyway.
     """
     if settings is None or "personal" in settings.values:
         return
@@ -32,11 +32,11 @@ def offer_personal(settings: UserSettings | None, check: Callable[[], object] = 
     if not (found := list(usual_places())):
         return
     check()
-    say("Your own coding agents have a set-up that a borrowed agent can use too:")
+    say("Your local coding agents have customizations that a borrowed agent can also use:")
     for number, (kind, path) in enumerate(found, 1):
         say(f"{number:>3}. {kind:<12}  {shown(path)}  ({counted(len(Personal({kind: path}).files), 'file')})")
-    say("Each lender could read these files, and those that you add there later.")
-    say("Credentials, hooks and settings stay here.")
+    say("Any lender could read these files, including files that you add there later.")
+    say("Credentials, hooks and settings are never sent.")
     if (chosen := _ask(len(found))) is None:
         return
     named: dict[str, list[str]] = {}
@@ -45,16 +45,16 @@ def offer_personal(settings: UserSettings | None, check: Callable[[], object] = 
     try:
         settings.remember(named)
     except OSError as error:
-        warn(f"your answer holds only for this chat: {settings.path} cannot be written: {error.strerror}")
+        warn(f"your answer applies only to this chat: failed to write {settings.path}: {error.strerror}")
     else:
-        say(f"Your answer is in {shown(settings.path)}, where you can change it.")
+        say(f"Saved your answer in {shown(settings.path)}, where you can change it.")
 
 
 def _ask(count: int) -> list[int] | None:
     """Return the numbers of the chosen rows, or None if the input ends."""
     while True:
         try:
-            answer = input("Send them with your tasks? [y/N, or their numbers] ").strip().lower()
+            answer = input("Send them with your tasks? [y/N, or the numbers to send] ").strip().lower()
         except EOFError:
             return None
         if answer in ("y", "yes", "", "n", "no"):

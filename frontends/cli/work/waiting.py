@@ -1,4 +1,4 @@
-"""The first lines of `zenmesh status`: what the user's conversations leave for her."""
+"""The first lines of `zenmesh status`: conversations that need the user's attention."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ TITLE = 40  # characters
 
 
 def waiting_at(node: Client) -> list[Waiting]:
-    """Fetch what waits. An old node, one without a federation and one with a damaged archive still have a status."""
+    """Fetch the items waiting for the user, ignoring errors.
+
+    `status` must still work for an old node, a node without a federation, and a node with a corrupt archive.
+    """
     from zenmesh.conversation.waiting import waiting
 
     try:
@@ -31,7 +34,7 @@ def waiting_lines(items: Sequence[Waiting]) -> list[str]:
     """Return one line for each of the first items, with its time and its command."""
     lines = [_line(item) for item in items[:MAX_SHOWN]]
     if len(items) > MAX_SHOWN:
-        lines.append(f"and {len(items) - MAX_SHOWN} more: `zenmesh conversation list`")
+        lines.append(f"and {len(items) - MAX_SHOWN} more: see `zenmesh conversation list`")
     return lines
 
 
