@@ -14,20 +14,23 @@ Row = tuple[str, str]  # a name and its description
 
 # The commands of `zenmesh --help`: those that most people need.
 FIRST_SCREEN = {
-    "Get started": ("demo", "up", "down", "invite", "status", "doctor"),
-    "Get work done": ("chat", "task", "plan", "agents", "conversation", "memory"),
-    "Lend agents": ("lend", "lent", "review", "usage"),
-    "Use other programs": ("web", "acp", "mcp"),
+    "Get started": ("demo", "up", "down", "invite", "status", "web", "doctor"),
+    "Peers and governance": ("peers", "members", "propose", "proposals", "vote"),
+    "Tasks, agents and memory": ("task", "plan", "agents", "lend", "memory"),
+    "Fault injection": ("chaos",),
+    "Coding agents": ("chat", "review"),
 }
 # The sections of `zenmesh help --all`. A command that is in no section is listed last.
 SECTIONS = {
     "Get started": FIRST_SCREEN["Get started"],
-    "Get work done": (*FIRST_SCREEN["Get work done"], "pr", "project", "notify", "request", "release", "leases"),
-    "Lend agents": (*FIRST_SCREEN["Lend agents"], "reload", "drain", "migrate", "migration"),
-    "Use other programs": (*FIRST_SCREEN["Use other programs"], "hive", "access"),
-    "Decide together": ("members", "propose", "proposals", "vote", "decisions", "verify", "federation"),
-    "Run a node step by step": ("init", "ticket", "join", "run", "relay", "discover", "peers", "leave"),
-    "Maintain and repair": ("service", "home", "backup", "renew", "recover", "takeover"),
+    "Peers and governance": (*FIRST_SCREEN["Peers and governance"], "decisions", "verify", "federation"),
+    "Tasks, agents and memory": (*FIRST_SCREEN["Tasks, agents and memory"], "request", "release", "leases", "notify"),
+    "Manage lent agents": ("lent", "usage", "reload", "drain", "migrate", "migration"),
+    "Coding agents": (*FIRST_SCREEN["Coding agents"], "conversation", "pr", "project"),
+    "Integrations": ("acp", "mcp", "hive", "access"),
+    "Manual setup and networking": ("init", "ticket", "join", "run", "relay", "discover", "leave"),
+    "Maintenance and recovery": ("service", "home", "backup", "renew", "recover", "takeover"),
+    "Fault injection": FIRST_SCREEN["Fault injection"],
 }
 _MORE = "Run `zenmesh help --all` to list all commands, or `zenmesh help COMMAND` for details on one."
 _ALL = "--all"

@@ -37,7 +37,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         "Other projects": "--project --read-only",
         "Limits": f"{_LIMITS} --conversation-usd",
         "Other input and output": "--input --input-file --out --files --raw --quiet",
-        "Order": "--after --before-acceptance --priority --key",
+        "Scheduling": "--after --before-acceptance --priority --key",
         "Agent access to your node": "--ask --request-changes --memory-prefix --subtask-depth",
     },
     "task map": {
@@ -46,7 +46,7 @@ OPTION_GROUPS: dict[str, dict[str, str]] = {
         "Setup and check": _CHECK,
         "Agent": "--to --model --effort",
         "Limits per task": _LIMITS,
-        "Order": "--after --before-acceptance --priority",
+        "Scheduling": "--after --before-acceptance --priority",
         "Agent access to your node": "--ask --memory-prefix --subtask-depth",
     },
     "lend": {

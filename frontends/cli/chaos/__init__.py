@@ -1,1 +1,1 @@
-"""The `chaos` commands: test a federation under faults."""
+"""The `chaos` commands: test a federation with fault injection."""

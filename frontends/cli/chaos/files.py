@@ -1,4 +1,4 @@
-"""Reads and writes the scenario files of the `chaos` commands. It never overwrites a file."""
+"""Reads and writes the scenario files of the `chaos` commands. Existing files are never overwritten."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def write_new(wanted: Path, scenario: Scenario) -> Path:
         except FileExistsError:
             continue
         return path
-    raise AssertionError("names are endless")
+    raise AssertionError("unreachable: the sequence of names is infinite")
 
 
 def command(name: str, file: Path) -> str:

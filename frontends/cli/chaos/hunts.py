@@ -1,4 +1,4 @@
-"""`zenmesh chaos fuzz` and `canaries`: search in parallel for seeds that break an invariant."""
+"""`zenmesh chaos fuzz` and `canaries`: search in parallel for seeds that violate an invariant."""
 
 from __future__ import annotations
 
@@ -31,35 +31,45 @@ def fuzz(
     seeds: Annotated[
         int | None,
         typer.Option(
-            "--seeds", min=1, metavar="N", help=f"The number of seeds. Default: {SEEDS}; no limit with --time."
+            "--seeds",
+            min=1,
+            metavar="N",
+            help=f"The number of seeds to run. Default: {SEEDS}, or unlimited with --time.",
         ),
     ] = None,
-    first: Annotated[int, typer.Option("--from", metavar="SEED", help="The first seed.")] = 1,
-    swarms: Annotated[int, typer.Option("--swarms", min=1, metavar="N", help="How many swarms.")] = 5,
+    first: Annotated[int, typer.Option("--from", metavar="SEED", help="Start from this seed.")] = 1,
+    swarms: Annotated[int, typer.Option("--swarms", min=1, metavar="N", help="The number of swarms.")] = 5,
     faults_for: ForOption = "60s",
     jobs: JobsOption = 2,
     limit: Annotated[
-        str | None, typer.Option("--time", metavar="DURATION", help="Start no new run after this time.")
+        str | None, typer.Option("--time", metavar="DURATION", help="Stop starting new runs after this long.")
     ] = None,
     canary: CanaryOption = None,
     govern: Annotated[
         bool | None,
-        typer.Option("--govern/--no-govern", help="Who governs: the members or the creator. Default: by seed."),
+        typer.Option(
+            "--govern/--no-govern", help="Have the members govern, or the creator alone. Default: chosen by the seed."
+        ),
     ] = None,
     out: Annotated[
         Path,
-        typer.Option("--out", metavar="DIR", show_default=False, help="Write failing scenarios there, and not here."),
+        typer.Option(
+            "--out",
+            metavar="DIR",
+            show_default=False,
+            help="Write failing scenarios to this directory. Default: the current directory.",
+        ),
     ] = Path(),
     as_json: JsonOption = False,
 ) -> int:
-    """Run random scenarios until an invariant fails. Each seed gives one scenario."""
+    """Run random scenarios until an invariant is violated. Each seed generates one scenario."""
     from chaos.fuzzing.campaign import Plan
     from chaos.simulator.runner import rules_of
 
     if not out.is_dir():
-        raise UsageError(f"--out {out}: there is no such directory")
+        raise UsageError(f"--out {out}: no such directory")
     plan = Plan(swarms=swarms, faults_s=seconds_of_faults(faults_for), canary=canary, govern=govern)
-    rules_of(plan.scenario(first).canary)  # report an invalid scenario here, and not in a worker
+    rules_of(plan.scenario(first).canary)  # report an invalid scenario here rather than in a worker
     limit_s = None if limit is None else between("--time", limit, "1s", "366d")
     most = SEEDS if seeds is None and limit_s is None else seeds
     verdicts = _hunt(plan, first, most, limit_s, jobs, as_json)
@@ -79,7 +89,7 @@ def fuzz(
 
 
 def _hunt(plan: Plan, first: int, most: int | None, limit_s: float | None, jobs: int, as_json: bool) -> list[Verdict]:
-    """Run seeds from `first` on, up to `most` seeds or `limit_s` seconds. Return the verdicts, sorted by seed."""
+    """Run up to `most` seeds or `limit_s` seconds, starting at `first`. Return the verdicts, sorted by seed."""
     from chaos.fuzzing.campaign import campaign
 
     began = time.monotonic()
@@ -100,7 +110,7 @@ def _hunt(plan: Plan, first: int, most: int | None, limit_s: float | None, jobs:
 def _failure(plan: Plan, verdict: Verdict, out: Path) -> dict[str, Any]:
     from msgspec.structs import replace
 
-    assert verdict.violation is not None, "it failed"
+    assert verdict.violation is not None, "only failed verdicts are passed here"
     scenario = replace(plan.scenario(verdict.seed), digest=verdict.digest)
     file = write_new(out / f"chaos-{verdict.seed}-of-{plan.swarms}.json", scenario)
     return {
@@ -119,10 +129,10 @@ def _show_fuzz(result: Result) -> None:
     facts(
         {
             "seeds": f"{result['from']} to {last}, {result['swarms']} swarms each",
-            "canary": result["canary"],
+            "injected bug": result["canary"],
             "took": f"{hours:.1f} h of simulated time, {result['events']} events",
-            "held": result["seeds"] - len(result["failures"]),
-            "broken": len(result["failures"]) or None,
+            "passed": result["seeds"] - len(result["failures"]),
+            "failed": len(result["failures"]) or None,
         }
     )
     for failure in result["failures"]:
@@ -130,16 +140,16 @@ def _show_fuzz(result: Result) -> None:
         facts(
             {
                 "seed": failure["seed"],
-                "broken": [sentence(one) for one in failure["violations"]],
-                "written": failure["file"],
-                "smaller": failure["minimize"],
-                "again": failure["replay"],
+                "failed": [sentence(one) for one in failure["violations"]],
+                "saved to": failure["file"],
+                "minimize": failure["minimize"],
+                "replay": failure["replay"],
             }
         )
 
 
 def canaries(jobs: JobsOption = 2, as_json: JsonOption = False) -> int:
-    """Plant known bugs, and verify that the checkers catch them. Exit 1 when one survives."""
+    """Inject known bugs and verify that the checkers catch them. Exits with 1 if any bug goes undetected."""
     from chaos.canaries import CANARIES
     from chaos.fuzzing.campaign import chase_all
 
@@ -153,16 +163,16 @@ def canaries(jobs: JobsOption = 2, as_json: JsonOption = False) -> int:
                 "seeds": None if catch is None else catch.seeds,
                 "checker": None if catch is None else catch.violation.checker,
             }
-            show(len(rows), f"{len(rows)} of {len(CANARIES)} canaries")
+            show(len(rows), f"{len(rows)} of {len(CANARIES)} injected bugs")
     hand_over({"canaries": [rows[name] for name in CANARIES]}, as_json, _show_canaries)
     return 0 if all(row["caught"] for row in rows.values()) else BROKEN
 
 
 def _show_canaries(result: Result) -> None:
     rows = [
-        [row["name"], row["seeds"] if row["caught"] else "survived", row["checker"], row["what"]]
+        [row["name"], row["seeds"] if row["caught"] else "not caught", row["checker"], row["what"]]
         for row in result["canaries"]
     ]
-    table(["canary", "seeds", "caught by", "what is broken"], rows)
+    table(["injected bug", "seeds", "caught by", "description"], rows)
     survivors = [row["name"] for row in result["canaries"] if not row["caught"]]
-    say(f"{len(survivors)} survived: {', '.join(survivors)}" if survivors else "every canary was caught")
+    say(f"{len(survivors)} not caught: {', '.join(survivors)}" if survivors else "every injected bug was caught")

@@ -1,10 +1,10 @@
-"""`zenmesh chaos live`: fault injection for real nodes in real processes, on namespaces or on loopback.
+"""`zenmesh chaos live`: fault injection for real nodes in real processes, in network namespaces or on loopback.
 
 | exit | |
 |---|---|
-| 0 | everything held |
-| 1 | something broke; homes, logs and traces are kept, and the directory is named |
-| 2 | the scenario does not exist, is not valid, or cannot run on real processes or on this machine's network |
+| 0 | all checks passed |
+| 1 | a check failed; homes, logs and traces are kept, and their directory is printed |
+| 2 | the scenario does not exist, is invalid, or cannot run on real processes or on this machine's network |
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from chaos.live.play import Verdict
     from chaos.scenarios.scenario import Scenario
 
-MAX_FAULTS = 8  # that are printed
+MAX_FAULTS = 8  # the maximum number of faults printed
 
 
 def live(
@@ -44,7 +44,7 @@ def live(
     ],
     swarms: SwarmsOption = None,
     seed: Annotated[
-        int | None, typer.Option("--seed", metavar="SEED", help="The seed that chooses the faults. Default: 1.")
+        int | None, typer.Option("--seed", metavar="SEED", help="The seed for choosing faults. Default: 1.")
     ] = None,
     lasting: Annotated[
         str | None, typer.Option("--for", metavar="DURATION", help="The duration of the run. Default: 30s.")
@@ -52,23 +52,27 @@ def live(
     root: Annotated[
         bool | None,
         typer.Option(
-            "--root/--no-root", help="Use network namespaces, or loopback. Default: namespaces if possible."
+            "--root/--no-root",
+            help="Use network namespaces (--root) or loopback (--no-root). Default: namespaces if available.",
         ),
     ] = None,
     trace: TraceOption = None,
     keep: Annotated[bool, typer.Option("--keep", help="Keep the homes, logs and traces.")] = False,
     as_json: JsonOption = False,
     save: Annotated[
-        Path | None, typer.Option("--save", metavar="FILE", help="Save the scenario in this file, to edit and run.")
+        Path | None,
+        typer.Option(
+            "--save", metavar="FILE", help="Save the scenario to this file, so that you can edit and rerun it."
+        ),
     ] = None,
 ) -> int:
-    """Test real nodes, and your own agents, under faults."""
+    """Inject faults into real nodes and your own agents."""
     from chaos.live.play import play_scenario
 
     scenario, folder, again = _chosen(name, swarms, seed, lasting)
     for option, file in (("--trace", trace), ("--save", save)):
         if file is not None and not file.parent.is_dir():
-            raise UsageError(f"{option} {file}: there is no directory {file.parent}")
+            raise UsageError(f"{option} {file}: directory {file.parent} does not exist")
     saved = None if save is None else str(write_new(save, scenario))
     with meter(None, as_json) as show:
         verdict = play_scenario(scenario, folder, root=root, keep=keep, tell=lambda text: show(0, text))
@@ -80,14 +84,15 @@ def live(
 
 
 def _chosen(name: str, swarms: int | None, seed: int | None, lasting: str | None) -> tuple[Scenario, Path, str]:
-    """Return the scenario, the folder of its programs, and the command that runs it again."""
+    """Return the scenario, the directory of its programs, and the command that reruns it."""
     from chaos.live.named import STORIES, make_plan, scenario_of
 
     file = Path(name)
     if name not in STORIES and (file.suffix or os.path.exists(name)):
         if (swarms, seed, lasting) != (None, None, None):
             raise UsageError(
-                "--swarms, --seed and --for are for named scenarios: a file has swarms, seed and faults_s"
+                "--swarms, --seed and --for cannot be used with a scenario file: set swarms, seed and faults_s in"
+                " the file"
             )
         return read(file), file.absolute().parent, command("live", file)
     seconds = between("--for", lasting or "30s", "1s", "24h")
@@ -174,7 +179,7 @@ def _result(scenario: Scenario, verdict: Verdict) -> dict[str, Any]:
 def _show(result: Result) -> None:
     say("")
     table(
-        ["swarm", "lifecycle", "height", "acknowledged", "lag", "longest", "converged", "memory", "CPU"],
+        ["swarm", "lifecycle", "height", "acknowledged", "lag", "max lag", "converged", "memory", "CPU"],
         [
             [
                 row["swarm"],
@@ -183,7 +188,7 @@ def _show(result: Result) -> None:
                 row["acknowledged"],
                 _time(row["lag_median_ms"]),
                 _time(row["lag_longest_ms"]),
-                "it lies" if row["hostile"] else "yes" if row["converged"] else "no",
+                "Byzantine" if row["hostile"] else "yes" if row["converged"] else "no",
                 f"{row['rss_bytes'] / 1e6:.0f} MB",
                 None if row["cpu"] is None else f"{row['cpu']:.0%}",
             ]
@@ -198,14 +203,14 @@ def _show(result: Result) -> None:
             "scenario": f"{result['scenario']}, seed {result['seed']}, {result['for_s']:g} s, on {result['ground']}",
             "faults": _faults(result["faults"]) or None,
             **summary_facts(result["happened"]),
-            "a minute": ", ".join(f"{rate} {what}" for what, rate in rates.items() if rate) or None,
-            "half of them": _latencies(result, "p50") or None,
-            "99 of 100": _latencies(result, "p99") or None,
-            "held": None if broken else "everything",
-            "broken": broken or None,
+            "per minute": ", ".join(f"{rate} {what}" for what, rate in rates.items() if rate) or None,
+            "p50 latency": _latencies(result, "p50") or None,
+            "p99 latency": _latencies(result, "p99") or None,
+            "passed": None if broken else "every check",
+            "failed": broken or None,
             "file": result["file"],
-            "page": result["page"],
-            "kept": result["directory"],
+            "timeline": result["page"],
+            "kept in": result["directory"],
         }
     )
 
@@ -216,7 +221,7 @@ def _faults(faults: list[dict[str, Any]]) -> list[str]:
 
 
 def _cores(statuses: Sequence[Mapping[str, Any]]) -> float | None:
-    """Return the average number of cores that a node's last process has used, apart from loading its code."""
+    """Return the average number of cores used by a node's last process, excluding the time spent loading its code."""
     seen = [status for status in statuses if status["pid"] == statuses[-1]["pid"]]
     if not seen or not (seconds := seen[-1]["uptime_s"] - seen[0]["uptime_s"]):
         return None
@@ -225,7 +230,7 @@ def _cores(statuses: Sequence[Mapping[str, Any]]) -> float | None:
 
 def _latencies(result: Result, share: str) -> str:
     """Return the latency of writes and tasks at this percentile."""
-    what = {"writes": "readable everywhere", "allocation": "with an agent", "tasks": "done"}
+    what = {"writes": "readable everywhere", "allocation": "assigned to an agent", "tasks": "done"}
     found = {text: result["latency_ms"][name] for name, text in what.items()}
     return ", ".join(f"{text} after {_time(spread[share])}" for text, spread in found.items() if spread)
 

@@ -1,10 +1,10 @@
-"""`zenmesh chaos`: test a federation under faults in a simulated world. Needs no home and no network.
+"""`zenmesh chaos`: test a federation under faults in a simulator. No home or network is required.
 
 | exit | |
 |---|---|
-| 0 | every invariant held |
-| 1 | an invariant broke; the last line is the command that reproduces the failure |
-| 2 | the scenario or the file does not exist, or the file is not a scenario |
+| 0 | all invariants passed |
+| 1 | an invariant was violated; the last line is the command that reproduces the failure |
+| 2 | the scenario or file does not exist, or the file is not a scenario |
 """
 
 from __future__ import annotations
@@ -32,20 +32,22 @@ if TYPE_CHECKING:
 
 BROKEN = int(FailureKind.FAILED)
 
-SwarmsOption = Annotated[int | None, typer.Option("--swarms", min=1, metavar="N", help="How many swarms.")]
-ForOption = Annotated[str, typer.Option("--for", metavar="DURATION", help="How long faults last, in simulated time.")]
+SwarmsOption = Annotated[int | None, typer.Option("--swarms", min=1, metavar="N", help="The number of swarms.")]
+ForOption = Annotated[
+    str, typer.Option("--for", metavar="DURATION", help="How long to inject faults, in simulated time.")
+]
 TraceOption = Annotated[
     Path | None, typer.Option("--trace", metavar="FILE", help="Write the timeline to this HTML file.")
 ]
 CanaryOption = Annotated[
     str | None,
-    typer.Option("--canary", metavar="NAME", help="Plant this bug in the nodes (see `zenmesh chaos canaries`)."),
+    typer.Option("--canary", metavar="NAME", help="Inject this bug into the nodes (see `zenmesh chaos canaries`)."),
 ]
-FileArgument = Annotated[Path, typer.Argument(metavar="FILE", help="A scenario, as JSON.")]
+FileArgument = Annotated[Path, typer.Argument(metavar="FILE", help="A scenario file, in JSON.")]
 
 
 def list_(as_json: JsonOption = False) -> None:
-    """List the named scenarios."""
+    """List the built-in scenarios."""
     from chaos.scenarios.named import NAMED
 
     rows = [{"name": name, "swarms": entry.swarms, "what": entry.what} for name, entry in NAMED.items()]
@@ -53,7 +55,9 @@ def list_(as_json: JsonOption = False) -> None:
 
 
 def _show_list(result: Result) -> None:
-    table(["name", "swarms", "what"], [[row["name"], row["swarms"], row["what"]] for row in result["scenarios"]])
+    table(
+        ["name", "swarms", "description"], [[row["name"], row["swarms"], row["what"]] for row in result["scenarios"]]
+    )
 
 
 def run(
@@ -63,24 +67,31 @@ def run(
     faults_for: Annotated[
         str | None,
         typer.Option(
-            "--for", metavar="DURATION", help="How long faults last, in simulated time: 60s, or the whole month."
+            "--for",
+            metavar="DURATION",
+            help=(
+                "How long to inject faults, in simulated time. Default: 60s, or the full length of the month"
+                " scenario."
+            ),
         ),
     ] = None,
     canary: CanaryOption = None,
     trace: TraceOption = None,
     save: Annotated[
         Path | None,
-        typer.Option("--save", metavar="FILE", help="Save the scenario in this file, to edit and replay."),
+        typer.Option(
+            "--save", metavar="FILE", help="Save the scenario to this file, so that you can edit and replay it."
+        ),
     ] = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Run a named scenario in the simulated world."""
+    """Run a built-in scenario in the simulator."""
     from chaos.scenarios.named import again, named
 
     faults_s = None if faults_for is None else seconds_of_faults(faults_for)
     scenario = named(name, seed=seed, swarms=swarms, faults_s=faults_s, canary=canary)
     if save is not None and not save.parent.is_dir():
-        raise UsageError(f"--save {save}: there is no directory {save.parent}")
+        raise UsageError(f"--save {save}: directory {save.parent} does not exist")
     result = _run(scenario, again(scenario), trace, as_json)
     result["file"] = None if save is None else str(write_new(save, scenario))
     hand_over(result, as_json, _show_run)
@@ -90,7 +101,7 @@ def run(
 def replay(
     file: FileArgument, canary: CanaryOption = None, trace: TraceOption = None, as_json: JsonOption = False
 ) -> int:
-    """Run the scenario in a file."""
+    """Replay a scenario file in the simulator."""
     from msgspec.structs import replace
 
     scenario = read(file)
@@ -111,12 +122,12 @@ def _run(scenario: Scenario, again: str, trace: Path | None, as_json: bool) -> d
     from chaos.simulator.runner import run as run_in_world
 
     if trace is not None and not trace.parent.is_dir():
-        raise UsageError(f"--trace {trace}: there is no directory {trace.parent}")
+        raise UsageError(f"--trace {trace}: directory {trace.parent} does not exist")
     with meter(scenario.faults_s, as_json) as show:
 
         def told(now: int) -> None:
             second = now // 1_000_000
-            healed = "" if second <= scenario.faults_s else ", healed: waiting until all agree"
+            healed = "" if second <= scenario.faults_s else ", healed: waiting for convergence"
             show(second, f"{second} of {scenario.faults_s} s of faults{healed}")
 
         report = run_in_world(scenario, keep=trace is not None, progress=told)
@@ -143,7 +154,7 @@ def _write_page(file: Path, report: Report, again: str) -> None:
 
     from chaos.timeline import page
 
-    title = f"{report.scenario.name}: {report.violation.checker if report.violation else 'held'}"
+    title = f"{report.scenario.name}: {report.violation.checker if report.violation else 'passed'}"
     violations = [] if report.violation is None else [report.violation]
     aimed = replace(report.scenario, actions=report.performed)
     file.write_text(page(report.trace, aimed, title=title, violations=violations, command=again), "utf-8")
@@ -159,7 +170,7 @@ def as_dict(violation: Violation) -> dict[str, Any]:
 
 
 def sentence(violation: Result) -> str:
-    where = violation["host"] or "the world"
+    where = violation["host"] or "all hosts"
     return f"{violation['checker']}: {violation['what']} ({where}, at {violation['at_s']:.6f} s)"
 
 
@@ -169,16 +180,16 @@ def _show_run(result: Result) -> None:
         {
             "scenario": f"{result['scenario']}, {result['swarms']} swarms, seed {result['seed']}",
             "file": result["file"],
-            "canary": result["canary"],
+            "injected bug": result["canary"],
             **summary_facts(result["happened"]),
             "took": f"{result['virtual_s']:.1f} s of simulated time, {result['events']} events",
-            "agreed": None if settled is None else f"{settled:.1f} s after the core was repaired",
+            "converged": None if settled is None else f"{settled:.1f} s after the core was repaired",
             "digest": result["trace_digest"],
             "recorded": _compared(result),
-            "page": result["page"],
-            "held": None if result["violations"] else "every invariant",
-            "broken": [sentence(one) for one in result["violations"]] or None,
-            "again": result["command"] if result["violations"] else None,
+            "timeline": result["page"],
+            "passed": None if result["violations"] else "every invariant",
+            "failed": [sentence(one) for one in result["violations"]] or None,
+            "replay": result["command"] if result["violations"] else None,
         }
     )
 
@@ -187,26 +198,32 @@ def _compared(result: Result) -> str | None:
     recorded = result.get("recorded_digest")
     if recorded is None:
         return None
-    return "identical, bit for bit" if recorded == result["trace_digest"] else f"{recorded}, by other code"
+    return (
+        "identical, bit for bit"
+        if recorded == result["trace_digest"]
+        else f"{recorded}, recorded with different code"
+    )
 
 
 def minimize(
     file: FileArgument,
     out: Annotated[
-        Path | None, typer.Option("--out", metavar="FILE", help="The output file. Default: beside FILE.")
+        Path | None,
+        typer.Option("--out", metavar="FILE", help="Write the result to this file. Default: next to FILE."),
     ] = None,
     limit: Annotated[
-        str | None, typer.Option("--time", metavar="DURATION", help="Stop after this time, and keep the best result.")
+        str | None,
+        typer.Option("--time", metavar="DURATION", help="Stop after this long and keep the best result so far."),
     ] = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Shrink a failing scenario. The result goes into a new file."""
+    """Shrink a failing scenario. The result is written to a new file."""
     from chaos.fuzzing.minimize import Minimizer, size
 
     wanted = out or file.with_suffix(".min.json")
     scenario = read(file)
     if not wanted.parent.is_dir():
-        raise UsageError(f"--out {wanted}: there is no directory {wanted.parent}")
+        raise UsageError(f"--out {wanted}: directory {wanted.parent} does not exist")
     limit_s = None if limit is None else between("--time", limit, "1s", "366d")
     began, ended = time.monotonic(), True
     with meter(None, as_json) as show:
@@ -244,11 +261,11 @@ def minimize(
 def _show_minimize(result: Result) -> None:
     facts(
         {
-            "left": f"{result['actions']} of {result['actions_before']} actions, {result['swarms']} swarms,"
+            "remaining": f"{result['actions']} of {result['actions_before']} actions, {result['swarms']} swarms,"
             f" {result['faults_s']} s of faults, after {result['runs']} runs"
-            + ("" if result["least"] else "; stopped early, so it may get smaller"),
-            "broken": [sentence(one) for one in result["violations"]],
-            "written": result["file"],
-            "again": result["command"],
+            + ("" if result["least"] else "; stopped early, so it may not be minimal"),
+            "failed": [sentence(one) for one in result["violations"]],
+            "saved to": result["file"],
+            "replay": result["command"],
         }
     )

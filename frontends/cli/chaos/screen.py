@@ -1,7 +1,7 @@
-"""The progress of a chaos run: a bar on a terminal, occasional plain lines elsewhere, nothing with --json.
+"""Progress display for a chaos run: a bar on a terminal, occasional plain lines elsewhere, nothing with --json.
 
 with meter(total=200, as_json=False) as show:
-    show(17, "17 of 200 seeds held")
+    show(17, "17 of 200 seeds passed")
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _LINES = 10  # progress lines in one run without a terminal, if the total is kno
 
 @contextlib.contextmanager
 def meter(total: float | None, as_json: bool) -> Iterator[Show]:
-    """Yield a function that shows the amount done and a sentence. Without a total, each new sentence is shown."""
+    """Yield a function that displays the amount done and a message. Without a total, each new message is shown."""
     if as_json:
         yield lambda done, text: None
     elif on_terminal():

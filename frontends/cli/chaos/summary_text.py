@@ -1,16 +1,16 @@
-"""The lines that tell people what happened in a chaos run, simulated or live."""
+"""Formats the summary of a simulated or live chaos run."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-MAX_LEADERS = 8  # that are named
-MAX_LINES = 8  # about actions that did nothing
+MAX_LEADERS = 8  # the maximum number of leader changes listed
+MAX_LINES = 8  # the maximum number of lines about skipped actions
 
 
 def summary_facts(happened: Mapping[str, Any]) -> dict[str, object]:
-    """Return the names and values to print for the field `happened` of a result."""
+    """Return the names and values to print for a result's `happened` field."""
     return {
         "tasks": _counts(happened["tasks"]),
         "moves": _counts(happened["moves"]),
@@ -34,13 +34,13 @@ def _leaders(leaders: Sequence[Mapping[str, Any]]) -> str | None:
 
 
 def _skipped(actions: Sequence[Mapping[str, Any]]) -> list[str]:
-    """Return one line for all actions of one kind that did nothing for the same reason."""
+    """Return one line for each group of actions of the same kind that were skipped for the same reason."""
     times: dict[tuple[str, str], list[int]] = {}
     for action in actions:
         times.setdefault((action["do"], action["why"]), []).append(action["at_ms"])
     lines = [
-        f"{do} at {first} ms{f' and {len(later)} more' if later else ''} did nothing: {why}"
+        f"{do} at {first} ms{f' and {len(later)} more' if later else ''} had no effect: {why}"
         for (do, why), (first, *later) in times.items()
     ]
     more = sum(map(len, list(times.values())[MAX_LINES:]))
-    return lines[:MAX_LINES] + ([f"and {more} more: --json lists each"] if more else [])
+    return lines[:MAX_LINES] + ([f"and {more} more: use --json to list them all"] if more else [])

@@ -1,4 +1,4 @@
-"""`zenmesh chaos timeline`: draws the trace files of a user's own nodes."""
+"""`zenmesh chaos timeline`: render the trace files of a user's own nodes."""
 
 from __future__ import annotations
 
@@ -14,22 +14,24 @@ from wire.errors import UsageError
 
 
 def timeline(
-    files: Annotated[list[Path], typer.Argument(metavar="TRACE…", help="Files of `zenmesh run --trace FILE`.")],
+    files: Annotated[
+        list[Path], typer.Argument(metavar="TRACE…", help="Trace files from `zenmesh run --trace FILE`.")
+    ],
     out: Annotated[Path, typer.Option("--out", metavar="FILE", help="The HTML file to write.")] = Path(
         "timeline.html"
     ),
     last: Annotated[
-        str, typer.Option("--last", metavar="DURATION", help="Draw only this much of the end of the traces.")
+        str, typer.Option("--last", metavar="DURATION", help="Show only this much time at the end of the traces.")
     ] = "10m",
     as_json: JsonOption = False,
 ) -> None:
-    """Draw the traces of your own nodes as a page."""
+    """Render your nodes' traces as an HTML timeline."""
     from chaos.live.user_traces import own_page, read_traces
 
     if any(out.resolve() == file.resolve() for file in files):
-        raise UsageError(f"--out {out} is one of the traces: name another file")
+        raise UsageError(f"--out {out} is one of the input traces: choose another file")
     if not out.parent.is_dir():
-        raise UsageError(f"--out {out}: there is no directory {out.parent}")
+        raise UsageError(f"--out {out}: directory {out.parent} does not exist")
     traced, offsets = read_traces(files, round(1000 * between("--last", last, "1s", "24h")))
     out.write_text(own_page(traced), "utf-8")
     nodes = [{"name": name, "records": len(lines), "clock_ahead_ms": offsets[name]} for name, lines in traced.items()]
@@ -42,6 +44,6 @@ def _show(result: Result) -> None:
         {
             "nodes": ", ".join(f"{one['name']} ({one['records']:,} records)" for one in result["nodes"]),
             "shifted clocks": ", ".join(shifted) or None,
-            "page": result["page"],
+            "timeline": result["page"],
         }
     )

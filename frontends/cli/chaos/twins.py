@@ -1,4 +1,4 @@
-"""`zenmesh chaos twins`: an exhaustive search of the histories of four queens, one of which has a twin."""
+"""`zenmesh chaos twins`: exhaustively search the executions of four queens, one of which has a twin."""
 
 from __future__ import annotations
 
@@ -26,17 +26,22 @@ class Ways(StrEnum):
 
 
 def twins(
-    views: Annotated[int, typer.Option("--views", min=1, max=4, metavar="N", help="How many views.")] = 1,
+    views: Annotated[
+        int, typer.Option("--views", min=1, max=4, metavar="N", help="The number of consensus views to explore.")
+    ] = 1,
     grain: Annotated[
         Ways, typer.Option("--grain", help="How often the network may change.", case_sensitive=False)
     ] = Ways.PHASE,
     late: Annotated[
-        bool, typer.Option("--late", help="Deliver cut messages later instead of dropping them.")
+        bool, typer.Option("--late", help="Delay messages that cross a partition instead of dropping them.")
     ] = False,
     canary: CanaryOption = None,
     as_json: JsonOption = False,
 ) -> int:
-    """Explore every schedule of four queens, one of which runs twice. Each queen gets the twin in turn."""
+    """Explore all schedules of four queens, one of them duplicated.
+
+    Each queen is duplicated in turn, to simulate a Byzantine member.
+    """
     from chaos.simulator.runner import rules_of
     from chaos.twins import QUEENS, Grain, Plan, explore
 
@@ -46,7 +51,7 @@ def twins(
             plan = Plan(views=views, grain=Grain(grain.value), doubled=doubled, late=late)
 
             def told(step: int, states: int, plan: Plan = plan) -> None:
-                show(step, f"queen {plan.doubled} doubled: step {step} of {len(plan.steps)}, {states} states")
+                show(step, f"queen {plan.doubled} duplicated: step {step} of {len(plan.steps)}, {states} states")
 
             found.append(explore(plan, rules, told))
     result = {
@@ -76,18 +81,20 @@ def _as_dict(found: Found) -> dict[str, Any]:
 
 def _show(result: Result) -> None:
     rows = [
-        [row["queen"], row["schedules"], row["states"], row["violation"]["checker"] if row["violation"] else "held"]
+        [row["queen"], row["schedules"], row["states"], row["violation"]["checker"] if row["violation"] else "passed"]
         for row in result["doubled"]
     ]
-    table(["doubled", "schedules", "states", "outcome"], rows)
+    table(["duplicated", "schedules", "states", "outcome"], rows)
     broken = [row for row in result["doubled"] if row["violation"]]
     facts(
         {
             "schedules": result["schedules"],
             "states": result["states"],
-            "canary": result["canary"],
-            "held": None if broken else "every invariant",
-            "broken": [f"{row['violation']['checker']}: {row['violation']['what']}" for row in broken] or None,
-            "first": [f"step {number}: {way}" for number, way in enumerate(broken[0]["path"], 1)] if broken else None,
+            "injected bug": result["canary"],
+            "passed": None if broken else "every invariant",
+            "failed": [f"{row['violation']['checker']}: {row['violation']['what']}" for row in broken] or None,
+            "first failure": [f"step {number}: {way}" for number, way in enumerate(broken[0]["path"], 1)]
+            if broken
+            else None,
         }
     )

@@ -30,7 +30,7 @@ ACTIONS = (
     "allocate_agents, preempt_lease, set_priority, admit, expel, reinstate, set_weight, set_parameter, set_policy, "
     "set_protocol_version"
 )
-_COLUMNS = ("action", "details", "proposer", "approve", "reject", "abstain", "of")
+_COLUMNS = ("action", "details", "proposer", "approve", "reject", "abstain", "total")
 
 
 def propose(

@@ -87,7 +87,7 @@ def _show_team(result: Result) -> None:
     facts({"federation": f"{result['federation_name']} {result['federation_id']}"})
     say("")
     table(
-        ["swarm", "id", "state", "votes", "invited by", "until", "version", "project"],
+        ["swarm", "ID", "state", "votes", "invited by", "expires", "version", "project"],
         [
             [
                 row["swarm"],

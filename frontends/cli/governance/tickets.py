@@ -32,7 +32,7 @@ def _show_list(result: Result) -> None:
         ]
         for row in result["tickets"]
     ]
-    table(["ticket", "made", "time left", "vote"], rows)
+    table(["ticket", "created", "time left", "vote"], rows)
 
 
 def revoke(

@@ -77,7 +77,7 @@ def _show_list(result: Result) -> None:
     if not result["runs"]:
         say("no tasks to list. Tasks are recorded only for agents that have a model, allowed hosts or a project")
         return
-    columns = ["task", "began", "borrower", "type", "state", "models", "est. cost", "hosts", "input"]
+    columns = ["task", "started", "borrower", "type", "state", "models", "est. cost", "hosts", "input"]
     table(columns, map(_row, result["runs"]))
     if result["next"] is not None:
         warn(f"to see older tasks, add --before {result['next']}")
@@ -111,7 +111,7 @@ def _show_runs(result: Result) -> None:
                 "agent": run["agent"],
                 "input": None if run.get("question") else " ".join(run["summary"].split()) or None,
                 "question": run.get("question", "").expandtabs(4).splitlines() or None,
-                "began": _time(run["started_ms"]),
+                "started": _time(run["started_ms"]),
                 "ended": run["ended_ms"] and _time(run["ended_ms"]),
                 "state": run["state"],
                 "error": run["error"],

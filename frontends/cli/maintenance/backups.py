@@ -105,13 +105,13 @@ def _show(result: Result) -> None:
     if not result["backups"]:
         say("No backups. If this queen fails, the swarm will be offline until it returns.")
         return
-    header = ["rank", "backup", "until"]
+    header = ["rank", "backup", "expires"]
     rows = [
         [one["rank"], one["peer_id"], time.strftime("%Y-%m-%d", time.gmtime(one["expires_ms"] / 1000))]
         for one in result["backups"]
     ]
     if all("copy" in one for one in result["backups"]):
-        header.append("work")
+        header.append("replication")
         rows = [[*row, copy_text(one["copy"])] for row, one in zip(rows, result["backups"], strict=True)]
     table(header, rows)
 

@@ -113,7 +113,7 @@ def _refuse_root_key(file: Path | None) -> None:
 
 
 def _show_create(result: Result, *, is_first: bool) -> None:
-    facts({"federation": result["federation_name"], "id": result["federation_id"], "admission": result["admission"]})
+    facts({"federation": result["federation_name"], "ID": result["federation_id"], "admission": result["admission"]})
     say("")
     if is_first:
         say(

@@ -40,6 +40,6 @@ def quorum_facts(quorum: dict[str, Any], governed_by: str) -> dict[str, object]:
     return {
         "quorum": f"{quorum['state']}: {quorum['reason']}",
         "rule": f"{quorum['rule']}: tolerates up to {crashed} crashed and {hostile} Byzantine member(s)",
-        "it cannot": None if "decide" in quorum["can"] else POWERS["decide"],
-        "to fix it": quorum["remedy"],
+        "cannot": None if "decide" in quorum["can"] else POWERS["decide"],
+        "to fix": quorum["remedy"],
     }

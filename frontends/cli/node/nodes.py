@@ -143,7 +143,7 @@ def _show_members(status: Result) -> None:
     if status["members"]:
         say("")
         table(
-            ["swarm", "state", "weight", "term", "records", "linked", "health", "project"],
+            ["swarm", "state", "weight", "term", "records", "connected", "health", "project"],
             [
                 [
                     row["swarm"],

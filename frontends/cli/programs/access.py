@@ -76,6 +76,6 @@ def _show_grant(result: Result) -> None:
 
 def _show_list(result: Result) -> None:
     if result["grants"]:
-        table(["name", "scope", "until"], [[row["name"], row["scope"], _until(row)] for row in result["grants"]])
+        table(["name", "scope", "expires"], [[row["name"], row["scope"], _until(row)] for row in result["grants"]])
     else:
         say("No clients have access. Grant it with `zenmesh access grant NAME --scope tasks --out FILE`.")

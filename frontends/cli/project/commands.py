@@ -149,8 +149,8 @@ def _show_outcome(task: Task, settings: Result) -> None:
         )
         return
     where = "" if info["type"] == CHECKER else f" on {info['swarm']}"
-    for what, name in (("set-up", "setup"), ("check", "check")):
-        say(f"the {what} passed{where}" if settings.get(name) else f"no {what} is configured")
+    for name in ("setup", "check"):
+        say(f"the {name} passed{where}" if settings.get(name) else f"no {name} is configured")
     if has_changes(task):
         warn(f"these commands modify your files, and would do so in every task: see `zenmesh task diff {short}`")
 

@@ -19,7 +19,7 @@ from zenmesh.common.checker import CHECKER
 from zenmesh.common.coded_rows import field_code
 from zenmesh.common.policy import access_text
 
-_ABILITIES = {"steer": "be steered mid-turn", "questions": "ask", "plan": "plan", "images": "view images"}
+_ABILITIES = {"steer": "be steered mid-turn", "questions": "ask questions", "plan": "plan", "images": "view images"}
 
 
 def agents(
@@ -123,7 +123,7 @@ def _show_agents(result: Result) -> None:
             ]
             for row in result["agents"]
         ]
-        table(["agent", "state", "for", "task", "sandbox"], rows)
+        table(["agent", "state", "leased by", "task", "sandbox"], rows)
         for problem, remedy in {pool["problem"]: pool["remedy"] for pool in pools if pool["problem"]}.items():
             say(f"no sandbox is available, because {problem}. To fix this: {remedy}")
         for row in result["agents"]:
@@ -159,14 +159,14 @@ def _show_agents(result: Result) -> None:
         row for at, row in pools.items() if at not in shown and (row.get("about") or row.get("works_on"))
     ]:
         say("")
-        table(["type", "of", "changes", "about"], map(_purpose, described))
+        table(["type", "swarm", "changes", "about"], map(_purpose, described))
     if coders := [row for row in pools.values() if row.get("abilities")]:
         say("")
-        table(["coding agent", "of", "models", "efforts", "cannot"], map(_choices, coders))
+        table(["coding agent", "swarm", "models", "efforts", "cannot"], map(_choices, coders))
     if allowing := [row for row in pools.values() if row.get("images") and row["type"] != CHECKER]:
         say("")
         table(
-            ["type", "of", "allowed images"],
+            ["type", "swarm", "allowed images"],
             ([one["type"], one["swarm"], " ".join(one["images"])] for one in allowing),
         )
     _show_images({pool["type"]: pool["images"] for pool in result.get("pools", ()) if "images" in pool})
@@ -180,7 +180,7 @@ def _show_projects(projects: list[Result]) -> None:
         return [project["name"], project["type"], ", ".join(takes), commit, project["about"]]
 
     say("")
-    table(["project", "type", "takes", "commit", "about"], map(row, projects))
+    table(["project", "type", "accepts", "commit", "about"], map(row, projects))
     for project in projects:
         if project["unavailable"]:
             say(f"{project['name']} is currently unavailable: {project['unavailable']}")

@@ -26,10 +26,10 @@ def show_all_agents(result: Result) -> None:
     table(columns, [row for member in members for row in _pools(member)])
     if held := [row for member in members for row in _held(member)]:
         say("")
-        table(["agent", "of", "state", "leased by", "time left"], held)
+        table(["agent", "swarm", "state", "leased by", "time left"], held)
     if booked := [row for member in members for row in _booked(member)]:
         say("")
-        table(["type", "of", "agents", "booked by", "from", "until"], booked)
+        table(["type", "swarm", "agents", "booked by", "from", "until"], booked)
     lenders = [member for member in members if member["connected"] and member["pools"]]
     for answer, why in _NO_HOLDERS.items():
         if names := [member["swarm"] for member in lenders if member["answer"] == answer]:

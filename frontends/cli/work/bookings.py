@@ -20,7 +20,7 @@ def show_negotiation(result: Result, count: int, duration_s: int) -> None:
     from mesh.protocol.work.messages import UNUSED_MS
 
     rows = [[row["swarm"], *_terms(row), None if row["in_time"] else "too late"] for row in result["offers"]]
-    table(["offered by", "agents", "starts", "for", "cost per hour", "note"], rows)
+    table(["offered by", "agents", "starts", "duration", "cost per hour", "note"], rows)
     for refusal in result["refusals"]:
         say(f"{refusal['swarm']}: {refusal['reason']}")
     if not (bookings := result["bookings"]):
@@ -40,7 +40,7 @@ def show_negotiation(result: Result, count: int, duration_s: int) -> None:
 
 def show_bookings(bookings: Sequence[Result]) -> None:
     rows = [[row["booking"][:8], row["type"], row["swarm"], *_terms(row), row["state"]] for row in bookings]
-    table(["booking", "type", "swarm", "agents", "starts", "for", "cost per hour", "state"], rows)
+    table(["booking", "type", "swarm", "agents", "starts", "duration", "cost per hour", "state"], rows)
     for row in bookings:
         if row["reason"]:
             say(f"{row['booking'][:8]}: {row['reason']}")

@@ -165,7 +165,7 @@ def _show_list(result: Result) -> None:
         ]
         for row in result["conversations"]
     ]
-    table(["id", "title", "repository", "lender", "turns", "last turn", "cost", "changes"], rows)
+    table(["ID", "title", "repository", "lender", "turns", "last turn", "cost", "changes"], rows)
 
 
 def _show_turns(row: Result) -> None:

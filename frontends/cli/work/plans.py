@@ -286,7 +286,7 @@ def _show_plan(plan: Result) -> None:
         [one["name"], one["state"].lower(), one["swarm"], one["task"][:8], usd_text(one["usd"]), one["reason"] or ""]
         for one in plan["steps"]
     ]
-    table(["step", "state", "swarm", "task", "cost", "why"], rows)
+    table(["step", "state", "swarm", "task", "cost", "reason"], rows)
     say(f"plan {plan['name']}: {_counts(plan)}; about {_cost(plan)}")
     _tell_warnings(plan)
 
@@ -317,7 +317,7 @@ def _show_list(result: Result) -> None:
         [plan["name"], plan["state"].lower(), ago(plan["started_ms"]), _counts(plan), _cost(plan)]
         for plan in result["plans"]
     ]
-    table(["plan", "state", "run", "steps", "cost"], rows)
+    table(["plan", "state", "started", "steps", "cost"], rows)
 
 
 def _most_usd(file: PlanFile, plan: Result) -> float | None:

@@ -95,9 +95,9 @@ def show_task(task: Result) -> None:
             "image": task.get("image"),
             "commit": task.get("commit"),
             "progress": f"{task['progress']:.0%} {task['note']}".strip() if has_progress else None,
-            "waits": task["reason"] if state == "QUEUED" else None,
+            "waiting": task["reason"] if state == "QUEUED" else None,
             "expected": expected_text(task.get("expected_ms")) or None,
-            "begun": task["reason"] if state == "RUNNING" else None,
+            "started": task["reason"] if state == "RUNNING" else None,
             "result": f"too large to show: use `zenmesh task wait {task['id'][:8]} --raw`"
             if task.get("output_files")
             else result,
@@ -108,9 +108,9 @@ def show_task(task: Result) -> None:
             "review": review_lines(task),
             "tokens": tokens(task),
             "cost": cost_text(task.get("cost")),
-            "follows": task.get("continues"),
+            "continues": task.get("continues"),
             "next turn": task.get("next_turn"),
-            "words": [_words(words) for words in task.get("words", ())] or None,
+            "messages": [_words(words) for words in task.get("words", ())] or None,
             "parent": task.get("parent"),
             "warnings": task.get("warnings") or None,
             "attempts": None
@@ -174,7 +174,7 @@ def show_tasks(result: Result, filtered: bool) -> None:
         [row["id"][:8], row["type"], row["state"], row["swarm"], row["agent"], f"{row['progress']:.0%}", _brief(row)]
         for row in result["tasks"]
     ]
-    table(["task", "type", "state", "swarm", "agent", "done", "note"], rows)
+    table(["task", "type", "state", "swarm", "agent", "progress", "note"], rows)
     if result.get("next") is not None:
         warn(f"to see older tasks, add --before {result['next']}")
 
