@@ -1,7 +1,7 @@
 """Typed bodies of the messages that nodes exchange outside the state, sync and chain layers.
 
-Positional CBOR arrays on the wire (`wire.cbor`). Fields may be appended in later versions: a receiver ignores what
-stands behind the fields it knows, so that a federation can be upgraded node by node.
+They are positional CBOR arrays on the wire (`wire.cbor`). Later versions may append fields. A receiver ignores
+unknown trailing fields, so that a federation can be upgraded one node at a time.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Addresses = Annotated[tuple[Address, ...], Meta(max_length=16)]
 
 PROTOCOL_VERSION = 1
 MAX_SOUGHT = 64
-MAX_REPORTED = 128  # rows of a list in a report
+MAX_REPORTED = 128  # maximum rows per list in a report
 MAX_REPORTED_AGENTS = 256
 MAX_REPORTED_BOOKINGS = 64
 MAX_CHUNKS = 8  # chunks that one node may request from another before it receives any
@@ -40,7 +40,7 @@ class HeldRow(Struct, frozen=True, array_like=True):
 
 
 class Hello(Struct, frozen=True, array_like=True):
-    """The first message on a link, in both directions. `yours`: how much of the receiver's log the sender holds."""
+    """The first message in each direction on a link. `yours` is how much of the receiver's log the sender has."""
 
     protocol_version: Natural
     federation: Bytes32
@@ -58,14 +58,14 @@ class Hello(Struct, frozen=True, array_like=True):
 
 
 class Refusal(Struct, frozen=True, array_like=True):
-    """The reason why the sender is about to close the link, sent once: [code, sentence]."""
+    """Explains why the sender is about to close the link. It is sent once, as [code, reason]."""
 
     code: Annotated[str, Meta(max_length=32)]
     reason: Annotated[str, Meta(max_length=512)]
 
 
 class Cloned(Struct, frozen=True, array_like=True):
-    """Tells the receiver that a second node runs with its peer id, and from which addresses the two were linked."""
+    """Warns the receiver that a second node is using its peer ID, and lists the addresses of both."""
 
     addresses: Annotated[tuple[Annotated[str, Meta(max_length=255)], ...], Meta(max_length=2)]
 
@@ -77,7 +77,7 @@ class Ping(Struct, frozen=True, array_like=True):
     wall_ms: Natural
     height: Natural
     state_root: Bytes32
-    quorate: bool | None = None  # a quorum answers the sender; an older version does not say
+    quorate: bool | None = None  # whether the sender can reach a quorum; None from older versions
 
 
 class Heartbeat(Struct, frozen=True, array_like=True):
@@ -95,7 +95,7 @@ class Heartbeat(Struct, frozen=True, array_like=True):
     head: Bytes32
     state_root: Bytes32
     load_permille: Annotated[int, Meta(ge=0, le=1000)]
-    chain_head: Bytes32 | None = None  # of the block at `height`; an older version does not say
+    chain_head: Bytes32 | None = None  # hash of the block at `height`; None from older versions
 
 
 class Capabilities(Struct, frozen=True, array_like=True):
@@ -119,7 +119,7 @@ class Discovery(Struct, frozen=True, array_like=True):
 
 
 class Sought(Struct, frozen=True, array_like=True):
-    """A member that the sender cannot reach, and the timestamp of the sender's newest DISCOVERY of it, or 0."""
+    """A member that the sender cannot reach, with the timestamp of its latest known DISCOVERY, or 0."""
 
     swarm: Bytes16
     timestamp_ms: Natural
@@ -132,7 +132,7 @@ class Seek(Struct, frozen=True, array_like=True):
 
 
 class RelayList(Struct, frozen=True, array_like=True):
-    """The relays that admit the sender, each with its token."""
+    """The relays that currently accept the sender, each with its token."""
 
     addresses: Annotated[tuple[Annotated[str, Meta(max_length=255)], ...], Meta(max_length=8)]
 
@@ -150,7 +150,7 @@ class ProbeReport(Struct, frozen=True, array_like=True):
 
 
 class StateSyncMode(IntEnum):
-    """Whether the asker accepts state sync: a snapshot in place of the blocks before it."""
+    """Whether the requester accepts state sync, which replaces earlier blocks with a snapshot."""
 
     NONE = 0
     FAR = 1  # only if it lacks many blocks
@@ -181,7 +181,7 @@ class ChainBlocks(Struct, frozen=True, array_like=True):
 
 
 class JoinForward(Struct, frozen=True, array_like=True):
-    """A stranger's JOIN_REQUEST, which a member forwards to the creator."""
+    """A non-member's JOIN_REQUEST, which a member forwards to the creator."""
 
     correlation: Bytes16
     request: bytes
@@ -211,7 +211,7 @@ class ChunkRequest(Struct, frozen=True, array_like=True):
 
 
 class Chunk(Struct, frozen=True, array_like=True):
-    """A chunk of a directory, by its SHA-256; without data when the sender does not offer it, or lacks it."""
+    """A chunk of a directory, named by its SHA-256. `data` is None if the sender lacks it or does not offer it."""
 
     root: Bytes32
     name: Bytes32
@@ -242,18 +242,18 @@ class ReportedStatus(Struct, frozen=True, array_like=True):
     tasks_running: Natural
     lent: Annotated[tuple[tuple[Name, Natural], ...], Meta(max_length=MAX_REPORTED)]  # borrower, agents
     links: Natural
-    carried: Annotated[tuple[tuple[Name, Name], ...], Meta(max_length=MAX_REPORTED)]  # swarm, carrier
+    carried: Annotated[tuple[tuple[Name, Name], ...], Meta(max_length=MAX_REPORTED)]  # swarm, relaying member
     unlinked: Annotated[tuple[Name, ...], Meta(max_length=MAX_REPORTED)]
 
 
 class ReportedAvailability(Struct, frozen=True, array_like=True):
-    """The pools that the asker may borrow from: type, agents, free agents."""
+    """The pools that the requester may borrow from, as (type, total agents, free agents)."""
 
     pools: Annotated[tuple[tuple[Name, Natural, Natural], ...], Meta(max_length=MAX_REPORTED)]
 
 
 class ReportedMetrics(Struct, frozen=True, array_like=True):
-    """Totals of a node: of the tasks that it submitted, and of its ledger of tokens."""
+    """A node's totals for submitted tasks and for tokens borrowed and lent."""
 
     tasks_done: Natural
     tasks_failed: Natural
@@ -262,7 +262,7 @@ class ReportedMetrics(Struct, frozen=True, array_like=True):
 
 
 class ReportedAgent(Struct, frozen=True, array_like=True):
-    """An agent, and the swarm to which a lease or a booking promises it until `ends_ms`."""
+    """An agent in a report. `holder` is the swarm that has leased or booked it until `ends_ms`."""
 
     name: Name
     type: Name
@@ -272,7 +272,7 @@ class ReportedAgent(Struct, frozen=True, array_like=True):
 
 
 class ReportedBooking(Struct, frozen=True, array_like=True):
-    """A time for which a swarm has booked `count` agents."""
+    """A period for which a swarm has booked `count` agents."""
 
     type: Name
     holder: Annotated[str, Meta(max_length=64)]
@@ -282,7 +282,7 @@ class ReportedBooking(Struct, frozen=True, array_like=True):
 
 
 class ReportedAgents(Struct, frozen=True, array_like=True):
-    """The agents and bookings of the pools that are lent to the asker."""
+    """The agents and bookings of the pools that are lent to the requester."""
 
     agents: Annotated[tuple[ReportedAgent, ...], Meta(max_length=MAX_REPORTED_AGENTS)]
     bookings: Annotated[tuple[ReportedBooking, ...], Meta(max_length=MAX_REPORTED_BOOKINGS)] = ()

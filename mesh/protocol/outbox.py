@@ -60,7 +60,7 @@ class Outbox:
         self.effects.append(Disconnect(peer=peer, reason=reason, excuse=excuse))
 
     def blame(self, peer: PeerId | None, offence: Offence, detail: str) -> None:
-        """Charge `peer` with an offence, and go on. A handler that cannot go on raises RemoteError instead."""
+        """Penalize `peer` for an offence and continue. A handler that cannot continue raises RemoteError instead."""
         self.blamed.append((peer, offence, detail))
 
     def trace(self, kind: TraceKind, **fields: str | int | bool | None) -> None:

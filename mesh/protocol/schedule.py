@@ -16,7 +16,7 @@ WEEK_S = 7 * DAY_S
 _DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 _FIRST_MONDAY_S = 4 * DAY_S
 _WINDOW = re.compile(r"([a-z,-]*)(?:(\d\d?:\d\d)-(\d\d?:\d\d))?")
-_EXAMPLE = 'write it like "Mon-Fri 19:00-07:00; Sat,Sun"'
+_EXAMPLE = 'use a format such as "Mon-Fri 19:00-07:00; Sat,Sun"'
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ class Zone:
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """Weekly windows, each as (a time at which it opens, its length)."""
+    """A set of weekly windows, each stored as (opening time, length)."""
 
     windows: tuple[tuple[int, int], ...]
 
@@ -40,12 +40,12 @@ class Schedule:
         return any((local_s - opens) % WEEK_S < length for opens, length in self.windows)
 
     def changes_in_s(self, local_s: int) -> int | None:
-        """Seconds until it next opens or closes; None if it is always open."""
+        """Return the seconds until the schedule next opens or closes, or None if it is always open."""
         waits = [(edge - local_s) % WEEK_S for opens, length in self.windows for edge in (opens, opens + length)]
         return min((wait for wait in waits if self.is_open(local_s + wait) != self.is_open(local_s)), default=None)
 
     def next_change_s(self, utc_s: int, zone: Zone) -> int | None:
-        """Return when it next opens or closes, in UTC; None if it is always open."""
+        """Return when the schedule next opens or closes, in UTC, or None if it is always open."""
         if (wait_s := self.changes_in_s(zone.local_s(utc_s))) is None:
             return None
         shift_s = next((at_s for at_s, _ in zone.shifts if utc_s < at_s <= utc_s + wait_s), None)
@@ -57,12 +57,12 @@ class Schedule:
 
 @lru_cache(maxsize=128)
 def parse_schedule(text: str) -> Schedule:
-    """Read `available`; an empty text means always. Raises ValueError with a sentence for the user."""
+    """Parse the `available` setting. An empty string means always. Raises ValueError with a user-facing message."""
     windows = []
     for part in [part for part in "".join(text.lower().split()).split(";") if part] or [""]:
         match = _WINDOW.fullmatch(part)
         if match is None:
-            raise ValueError(f"{text!r} names no days and hours: {_EXAMPLE}")
+            raise ValueError(f"{text!r} is not a valid schedule: {_EXAMPLE}")
         opens, closes = _time_s(match[2] or "0:00"), _time_s(match[3] or "24:00")
         length = (closes - opens) % DAY_S or DAY_S
         windows += [(_FIRST_MONDAY_S + day * DAY_S + opens, length) for day in _days(match[1] or "mon-sun")]
@@ -72,7 +72,7 @@ def parse_schedule(text: str) -> Schedule:
 def _time_s(text: str) -> int:
     hours, minutes = map(int, text.split(":"))
     if minutes > 59 or (hours, minutes) > (24, 0):
-        raise ValueError(f"{text} is not a time of day: {_EXAMPLE}")
+        raise ValueError(f"{text} is not a valid time of day: {_EXAMPLE}")
     return hours * 3600 + minutes * 60
 
 

@@ -22,7 +22,7 @@ MicroUsd = Annotated[int, Meta(ge=0, le=MAX_TOKENS)]
 
 
 class Usage(Struct, frozen=True, array_like=True):
-    """Tokens of a model, and their estimated cost. Sums and differences stay between 0 and MAX_TOKENS."""
+    """Model token counts and their estimated cost. Sums and differences are clamped to 0..MAX_TOKENS."""
 
     input_tokens: Tokens = 0  # includes the cached tokens
     output_tokens: Tokens = 0
@@ -48,11 +48,11 @@ class Usage(Struct, frozen=True, array_like=True):
         return Usage(*(max(0, a - b) for a, b in zip(astuple(self), astuple(other), strict=True)))
 
     def tokens_shown(self) -> results.Tokens:
-        """The tokens as the API shows them."""
+        """Return the token counts in the API's format."""
         return {"input_tokens": self.input_tokens, "output_tokens": self.output_tokens}
 
     def cost_shown(self) -> results.ModelCost:
-        """The cost as the API shows it."""
+        """Return the cost in the API's format."""
         return {
             "usd": self.micro_usd / USD if self.priced_tokens else None,
             "cache_read_tokens": self.cache_read_tokens,
@@ -77,13 +77,13 @@ class Limits(Struct, frozen=True, array_like=True):
         return self.micro_usd is not None and self.unpriced_tokens is None
 
     def reached_by(self, usage: Usage) -> str:
-        """Name the first limit that `usage` reaches, such as "$10.00". Empty if it reaches none."""
+        """Describe the first limit that `usage` reaches, such as "$10.00", or return "" if it reaches none."""
         if self.tokens is not None and usage.total >= self.tokens:
             return f"{self.tokens:,} tokens"
         if self.micro_usd is not None and usage.micro_usd >= self.micro_usd:
             return dollars(self.micro_usd)
         if self.unpriced_tokens is not None and usage.unpriced_tokens >= self.unpriced_tokens:
-            return f"{self.unpriced_tokens:,} tokens of models without a price"
+            return f"{self.unpriced_tokens:,} tokens on models without a price"
         return ""
 
 
@@ -91,13 +91,13 @@ NO_LIMITS = Limits()
 
 
 class Allowance(Struct, frozen=True, array_like=True):
-    """The part of its limits that a run may spend before its borrower allows more. None means no limit."""
+    """How much a run may spend before its borrower must grant more. None means no limit."""
 
     tokens: Tokens | None = None
     micro_usd: MicroUsd | None = None
 
     def __or__(self, other: Allowance) -> Allowance:
-        """Return the larger amounts of both."""
+        """Return the element-wise maximum of two allowances."""
         pairs = zip(astuple(self), astuple(other), strict=True)
         return Allowance(*(None if None in pair else max(pair) for pair in pairs))
 
@@ -108,7 +108,7 @@ class Allowance(Struct, frozen=True, array_like=True):
 
 
 class Quota(Struct, frozen=True, array_like=True):
-    """The limits of one borrower at one pool, and what all its tasks have spent on this day."""
+    """One borrower's daily limits for one pool, and what all its tasks have spent that day."""
 
     account: str
     day: int

@@ -1,9 +1,9 @@
-"""Task events: what happens in a run, as its borrower sees it.
+"""Task events: what happens during a run, as its borrower sees it.
 
-An event travels and is stored as a pair of kind and text. For a line (`LINES`), the text is the line. For the other
-kinds (`KINDS`), it is the JSON of a class below. Old nodes and old clients know only lines, and get `as_line`.
+An event is sent and stored as a (kind, text) pair. For a line (`LINES`), the text is the line. For the other kinds
+(`KINDS`), it is the JSON of a class below. Old nodes and clients support only lines, and receive `as_line`.
 
-A lender does not trust its agent, nor a borrower its lender: each decodes an event, and encodes it again.
+A lender does not trust its agent, nor a borrower its lender, so each decodes and re-encodes every event.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from zenmesh.common.consent import CONSENT
 
 MAX_EVENT = 8192  # characters of a line, or of JSON
 MAX_TODOS = 50
-MAX_FIELDS = 8  # of a question
-MAX_OPTIONS = 12  # of a field
+MAX_FIELDS = 8  # per question
+MAX_OPTIONS = 12  # per field
 
 Count = Annotated[int, Meta(ge=0, le=1 << 53)]
-Call = Annotated[str, Meta(min_length=1, max_length=64)]  # names a tool call within one attempt
+Call = Annotated[str, Meta(min_length=1, max_length=64)]  # identifies a tool call within one attempt
 Name = Annotated[str, Meta(min_length=1, max_length=64, pattern=r"^[A-Za-z0-9_.:-]+\Z")]
 Action = Literal["read", "edit", "delete", "move", "search", "execute", "think", "fetch", "other"]
 Awaited = Literal["setup", "model", "rate_limit", "check"]
@@ -45,7 +45,7 @@ class ToolStart:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ToolOutput:
-    """The end of what a running call has printed, and how many lines it has printed in all."""
+    """The tail of a running tool call's output, and the total number of lines printed."""
 
     call: Call
     output: str
@@ -92,7 +92,7 @@ class Todos:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wait:
-    """The lender begins to wait for something, or the wait is `over`. `text` has details, such as a command."""
+    """The lender has started waiting for something, or the wait is `over`. `text` has details, such as a command."""
 
     what: Awaited
     text: str = ""
@@ -110,7 +110,7 @@ class Cost:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Restart:
-    """The task goes on in another process. Calls and waits that were open will not end."""
+    """The task is continuing in a new process. Open tool calls and waits will not get an end event."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,7 +123,7 @@ class Partial:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Said:
-    """The borrower's words have reached the agent."""
+    """The borrower's message was delivered to the agent."""
 
     id: Name
     text: str
@@ -149,7 +149,7 @@ class Field:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Question:
-    """The agent asks, and waits until `Answered`."""
+    """A question from the agent, which waits until the `Answered` event."""
 
     id: Name
     text: str
@@ -166,7 +166,7 @@ class Plan:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Answered:
-    """A question or a plan is closed. `approved` is None for a question, and for a plan that nobody has judged."""
+    """A question or plan was closed. `approved` is None for a question, and for a plan that nobody reviewed."""
 
     id: Name
     text: str = ""
@@ -184,9 +184,9 @@ class Reviewed:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Asked:
-    """A question has gone to another project, or has ended. `text` is the question, its answer, or why it failed."""
+    """A question was sent to another project, or has finished. `text` is the question, the answer or the error."""
 
-    id: Name  # of the question's task
+    id: Name  # the ID of the question's task
     project: str
     text: str
     state: Literal["asked", "answered", "failed"] = "asked"
@@ -222,7 +222,7 @@ OF_AGENTS = (*LINES, "tool_start", "tool_output", "tool_end", "diff", "todos", "
 OF_LENDERS = (*OF_AGENTS, "wait")  # the kinds that a lender may send; only the borrower creates the rest
 
 _NAMES = {type_: kind for kind, type_ in KINDS.items()}
-_TAGS = r"\U000e0000-\U000e0fff"  # a model reads them, and a person does not see them
+_TAGS = r"\U000e0000-\U000e0fff"  # Unicode tag characters, which models read but people cannot see
 _CONTROL = re.compile(rf"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069\ud800-\udfff{_TAGS}]")
 _CUT = "…"
 
@@ -241,7 +241,7 @@ def encode(event: Event) -> Pair:
 
 
 def decode(kind: str, text: str | bytes) -> Event | None:
-    """Return the event of a pair. None: it is a line, or not valid."""
+    """Decode a (kind, text) pair into an event. Return None if it is a line or is invalid."""
     try:
         return msgspec.json.decode(text, type=KINDS[kind]) if kind in KINDS else None
     except (msgspec.MsgspecError, UnicodeError, RecursionError):
@@ -261,7 +261,7 @@ def checked(kind: str, text: str) -> Pair | None:
 
 
 def as_line(kind: str, text: str) -> Pair | None:
-    """Return the line for a reader that knows only lines. Most kinds have none."""
+    """Return an event as a line, for readers that support only lines. Most kinds return None."""
     match decode(kind, text):
         case ToolStart(text=title):
             return "tool", title

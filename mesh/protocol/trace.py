@@ -54,7 +54,7 @@ class TraceKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TraceRecord:
-    """One thing that happened. `fields` holds short JSON-able values in a stated order."""
+    """One logged event. `fields` holds short JSON-compatible values in a fixed order."""
 
     kind: TraceKind
     fields: Mapping[str, str | int | bool | None] = field(default_factory=dict)

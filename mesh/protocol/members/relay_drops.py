@@ -1,6 +1,6 @@
-"""Answers `relays/drop`: this swarm stops using a relay, and asks the others to stop too.
+"""Handles `relays/drop`: this swarm stops using a relay, and asks the others to stop too.
 
-The wish is an entry in the swarm's own log, so it reaches members that are away now. `mesh.protocol.discovery.relays`
+The request is an entry in the swarm's own log, so offline members receive it later. `mesh.protocol.discovery.relays`
 reads these entries.
 """
 
@@ -17,11 +17,11 @@ from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Write, Writer
 from wire.time import Instant
 
-_UNKNOWN = "this node uses no relay of that name (HOST:PORT) or peer id. It uses"
+_UNKNOWN = "no relay with that name (HOST:PORT) or peer ID is in use. Relays in use"
 
 
 class RelayDrops(Service):
-    """Writes this swarm's wish to drop a relay."""
+    """Records in this swarm's log that it has dropped a relay."""
 
     def __init__(self, relays: Relays, signing: Signing, writer: Writer) -> None:
         self._relays = relays
@@ -36,10 +36,10 @@ class RelayDrops(Service):
         named = {relay.peer: relay for relay in known if command.relay in (relay.name, relay.peer)}
         if len(named) != 1:
             choices = ", ".join(dict.fromkeys(named or (relay.name for relay in known))) or "none"
-            problem = "several relays have that name; give one of their peer ids" if named else _UNKNOWN
+            problem = "several relays have that name; specify one of these peer IDs" if named else _UNKNOWN
             out.reply(request_id, Failure(kind=FailureKind.USAGE, message=f"{problem}: {choices}"))
         elif reason := self._signing.read_only_reason(now):
-            out.reply(request_id, not_now("the relay was not dropped", reason))
+            out.reply(request_id, not_now("cannot drop the relay", reason))
         else:
             (relay,) = named.values()
             op = Op(collection=DROPPED, key=relay.peer, kind=OpKind.PUT, value=b"true", observed=())

@@ -1,4 +1,4 @@
-"""Tells a newcomer with the name of a member how to get in. Most often it is that member's machine, reinstalled."""
+"""Explains how to join when the name is already taken, which usually means that the machine was reinstalled."""
 
 from __future__ import annotations
 
@@ -7,25 +7,27 @@ from mesh.protocol.core.reachability import in_reach, reach
 from wire.time import Instant
 from zenmesh.common.old_sentences import RECOVER_COMMAND
 
-_RENAME = "stop this node, and run `zenmesh up` as before, but with `--swarm NEW_NAME`"
-_RECOVER = f"stop this node, and run `{RECOVER_COMMAND}` with its old root key"
+_RENAME = "stop this node and rerun `zenmesh up` with `--swarm NEW_NAME`"
+_RECOVER = f"stop this node and run `{RECOVER_COMMAND}` with its old root key"
 
 
 def for_home(refusal: str, home_option: str) -> str:
-    """Complete the command that a member advises to the newcomer. Only the newcomer knows where its home is."""
+    """Add this node's home option to the command in a member's rejection, since the member cannot know it."""
     return refusal.replace(RECOVER_COMMAND, RECOVER_COMMAND + home_option)
 
 
 def name_refusal(context: Context, name: str, swarm: bytes, now: Instant) -> str:
-    """Return why `swarm` cannot have this name, and what to do; empty if it can. The text fits into a response."""
+    """Return why `swarm` cannot use this name and what to do, or "" if it can. The text fits in a response."""
     member = context.chain.member_by_name(name)
     if member is None or member.swarm == swarm:
         return ""
-    taken = f"a member is called {name} already"
+    taken = f"a member named {name} already exists"
     if in_reach(context, member.swarm, now):
-        return f"{taken}, and is online: {_RENAME}"
-    without_key = f"a member runs `zenmesh federation expel {name} --reason reinstalled`, and you ask again"
+        return f"{taken} and is online: {_RENAME}"
+    without_key = f"have a member run `zenmesh federation expel {name} --reason reinstalled`, then try again"
     if reach(context, now).refusal:
-        without_key = "the members lack the quorum to expel it: `zenmesh doctor` there says what to do"
-    reinstalled = f"If this is its machine, reinstalled, {_RECOVER}. Without that key, {without_key}"
-    return f"{taken}. {reinstalled}. On another machine, {_RENAME}"
+        without_key = (
+            "it must be expelled, but the members have no quorum: run `zenmesh doctor` on a member for advice"
+        )
+    reinstalled = f"If this is the same machine, reinstalled, {_RECOVER}. Without that key, {without_key}"
+    return f"{taken}. {reinstalled}. If this is a different machine, {_RENAME}"

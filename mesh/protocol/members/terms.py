@@ -38,14 +38,14 @@ from zenmesh import results
 
 _RETURNING = (MemberState.LEARNER, MemberState.SUSPENDED, MemberState.TAKING_OVER)
 _UNDECIDED = {
-    Leave: "leaving is not decided",
-    Resign: "giving up the vote is not decided",
-    bytes: "the new certificate is not ordered",
+    Leave: "the request to leave has not been decided",
+    Resign: "the request to resign the vote has not been decided",
+    bytes: "the new certificate has not been added to the chain",
 }
 
 
 class Terms(Service):
-    """Drives PROMOTE, TERM_BUMP, RENEW, RESIGN and LEAVE of this swarm."""
+    """Submits this swarm's PROMOTE, TERM_BUMP, RENEW, RESIGN and LEAVE transactions."""
 
     def __init__(
         self, context: Context, own_log: OwnLogCheck, signing: Signing, sync: AntiEntropy, authority: Authority
@@ -55,18 +55,18 @@ class Terms(Service):
         self._signing = signing
         self._sync = sync
         self._authority = authority
-        self._blocked = False  # a transaction is due, and this node is not ready to submit it
+        self._blocked = False  # a transaction is due, but this node is not ready to submit it
         self._requests: dict[int, bytes | Leave | Resign] = {}  # by request; bytes are a certificate to renew
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {
             **dict.fromkeys((Leave, Resign), after_roll_call(self._context, self._step_down)),
-            # The certificate may name the first backup. From then on, each write needs fresh answers of a quorum.
+            # The certificate may add the first backup. From then on, each write needs recent responses from a quorum.
             Renew: after_roll_call(self._context, self._renew, anew=True),
         }
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Run the next step at once, since our membership may have changed."""
+        """Run the next step immediately, since this swarm's membership may have changed."""
         self._renewed(out)
         self._context.timers.set("terms", now if self._pending() else None, self._submit)
 
@@ -85,25 +85,27 @@ class Terms(Service):
 
     def _step_down(self, request_id: int, command: Leave | Resign, now: Instant, out: Outbox) -> None:
         context, me, leaves = self._context, self._context.me, isinstance(command, Leave)
-        what = f"{me.name} did not leave" if leaves else f"{me.name} did not give up its vote"
+        what = f"{me.name} cannot leave" if leaves else f"{me.name} cannot give up its vote"
         if self._is_done(command):
-            message = f"{me.name} has left the federation already" if leaves else f"{me.name} has no vote"
+            message = f"{me.name} has already left the federation" if leaves else f"{me.name} has no vote"
             out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=message))
         elif refusal := self._refusal(what, self._transaction_for(command), now):
             out.reply(request_id, refusal)
         elif context.chain.governed and not remain_a_quorum(context, {me.swarm: MemberState.LEFT}, now):
             away = ", ".join(reach(context, now).away)
-            reason = f"the others could not decide without {away}; start their nodes, or expel them first"
+            reason = (
+                f"the remaining voters would have no quorum without {away}; start their nodes, or expel them first"
+            )
             out.reply(request_id, not_now(what, reason, FailureKind.NO_QUORUM))
         else:
             self._wait(request_id, command, now)
 
     def _renew(self, request_id: int, command: Renew, now: Instant, out: Outbox) -> None:
-        what = "the certificate was not replaced"
+        what = "cannot replace the certificate"
         try:
             certificate = bytes.fromhex(command.certificate)
         except ValueError:
-            out.reply(request_id, Failure(kind=FailureKind.USAGE, message=f"{what}: it is not hexadecimal"))
+            out.reply(request_id, Failure(kind=FailureKind.USAGE, message=f"{what}: it must be hexadecimal"))
             return
         if refusal := self._refusal(what, encode_tx(RenewTx(certificate)), now):
             out.reply(request_id, refusal)
@@ -134,7 +136,7 @@ class Terms(Service):
         if self._is_done(request):
             self._confirm(request_id, out)  # timeout: report success, since no member may ever confirm the block
             return
-        message = f"{_UNDECIDED[type(request)]} yet: too few members could be reached in time"
+        message = f"{_UNDECIDED[type(request)]} yet: too few members were reachable before the timeout"
         self._answer(request_id, Failure(kind=FailureKind.NO_QUORUM, message=message), out)
 
     def _answer(self, request_id: int, outcome: Outcome, out: Outbox) -> None:
@@ -166,9 +168,10 @@ class Terms(Service):
         context = self._context
         chain, me = context.chain, context.me
         member = chain.member(me.swarm)
-        assert member is not None, "a pending step belongs to a member"
+        assert member is not None, "only a member can have a pending transaction"
         if requests := self._open_requests():
-            return self._transaction_for(Leave() if Leave() in requests else requests[0])  # that ends all the others
+            # Leaving supersedes the other requests.
+            return self._transaction_for(Leave() if Leave() in requests else requests[0])
         if not self._sync.in_step() or self._signing.guarding(now):
             return None
         if member.term < me.term:

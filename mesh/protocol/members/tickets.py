@@ -1,6 +1,6 @@
-"""Lists the tickets that this node has made, and revokes one.
+"""Lists and revokes the tickets that this node has issued.
 
-The list has no secrets, and stays on this node. `mesh.protocol.core.revocations` tells the others of a revocation.
+The list contains no secrets and is not replicated. `mesh.protocol.core.revocations` propagates revocations.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from wire.time import Instant
 from zenmesh import results
 from zenmesh.codes import Code, Coded
 
-MAX_LISTED = 1024  # beyond that, the ticket that ends first is forgotten; its text still revokes it
-_NOT_REVOKED = "no ticket was revoked"
+MAX_LISTED = 1024  # beyond this, the ticket that expires first is unlisted; it can still be revoked by its text
+_NOT_REVOKED = "cannot revoke the ticket"
 
 
 class Issued(Struct, frozen=True, array_like=True):
@@ -71,13 +71,13 @@ class Tickets(Service):
                 yield (
                     Coded(
                         Code.REVOKED_TICKET_USED,
-                        f"the revoked ticket {one.id.hex()[:8]} was used at a voter that did not know of it: look for"
-                        " a stranger in `zenmesh members`, and expel it",
+                        f"the revoked ticket {one.id.hex()[:8]} was accepted by a voter that had not received the"
+                        " revocation: check `zenmesh members` for an unexpected member and expel it",
                     )
                 )
 
     def add(self, issued: Issued, out: Outbox) -> None:
-        """Put a new ticket on the list."""
+        """Record a newly issued ticket."""
         self._keep(issued)
         out.persist(RecordKind.TICKET, cbor.encode_struct(issued))
 
@@ -88,7 +88,7 @@ class Tickets(Service):
         self._issued[issued.id] = issued
 
     def _valid(self, now: Instant) -> list[Issued]:
-        """Return the tickets that neither time nor a new term has ended."""
+        """Return the tickets that have neither expired nor been invalidated by a new term."""
         context = self._context
         member, time_ms = context.chain.member(context.me.swarm), context.chain_ms(now)
         if member is None:
@@ -120,8 +120,8 @@ class Tickets(Service):
             return
         if self._is_used(ticket_id):
             why = (
-                "it was used already. `zenmesh members` shows whom you invited,"
-                " and `zenmesh federation expel` removes a member"
+                "it has already been used. Run `zenmesh members` to see whom you invited, and `zenmesh federation"
+                " expel` to remove a member"
             )
             out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=f"{_NOT_REVOKED}: {why}"))
             return
@@ -129,14 +129,16 @@ class Tickets(Service):
         self._writer.submit(Write(op=revocation(ticket_id), request_id=request_id, replicated=False, told=told), out)
 
     def _find(self, text: str, now: Instant) -> bytes:
-        """Return the id of this swarm's ticket, from its text or the first digits of its id. Raises UsageError."""
+        """Return the ID of this swarm's ticket, given its text or an ID prefix. Raises UsageError."""
         if text.startswith(PREFIX):
             return self._own(peek_grant(parse_ticket(text).grant))
         found = [one.id for one in self._valid(now) if text and one.id.hex().startswith(text)]
         if not found:
-            raise UsageError(f"no valid ticket of this node begins with {text[:32]!r}: see `zenmesh ticket list`")
+            raise UsageError(
+                f"no valid ticket from this node has an ID starting with {text[:32]!r}: see `zenmesh ticket list`"
+            )
         if len(found) > 1:
-            raise UsageError(f"{len(found)} tickets begin with {text!r}: give more of the id")
+            raise UsageError(f"the ID prefix {text!r} matches {len(found)} tickets: specify a longer prefix")
         return found[0]
 
     def _own(self, grant: Grant) -> bytes:
@@ -144,7 +146,7 @@ class Tickets(Service):
         if grant.federation != context.federation:
             raise UsageError("this ticket is for another federation")
         if grant.inviter != context.me.swarm:
-            raise UsageError(f"only {context.name_of(SwarmId(grant.inviter))} can revoke it, who has made it")
+            raise UsageError(f"only its issuer, {context.name_of(SwarmId(grant.inviter))}, can revoke it")
         return grant.ticket_id
 
     def _revoked(self, ticket_id: bytes) -> dict[str, object]:

@@ -1,1 +1,1 @@
-"""The node as a whole: its composition and its reports."""
+"""Assembles a node from its services, and reports its status."""

@@ -159,7 +159,8 @@ def _restore_services(node: Node, recovered: Recovered) -> int:
         rows, lost = _saved(recovered, service.name)
         records += [(service.only_kind, body) for body in rows] if service.only_kind else rows
         skipped += lost
-    records += [(kind, body) for kind, body in recovered.records if kind > RecordKind.VOTE]  # the rest is done
+    # The other kinds are already loaded.
+    records += [(kind, body) for kind, body in recovered.records if kind > RecordKind.VOTE]
     for record in records:
         try:
             kind, body = record
@@ -224,9 +225,9 @@ def _record(body: bytes) -> Record:
 
 
 def load_logs(replica: Replica, recovered: Recovered) -> tuple[int, list[bytes]]:
-    """Load snapshots, then replay batches and proofs. Return the count of bad ones, and batches after a gap.
+    """Load snapshots, then replay batches and proofs. Return the number of invalid ones, and batches after a gap.
 
-    A corrupt record leaves a gap, and the batch fetched to fill it stands after later ones in the journal. After a
+    A corrupt record leaves a gap, and the batch fetched to fill it comes after later ones in the journal. After a
     corrupt block, the author of a batch may be unknown.
     """
     skipped = 0

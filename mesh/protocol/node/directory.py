@@ -1,7 +1,7 @@
-"""The agents of all swarms, as this node knows them: the rows of `federation/agents`.
+"""Builds the directory of all swarms' agents that `federation/agents` returns.
 
-Each row comes from one swarm's own statements: its catalog, offers, announcement and report. So a member that lies
-can misstate only its own row.
+Each row comes from one swarm's own catalog, offers, announcement and report, so a dishonest member can falsify only
+its own row.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Routes each message to the service that handles it.
 
-The registry (`wire.types`) gives each type's channels and size limit, and whether a stranger may send it. A banned
-stranger is ignored. A banned member may still use the priority lane and submit transactions, because its new term is
-a transaction. An unknown type is counted and ignored, so that a federation can be upgraded node by node.
+The registry (`wire.types`) specifies each type's channels and size limit, and whether a non-member may send it. A
+banned non-member is ignored. A banned member may still use the priority channel and submit transactions, because
+starting a new term is a transaction. An unknown type is counted and ignored, so that a federation can be upgraded one
+node at a time.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ class Dispatch:
             return
         if link.swarm is None and not REGISTRY[kind].stranger:
             self._context.counters["messages_of_strangers"] += 1
-            return  # no offence: one side may know of the membership before the other does
+            return  # not penalized: one side may learn of the membership before the other
         if inbound := self._services.messages.get(kind):
             body = payload if issubclass(inbound.body, bytes) else cbor.decode_as(payload, inbound.body)
             inbound.handle(link, body, now, out)
@@ -89,8 +90,10 @@ class Dispatch:
             return None, b""
         spec = REGISTRY[kind]
         if channel not in spec.channels:
-            raise ProtocolViolation(f"{kind.name} on channel {channel}")
+            raise ProtocolViolation(f"{kind.name} is not allowed on channel {channel}")
         if len(payload) > spec.limit:
-            raise DecodeError(f"{kind.name} of {len(payload)} bytes, {spec.limit} are allowed", Offence.OVERSIZE)
+            raise DecodeError(
+                f"{kind.name} is {len(payload)} bytes, which exceeds the limit of {spec.limit}", Offence.OVERSIZE
+            )
         self._context.counters[_RECEIVED[kind]] += 1
         return kind, payload

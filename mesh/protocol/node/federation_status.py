@@ -1,7 +1,8 @@
-"""The status of the whole federation: this node asks the other members for their reports, and caches them.
+"""Collects and caches the other members' reports to show the status of the whole federation.
 
-It asks only when a user does, and only for parts that have expired or changed (`mesh.protocol.node.reporting`). While
-a request is open, the old part is shown with its age. Reports are not verified.
+Reports are requested only when a user asks, and only for parts that have expired or changed
+(`mesh.protocol.node.reporting`). While a request is pending, the old part is shown with its age. Reports are not
+verified.
 """
 
 from __future__ import annotations
@@ -30,13 +31,13 @@ from wire.time import SECOND, Instant, seconds
 from wire.types import Channel, MessageType
 from zenmesh import results
 
-PATIENCE = seconds(5)  # for an answer
+PATIENCE = seconds(5)  # timeout for a report
 
 
 @operation("federation/status")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetFederationStatus(ServiceOperation):
-    """Load, agents, tasks and tokens of every member. Waits up to `wait_s` for the members that must be asked."""
+    """Get every member's load, agents, tasks and token usage. Waits up to `wait_s` for fresh reports."""
 
     wait_s: Annotated[float, Meta(ge=0, le=30)] = 0.0
 
@@ -47,9 +48,9 @@ class GetFederationStatus(ServiceOperation):
 @operation("federation/agents")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetFederationAgents(ServiceOperation):
-    """The pools and agents of every member, who holds them, and what offline members last offered.
+    """List every member's pools and agents, who is using them, and what offline members last offered.
 
-    Waits up to `wait_s` for the members that must be asked.
+    Waits up to `wait_s` for fresh reports.
     """
 
     wait_s: Annotated[float, Meta(ge=0, le=30)] = 0.0
@@ -78,8 +79,8 @@ class FederationStatus(Service):
         self._directory = directory
         self._cache = ReportCache()
         self._sources: dict[PeerId, _Source] = {}
-        self._asked: dict[PeerId, tuple[str, ...]] = {}  # open questions
-        self._waiting: dict[int, _Describe] = {}  # the commands that wait for reports, by id
+        self._asked: dict[PeerId, tuple[str, ...]] = {}  # pending requests
+        self._waiting: dict[int, _Describe] = {}  # commands waiting for reports, by request ID
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {

@@ -1,4 +1,4 @@
-"""The stored data that is valid in one federation only. A swarm that joins another keeps all the rest."""
+"""Identifies the stored data that belongs to one federation. A swarm that switches keeps everything else."""
 
 from __future__ import annotations
 
@@ -55,20 +55,20 @@ def is_federation_file(name: str) -> bool:
 
 
 def member_records(chain: Chain) -> Iterator[tuple[RecordKind, bytes]]:
-    """Yield the records by which a node remembers the members of this federation in its next one."""
+    """Yield the records that preserve this federation's members after a switch to another."""
     for swarm, member in sorted(chain.state.membership.everyone.items()):
         peer = member.peer if chain.member(swarm) else None
         yield RecordKind.EARLIER_MEMBER, cbor.encode_struct(EarlierMember(swarm, member.name, peer))
 
 
 def entry_records(replica: Replica, swarm: SwarmId) -> Iterator[tuple[RecordKind, bytes]]:
-    """Yield the records that take a swarm's own entries into its next federation."""
+    """Yield the records that migrate a swarm's own entries to its next federation."""
     for key, entry in replica.items(swarm, COLLECTION):
         yield RecordKind.CARRIED_ENTRY, cbor.encode_struct(CarriedEntry(key, entry.value))
 
 
 def entries_of(replica: Replica, swarm: SwarmId) -> dict[str, dict[str, object]]:
-    """Return a swarm's own entries, the shared ones, and those of other swarms by their ids, as JSON values."""
+    """Return a swarm's own entries, the shared ones, and other swarms' entries by ID, as JSON values."""
     shared = replica.shared
 
     def shared_value(key: str, kind: Kind) -> object:

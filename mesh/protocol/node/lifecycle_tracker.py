@@ -1,4 +1,4 @@
-"""Follows the state of the lifecycle (`mesh.protocol.lifecycle`), and traces each change."""
+"""Tracks the node's lifecycle state (`mesh.protocol.lifecycle`), and logs each change."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class LifecycleTracker(Service):
         return sorted(one.name for one in others if context.links.of_swarm(one.swarm) is None)
 
     def reason(self) -> str:
-        """Why the node is in its present state."""
+        """Return why the node is in its current state."""
         return lifecycle_reason(self._context.lifecycle, self._inputs())
 
     def _inputs(self) -> LifecycleInputs:

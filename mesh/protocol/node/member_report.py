@@ -18,7 +18,7 @@ from zenmesh.common.version import VERSION
 
 
 def membership(context: Context, health: HealthOf, now: Instant) -> results.Members:
-    """The federation, and one row for each swarm that the chain has ever admitted."""
+    """Return the federation's details, with one row for each swarm that it has ever admitted."""
     chain = context.chain
     return {
         "federation_id": context.federation.hex(),

@@ -29,7 +29,7 @@ from wire.errors import RemoteError
 from wire.ids import PeerId
 from wire.time import Instant
 
-MAX_TIMERS = 4096  # in one tick, so that events get their turn
+MAX_TIMERS = 4096  # per tick, so that timers cannot starve events
 
 
 class Node:

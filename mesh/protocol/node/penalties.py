@@ -1,8 +1,8 @@
-"""Counts and traces offences, which add up to a ban. A banned stranger is disconnected.
+"""Counts and logs peers' protocol violations, which add up to a ban. A banned non-member is disconnected.
 
-A new term ends a member's ban: its swarm's root key signed the term, and the others approved it. But the member must
-sync before it can submit the term, and a ban prevents that. So its ban ends when its HELLO names a later term.
-HELLO proves nothing, so this happens only once in each term.
+A new term ends a member's ban, because its swarm's root key signed the term and the others approved it. But the
+member must sync before it can submit the term, and a ban prevents that. So its ban ends when its HELLO claims a later
+term. That claim is unproven, so it is honoured only once per term.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Penalties(Service):
     def __init__(self, context: Context) -> None:
         self._context = context
         self._banned: dict[SwarmId, int] = {}  # banned members, with the term of the ban
-        self._forgiven: set[SwarmId] = set()  # those of them whose HELLO has ended a ban
+        self._forgiven: set[SwarmId] = set()  # banned members whose HELLO has already lifted a ban
 
     def notices(self) -> Mapping[type, OnNotice]:
         return {StreamOffence: lambda event, now, out: out.blame(event.peer, event.offence, event.detail)}
@@ -44,7 +44,7 @@ class Penalties(Service):
                 self._context.scores.forgive(link.peer)
 
     def book(self, peer: PeerId | None, offence: Offence, detail: str, now: Instant, out: Outbox) -> None:
-        """Record an offence: something no honest node does. `peer` is None if unknown."""
+        """Record an offence, which is anything that an honest node never does. `peer` is None if unknown."""
         self._context.counters[f"offence_{offence}"] += 1
         if peer is None:
             return

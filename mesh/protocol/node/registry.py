@@ -52,9 +52,9 @@ class Services:
             handle(body, now, out)
 
     def restore(self, kind: RecordKind, body: bytes) -> None:
-        """Hand a record from disk to its service. Raises RemoteError when it cannot be read."""
+        """Pass a record from disk to its service. Raises RemoteError if it cannot be decoded."""
         if not any(service.restore(kind, body) for service in self._all):
-            raise DecodeError(f"a record of kind {kind} belongs to no service")
+            raise DecodeError(f"no service handles records of kind {kind}")
 
     def _linked(self, linked: Linked, now: Instant, out: Outbox) -> None:
         for service in self._all if linked.link.established else ():  # a new block may have removed the member

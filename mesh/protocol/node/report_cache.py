@@ -22,7 +22,7 @@ _DECODED = 16  # a decoded value takes about this many times its encoded size
 
 
 class Cached(NamedTuple):
-    """A value, and when it arrived."""
+    """A cached value and its arrival time."""
 
     value: Any
     at: Instant

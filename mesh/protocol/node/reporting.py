@@ -1,6 +1,6 @@
 """Reports this node's work to other members: counts and leases only, never a task's input or result.
 
-    asker ──REPORT_REQUEST──► this node ──REPORT──► the asker caches each part for its lifetime
+    peer  ──REPORT_REQUEST──► this node ──REPORT──► the peer caches each part for its lifetime
                                         ──REPORT_CHANGED──► once, if a part changes within that time
 
 Nothing is sent, and no timer runs, while nobody asks. A swarm whose policy has `read: false` is refused.
@@ -39,7 +39,7 @@ from wire.types import Channel, MessageType
 
 
 class Part(NamedTuple):
-    """A part of a report: its type, and how long an asker may use it."""
+    """A part of a report: its type, and how long a requester may cache it."""
 
     kind: type[Struct]
     lifetime: int
@@ -53,7 +53,7 @@ PARTS = {
 }
 
 _TIMER = "reporting"
-_CHANGES_PER_SECOND = 4  # the most that an asker gets from all members together
+_CHANGES_PER_SECOND = 4  # the most that a requester receives from all members together
 _MAX_COUNT = (1 << 63) - 1
 
 

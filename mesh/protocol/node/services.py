@@ -91,7 +91,7 @@ def make_services(
     services = [
         Penalties(context),
         own_log,
-        signing,  # before all that sign
+        signing,  # before all services that sign
         contact,
         VoteRecovery(context, own_log, driver, voting),  # HEARD goes before HELLO
         FleetMeetings(context, fleet),  # so does FLEET_ANSWER
@@ -128,9 +128,9 @@ def make_services(
         CarriedEntries(context, writer),
         EarlierMembers(context),
         *work_services(context, shared.commands(), archive, contact.may_be_replaced),
-        FormerMembers(context),  # after all that keep something for a member
+        FormerMembers(context),  # after all services that store data about members
         shared,
-        writer,  # after all that write
+        writer,  # after all services that write
         LifecycleTracker(context, signing, sync),
         OwnEntries(context, writer, sync),  # after the lifecycle, which it waits for
     ]

@@ -86,7 +86,7 @@ class Status(Service):
 def members(
     context: Context, announcing: Announcing, health: HealthOf, now: Instant, types: TypesOf = _no_types
 ) -> list[results.MemberStatus]:
-    """One row per member of the federation, this swarm included."""
+    """Return one row per federation member, including this swarm."""
     rows: list[results.MemberStatus] = []
     for member in context.chain.members():
         mine = member.swarm == context.me.swarm
@@ -113,7 +113,7 @@ def members(
 
 
 def _capabilities(capabilities: Capabilities, lent: Sequence[str]) -> results.Capabilities:
-    """Describe announced capabilities, with the types that are `lent` to this swarm by name and so not announced."""
+    """Describe announced capabilities, adding the unannounced types that are `lent` specifically to this swarm."""
     announced = capabilities.worker_types
     return {
         "worker_types": list(announced) if set(lent) <= set(announced) else sorted({*announced, *lent}),

@@ -1,9 +1,9 @@
-"""The addresses of one peer, best first.
+"""Ranks the known addresses of one peer.
 
-Anybody on a LAN can announce any number of addresses for a member. So addresses are ranked by trust: first those that
-carried a link, then those that the member signed or the user named, then those that were only heard. Heard addresses
-push out at most a quarter of the others. Within a rank the newest comes first, and failed ones last. Failed addresses
-are evicted first, then the oldest.
+Anyone on a LAN can announce any number of addresses for a member, so addresses are ranked by trust: first those that
+a connection succeeded on, then those that the member signed or the user specified, then unverified ones. Unverified
+addresses displace at most a quarter of the others. Within a rank the newest comes first, and failed ones last. Failed
+addresses are evicted first, then the oldest.
 """
 
 from __future__ import annotations
@@ -12,14 +12,14 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-_FOR_HEARD = 4  # 1/4 of the room is reserved for heard addresses, if there are any
+_FOR_HEARD = 4  # 1/4 of the capacity is reserved for unverified addresses, if there are any
 
 
 class Trust(IntEnum):
     """The source of an address, which ranks it."""
 
     PROVEN = 0
-    NAMED = 1  # by its owner's signature, by the user, or by the book of an earlier run
+    NAMED = 1  # signed by its owner, specified by the user, or loaded from the address book
     HEARD = 2
 
 
@@ -32,7 +32,7 @@ class _Address:
 
 @dataclass(slots=True)
 class KnownAddresses:
-    """The addresses of one peer, at most `most`."""
+    """A ranked list of up to `most` addresses for one peer."""
 
     most: int
     addresses: list[str] = field(default_factory=list)  # best first
@@ -57,7 +57,7 @@ class KnownAddresses:
         return bool(news)
 
     def prove(self, address: str) -> bool:
-        """Record that `address` carries a link. Return True if another address was first before."""
+        """Record a successful connection at `address`. Return True if it was not already ranked first."""
         first = self.addresses[:1] == [address]
         self._count += 1
         self._known[address] = _Address(Trust.PROVEN, self._count)

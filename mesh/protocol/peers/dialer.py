@@ -1,18 +1,19 @@
-"""The dialer: the address book, and the backoff between dials.
+"""The dialer, which maintains the address book and the backoff between connection attempts.
 
-A member without a link is dialled for ever, with exponential backoff and jitter up to the profile's cap, or a longer
-one while it refuses us; news about its addresses (mDNS, an announcement, a bootstrap list) starts the backoff afresh.
-Of two members that would dial each other at the same moment, the one with the lower peer id goes first. Addresses
-that worked come first, then those that their owner signed (`mesh.protocol.peers.addresses`). The book is kept on
-disk, so that a federation finds itself again after everyone restarted.
+A member without a link is redialled indefinitely, with exponential backoff and jitter up to the profile's cap, or a
+longer cap while it rejects this node. A new address (from mDNS, an announcement or a bootstrap list) resets the
+backoff. If two members would dial each other simultaneously, the one with the lower peer ID goes first. Addresses
+that have worked are tried first, then those that their owner signed (`mesh.protocol.peers.addresses`). The address
+book is stored on disk, so that a federation can reconnect after every node has restarted.
 
-A missing member is also sought through members and relays (`mesh.protocol.peers.relaying`). A direct link is better
-than a carried one, so a member whose link is carried is still dialled at its own addresses now and then.
+A missing member is also dialled through other members and relays (`mesh.protocol.peers.relaying`). A direct
+connection is preferred, so a member with a relayed connection is still dialled directly from time to time.
 
-In a large federation all members would dial a newcomer at once, and every handshake would time out. So a node waits
-longer the more links it has (`crowding`). The newcomer has few, and dials the others at its own pace.
+In a large federation all members would dial a new member simultaneously, and every handshake would time out. So a
+node waits longer the more links it has (`crowding`). The new member has few links, and dials the others at its own
+pace.
 
-Only idle peers are scanned: those that are wanted, have an address, and are neither linked nor being dialled.
+Only idle peers are scanned: those that are wanted, have an address, and are neither connected nor being dialled.
 """
 
 from __future__ import annotations
@@ -33,9 +34,10 @@ from wire.rng import Rng
 from wire.time import SECOND, Instant
 
 BOOK_FILE = "book"
-_VERSIONS = "versions"  # a key of the book beside the peers. Earlier releases skip it, since its value is no list
+# An address book key next to the peer IDs; older releases skip it because its value is not a list.
+_VERSIONS = "versions"
 MDNS = "mdns"  # an untrusted source: anybody on the LAN can send it
-DIALS_PER_SECOND = 2  # in the long run, however many members are away
+DIALS_PER_SECOND = 2  # long-term limit, however many members are offline
 _DIALLED_PER_SECOND = 8  # how often all members together dial one that is missing
 _FEW_MISSING = 6  # this many missing members do not slow down the dials
 _TOGETHER = 8  # dials due within 1/8 of their pause are batched, so that the node wakes less often
@@ -46,7 +48,7 @@ class Contact:
     """The addresses and the dial state of one peer."""
 
     places: KnownAddresses
-    dialled: tuple[str, ...] = ()  # in the present attempt
+    dialled: tuple[str, ...] = ()  # addresses in the current attempt
     failures: int = 0
     next_dial: Instant = 0
     may_dial: Instant = 0  # the earliest time at which it may be dialled in a batch with others that are due
@@ -54,8 +56,8 @@ class Contact:
     last_error: str = ""
     refusal: str = ""  # its last reason for refusing us; cleared when it accepts, or has a new address
     source: str = ""
-    carrier: PeerId | None = None  # of its last link; None for a direct one
-    version: str | None = None  # of its zenmesh, on its last link
+    carrier: PeerId | None = None  # the node that relayed its last link; None if it was direct
+    version: str | None = None  # its zenmesh version when last connected
 
     @property
     def addresses(self) -> list[str]:
@@ -75,8 +77,8 @@ class Dialer:
         self._book: dict[PeerId, Contact] = {}
         self._wanted: dict[PeerId, None] = {}
         self._backups: frozenset[PeerId] = frozenset()
-        self._relays: Mapping[PeerId, str] = {}  # that are connected, with their names
-        self._linked: dict[PeerId, PeerId | None] = {}  # with the carrier of a carried link
+        self._relays: Mapping[PeerId, str] = {}  # connected relays, with their names
+        self._linked: dict[PeerId, PeerId | None] = {}  # mapped to the relaying node, or None for a direct link
         self._idle: dict[PeerId, Contact] = {}
         self._missing: dict[PeerId, None] = {}
         self._soonest: Instant | None = None  # the earliest dial of the idle contacts, cached
@@ -86,7 +88,7 @@ class Dialer:
     # the book
 
     def load(self, data: bytes) -> None:
-        """Fill the book from disk. One that cannot be read counts as empty: all of it can be learnt anew."""
+        """Load the address book from disk. An unreadable one is treated as empty, since it can be rebuilt."""
         try:
             book = cbor.decode(data, items=len(data))
         except DecodeError:
@@ -103,7 +105,7 @@ class Dialer:
         self._dirty = False
 
     def note_version(self, peer: PeerId, version: str) -> None:
-        """Remember which version a member runs, for the time when it is away. The next tick or the stop saves it."""
+        """Record a member's version, to show while it is offline. It is saved at the next tick or on shutdown."""
         if (contact := self._contact(peer)).version != version:
             contact.version, self._has_new_version = version, True
 
@@ -137,7 +139,7 @@ class Dialer:
         return any(self.addresses(member.peer) for member in members)
 
     def unlinked(self) -> list[PeerId]:
-        """Peers that are wanted and not linked."""
+        """Return the wanted peers that are not connected."""
         return list(self._missing)
 
     @property
@@ -167,11 +169,14 @@ class Dialer:
         self._set_timer()
 
     def know_backups(self, peers: Iterable[PeerId]) -> None:
-        """Record the backups as possible carriers. After a failover, only the old queen may have an open port."""
+        """Record the backups as possible relaying nodes.
+
+        After a failover, only the old queen may have an open port.
+        """
         self._backups = frozenset(peers)
 
     def know_relays(self, relays: Mapping[PeerId, str], now: Instant, out: Outbox) -> None:
-        """Set the connected relays, and dial every missing member through each new one at once."""
+        """Set the connected relays, and immediately dial every missing member through each new one."""
         routes = tuple(through(relay) for relay in relays if relay not in self._relays)
         self._relays = relays
         for peer in list(self._missing):
@@ -182,7 +187,7 @@ class Dialer:
         self._set_timer()
 
     def name_of_relay(self, peer: PeerId) -> str:
-        """Return `relay HOST:PORT` if `peer` is a connected relay, else its peer id."""
+        """Return `relay HOST:PORT` if `peer` is a connected relay, else its peer ID."""
         return f"relay {self._relays[peer]}" if peer in self._relays else str(peer)
 
     def want(self, peers: Iterable[PeerId], now: Instant) -> None:
@@ -245,7 +250,7 @@ class Dialer:
         self._reindex(peer)
 
     def tick(self, now: Instant, out: Outbox) -> None:
-        """Start the attempts that are due and save the book now and then."""
+        """Start the attempts that are due, and periodically save the address book."""
         soonest = self._next_dial()
         if soonest is not None and soonest <= now:
             due = [peer for peer, contact in self._idle.items() if contact.may_dial <= now]
@@ -253,14 +258,14 @@ class Dialer:
             for peer in self._rng.shuffled(due) if many else due:
                 self._dial(peer, out)
                 if not self._book[peer].addresses:  # only relays were tried, and the runtime reports no final failure
-                    self._missed(peer, self._book[peer], "no relay leads to it", now)
+                    self._missed(peer, self._book[peer], "not reachable through any relay", now)
         if now >= self._next_save:
             self.save(now, out)
         self._set_timer()
 
     def save(self, now: Instant, out: Outbox) -> None:
         """Write the book if it has changed."""
-        if self._dirty:  # a version starts no pause, since a new address must not wait for it
+        if self._dirty:  # saving a version starts no pause, so that it cannot delay saving a new address
             self._next_save = now + self._config.book_interval
         if self._dirty or self._has_new_version:
             self._dirty = self._has_new_version = False
@@ -288,9 +293,9 @@ class Dialer:
         self._reindex(peer)
 
     def _relay_routes(self, peer: PeerId, contact: Contact) -> tuple[str, ...]:
-        """Return routes through all relays and through a few linked members, which change with each attempt.
+        """Return routes through all relays and through a few connected members, which rotate with each attempt.
 
-        The previous carrier comes last. Each pair of nodes has its own order, so that carriers share the load.
+        The previously used route comes last. Each pair of nodes has its own order, which spreads the relaying load.
         """
         direct = [one for one, carrier in self._linked.items() if carrier is None]
         near = [one for one in direct if one in self._wanted or one in self._backups]
@@ -325,7 +330,7 @@ class Dialer:
             self._idle.pop(peer, None)
 
     def _back_off(self, peer: PeerId, failures: int, now: Instant) -> None:
-        """Delay the next dial according to the number of failures, or for longer while the link is carried."""
+        """Delay the next dial according to the number of failures, or for longer while the link is relayed."""
         contact = self._book[peer]
         many = len(self._missing) - _FEW_MISSING
         longest = max(self._config.profile.redial_cap, many * SECOND // DIALS_PER_SECOND)
@@ -341,7 +346,7 @@ class Dialer:
         contact.may_dial = contact.next_dial - pause // _TOGETHER
 
     def crowding(self) -> int:
-        """Return the least pause between two attempts to find a member. It is 0 among few members."""
+        """Return the minimum pause between attempts to find a member. It is 0 in a small federation."""
         return max(0, len(self._linked) - self._config.probed_links) * SECOND // _DIALLED_PER_SECOND
 
     def _turn(self) -> int:

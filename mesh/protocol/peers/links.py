@@ -1,26 +1,27 @@
-"""Live links and their probes.
+"""Tracks live links and probes them.
 
-A link is a secured connection to a peer id that the transport has proven. It begins as a stranger's, and becomes a
-member's when the chain maps the peer id to a swarm. One ping passes over each member's link per period. A node sends
-at most `pings_per_second`, so more links make the period longer.
+A link is a secure connection to a peer ID that the transport has authenticated. It starts as a non-member link, and
+becomes a member link when the chain maps the peer ID to a swarm. One ping crosses each member link per period. A node
+sends at most `pings_per_second`, so more links make the period longer.
 
-The two ends take turns, because a ping shows as much as a pong: liveness, chain height and state root. The end that
-was pinged pings back a period later. The other end waits a quarter period longer for that, then pings itself.
+The two ends take turns, because a ping carries as much information as a pong: liveness, chain height and state root.
+The end that was pinged pings back a period later. The other end waits a quarter period longer for that, then pings
+itself.
 
-An unanswered ping counts as missed once per period, and is repeated ever more rarely. A stream loses nothing unless
-its lane is full, so another ping would only queue behind the last, and a peer slower than one period could never
+An unanswered ping counts as missed once per period, and is resent at growing intervals. A stream loses nothing unless
+its channel is full, so another ping would only queue behind the last, and a peer slower than one period could never
 answer the latest.
 
-`missed_probes` misses in a row make a member suspected; twice as many close its link. A new link costs a hundred
-times as much as a probe, so closing early would overload slow machines further. A node that is itself late counts no
-miss, since the answer may be waiting unread. Any message in the period proves that the peer is alive.
+`missed_probes` consecutive misses make a member suspected, and twice as many close its link. A new link costs a
+hundred times as much as a probe, so closing early would overload slow machines further. A node that is itself late
+counts no miss, since the response may be waiting unread. Any message in the period proves that the peer is alive.
 
-In a large federation most links rest: they get a ping only when a service asks for one
-(`mesh.protocol.failover.watchlist`). There the `timeout` of a ping follows the round trips, as in TCP. If most peers
-answer slowly, machines are overloaded, and alarms, accusations and new links would keep them so.
+In a large federation most links rest: they are pinged only when a service requests it
+(`mesh.protocol.failover.watchlist`). There the ping `timeout` adapts to round-trip times, as in TCP. If most peers
+respond slowly, machines are overloaded, and alarms, accusations and new links would prolong that.
 
-Only `Links` changes a link's state. It keeps indexes, so that nothing scans all links: the established links, the
-others, and a heap of pings by due time.
+Only `Links` changes a link's state. To avoid scanning all links, it indexes the established links, the others, and a
+heap of pings by due time.
 """
 
 from __future__ import annotations
@@ -41,15 +42,16 @@ from wire.types import MIB
 
 CLOCK_SAMPLES = 8
 _GRACE = 4  # after a pong, wait a period and 1/4 for the peer's ping
-_LONGEST_TURN = 3  # the most periods between two of our pings, however often the peer pings us
+_LONGEST_TURN = 3  # maximum periods between our pings, however often the peer pings us
 _REPEATED = (0, 1, 3)  # a ping is resent after these numbers of misses; the count stays 0 if this node was late
 _PATIENCE = 2  # a link closes after this many times the misses that make a member suspected
 _LATE = 4  # a node that is more than 1/4 period late for a ping was stalled itself
 _SAMPLES = 5  # the timeout comes from the last round trips of this many peers, so one or two slow ones do not matter
 _ROUND_TRIPS = 4  # the timeout is at least this many round trips
-_LINKS_PER_TRIP = 4  # and one for so many links: a leader or a newcomer has work for every member, and answers later
+# And one round trip per this many links: a leader or new member has work for everyone, and responds later.
+_LINKS_PER_TRIP = 4
 _PINGS_PER_TIMEOUT = 3
-_RECOVERY = 5  # the timeout shrinks by one second in so many, so that an overload does not return at once
+_RECOVERY = 5  # the timeout shrinks by one second per this many, so that an overload does not return immediately
 _FEW_LOST = 8  # links that come back after fewer losses are no sign that this node is still `linking`
 _LINKING = 10  # ping timeouts
 _LONGEST_TIMEOUT = 10  # periods
@@ -58,7 +60,10 @@ _TOGETHER = 8  # pings due within 1/8 of a period are batched, so that the node 
 
 @dataclass(slots=True)
 class Link:
-    """One link. `swarm` is None for a stranger, and `queen` is False for a backup. `Links` sets these and `hello`."""
+    """A connection to a peer. `swarm` is None for a non-member, and `queen` is False for a backup.
+
+    Only `Links` sets these two fields and `hello`.
+    """
 
     peer: PeerId
     address: str
@@ -67,7 +72,7 @@ class Link:
     swarm: SwarmId | None = None
     queen: bool = False
     hello: Hello | None = None
-    features: tuple[str, ...] = ()  # that its HELLO named
+    features: tuple[str, ...] = ()  # the features listed in its HELLO
     greeted: bool = False
     greeted_at: Instant = 0
     greeted_early: bool = False  # we sent HELLO before the peer did, so it may have missed ours
@@ -86,7 +91,7 @@ class Link:
     writes: RateLimit = field(default_factory=lambda: RateLimit(burst=64 * MIB, rate=MIB))  # snapshot bytes it causes
     next_ping: Instant = 0
     last_ping: Instant = 0
-    planned: int = 0  # number of its valid entry in the ping heap; 0 if it rests or is not established
+    planned: int = 0  # number of its current entry in the ping heap; 0 if it is resting or not established
     ping_nonce: int = 0
     ping_sent: Instant | None = None
     answered: Instant = 0  # the send time of our last message that it answered: HELLO, then pings
@@ -96,8 +101,9 @@ class Link:
     woken: Instant = 0  # when it last stopped resting
     presumed_until: Instant = 0  # a link that stops resting counts as reachable until then, without a pong
     watched_until: Instant = 0  # it does not rest before this time
-    proven_until: Instant = 0  # but it may until then: a task has just ended over it
-    alarmed: bool = False  # we told all others that it does not answer
+    # Overrides `watched_until` until this time, because a task just finished over this link.
+    proven_until: Instant = 0
+    alarmed: bool = False  # we alerted all other members that it is not responding
     missed_elsewhere: bool = False  # a PROBE_ALARM reported a missed ping, which counts in addition to ours
     rtt: int | None = None  # microseconds
     clock_offsets_ms: list[int] = field(default_factory=list)
@@ -105,7 +111,7 @@ class Link:
     judged: Instant = 0  # when its timeout last began
 
     def is_watched(self, now: Instant) -> bool:
-        """Return True if work depends on this link, and only pings can show that it still carries."""
+        """Return True if work depends on this link, and only pings can show that it is still alive."""
         return self.proven_until <= now < self.watched_until
 
     @property
@@ -150,7 +156,7 @@ class Links:
         self._adapted: Instant = 0
         self._most = 0  # the highest number of linked queens since many were lost
         self._grew: Instant = 0  # when `_most` last rose
-        self.timeout: int = config.profile.probe  # after which a ping counts as missed
+        self.timeout: int = config.profile.probe  # time after which a ping counts as missed
 
     def __len__(self) -> int:
         return len(self._links)
@@ -223,12 +229,12 @@ class Links:
         return list(self._links.values())
 
     def members(self) -> list[Link]:
-        """Links on which both sides said HELLO as members, in a stable order."""
+        """Return the established member links, in a stable order."""
         return list(self._established.values())
 
     @property
     def established(self) -> int:
-        """Count the members' links on which both sides said HELLO."""
+        """The number of established member links."""
         return len(self._established)
 
     def others(self, me: SwarmId) -> int:
@@ -239,7 +245,7 @@ class Links:
         return peer in self._established
 
     def of_swarm(self, swarm: SwarmId) -> Link | None:
-        """The established link to a swarm's queen, if any."""
+        """Return the established link to a swarm's queen, if any."""
         return self._queens.get(swarm)
 
     def strangers(self) -> list[Link]:
@@ -255,7 +261,7 @@ class Links:
         return list(takewhile(lambda link: now >= link.since + patience, self._waiting.values()))
 
     def stretched(self, duration: int) -> int:
-        """Scale a waiting time by as much as the ping timeout has grown."""
+        """Scale `duration` by the factor by which the ping timeout has grown."""
         return duration * self.timeout // self._config.profile.probe
 
     @property
@@ -310,14 +316,14 @@ class Links:
         return link.last_heard > link.last_ping and now - link.last_ping > _LONGEST_TURN * self.ping_period()
 
     def _patience(self, link: Link) -> int:
-        """Return how many misses in a row close a link. Fewer suffice if the carrier is silent: another may work."""
+        """Return how many consecutive misses close a link. It is fewer if the relaying member is also silent."""
         suspected = self._config.profile.missed_probes
         carrier = carrier_of(link.address) if link.missed >= suspected else None
         below = None if carrier is None else self._links.get(carrier)
         return suspected if below is not None and below.missed >= suspected else _PATIENCE * suspected
 
     def ping_period(self) -> int:
-        """Microseconds between two pings over one link: the profile's, or more if links are many or slow."""
+        """Return the ping interval per link in microseconds: the profile's, or longer if links are many or slow."""
         return max(self._usual_period(), 0 if self.fenced else self.timeout // _PINGS_PER_TIMEOUT)
 
     def _usual_period(self) -> int:
@@ -406,7 +412,7 @@ class Links:
         self.timeout, self._adapted = min(max(probe, needed, shrunk), _LONGEST_TIMEOUT * probe), now
 
     def next_deadline(self) -> Instant | None:
-        """Return when the next ping or a stranger's timeout is due."""
+        """Return when the next ping or non-member timeout is due."""
         ping = self._next_ping()
         if not self._waiting:
             return ping

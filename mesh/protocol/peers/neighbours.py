@@ -1,9 +1,9 @@
 """Chooses a node's neighbours: all members up to `full_mesh`, and a random subset in a larger federation.
 
-Two members are neighbours iff the hash of their ids, as a fraction of one, is below `neighbours` divided by the
-number of others. So both ends agree without messages, no dial is refused, and a join or leave changes few links. The
-graph is random: with 64 expected neighbours it is disconnected with a probability below 2⁻⁸⁰. An attacker that grinds
-ids can add itself to a victim's neighbours, but displaces none.
+Two members are neighbours if the hash of their IDs, as a fraction of one, is below `neighbours` divided by the number
+of other members. So both ends agree without exchanging messages, no dial is rejected, and a join or leave changes few
+links. The graph is random: with 64 expected neighbours it is disconnected with a probability below 2⁻⁸⁰. An attacker
+that grinds IDs can add itself to a victim's neighbours, but cannot displace any.
 """
 
 from __future__ import annotations
@@ -26,6 +26,6 @@ def neighbours(me: SwarmId, others: Sequence[SwarmId], config: NodeConfig) -> li
 
 
 def _fraction(one: SwarmId, other: SwarmId) -> int:
-    """Hash a pair of ids symmetrically to 64 bits."""
+    """Hash a pair of IDs symmetrically to 64 bits."""
     digest = hashlib.sha256(min(one, other) + max(one, other)).digest()
     return int.from_bytes(digest[: _BITS // 8])

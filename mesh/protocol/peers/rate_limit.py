@@ -13,7 +13,7 @@ from wire.time import SECOND, Instant
 
 @dataclass(slots=True)
 class RateLimit:
-    """Counts what was spent, and forgets `rate` of it each second."""
+    """A leaky bucket that holds up to `burst` and drains at `rate` per second."""
 
     burst: int
     rate: int
@@ -26,7 +26,7 @@ class RateLimit:
         self._at = now
 
     def wait(self, now: Instant) -> int:
-        """Return the microseconds until the peer may have more."""
+        """Return the microseconds until more may be sent to the peer."""
         over = self._left(now) - self.burst
         return 0 if over <= 0 else over * SECOND // self.rate + 1
 

@@ -1,4 +1,4 @@
-"""Classifies addresses by the networks that can dial them, for the warning of `invite`."""
+"""Classifies addresses by the networks they are reachable from, for the warning that `invite` prints."""
 
 from __future__ import annotations
 
@@ -30,17 +30,24 @@ class Reach(StrEnum):
 
 
 _NOTES = {
-    Reach.MACHINE: "this ticket works on this machine alone, because the node has only loopback addresses. For"
-    " others, it needs a network and `--listen /ip4/0.0.0.0/tcp/4150`, or a relay; see docs/start/teammates.md",
-    Reach.PRIVATE: "this ticket has only private addresses, so it works on this network or VPN alone. For a teammate"
-    f" elsewhere, {REMEDIES}. Then make a new ticket",
-    Reach.IPV6: "outside this network or VPN, this ticket works only for a teammate with IPv6, and only if your"
-    f" router lets connections in: `zenmesh doctor` checks that. Otherwise {REMEDIES}",
+    Reach.MACHINE: (
+        "this ticket only works on this machine, because the node has only loopback addresses. To invite other"
+        " machines, connect to a network and use `--listen /ip4/0.0.0.0/tcp/4150`, or use a relay; see"
+        " docs/start/teammates.md"
+    ),
+    Reach.PRIVATE: (
+        "this ticket has only private addresses, so it only works on this network or VPN. For a teammate elsewhere,"
+        f" {REMEDIES}. Then create a new ticket"
+    ),
+    Reach.IPV6: (
+        "outside this network or VPN, this ticket only works for a teammate with IPv6, and only if your router"
+        f" allows incoming connections (`zenmesh doctor` checks this). Otherwise, {REMEDIES}"
+    ),
 }
 
 
 def reach_of(address: str) -> Reach:
-    """Return the reach of a host's multiaddr, if no firewall is in the way."""
+    """Return the networks from which a multiaddr is reachable, assuming no firewall."""
     family, host = [*address.split("/"), "", ""][1:3]
     try:
         ip = ip_address(host)
@@ -65,5 +72,5 @@ def widest(addresses: Iterable[str], relays: Iterable[str] = ()) -> Reach:
 
 
 def ticket_note(reach: Reach) -> str:
-    """The warning for a ticket of this reach; empty if it works from anywhere."""
+    """Return the warning for a ticket with this reach, or "" if it works from anywhere."""
     return _NOTES.get(reach, "")

@@ -2,7 +2,7 @@
 
     /dns4/relay.example.org/tcp/4151/p2p/12D3KooW…/token/SECRET
 
-The peer id pins the relay: the token is sent only on a connection whose other end has proven that id. A ticket gets
+The peer ID pins the relay: the token is sent only on a connection that is authenticated with that ID. A ticket gets
 a guest token instead of the real one. The relay can check it, and it expires with the ticket.
 """
 
@@ -14,14 +14,14 @@ from dataclasses import dataclass, field, replace
 
 from wire.ids import PeerId, node_key_of
 
-MAX_RELAYS = 8  # that a node uses
+MAX_RELAYS = 8  # maximum number of relays that a node uses
 TOKEN = re.compile(r"[A-Za-z0-9]{20,64}")
 _GUEST = re.compile(r"(?P<ends_s>[0-9]{1,12})-[0-9a-f]{32}")
 _ADDRESS = re.compile(
     r"(?P<address>/(?:ip4|ip6|dns|dns4|dns6)/[A-Za-z0-9_.:-]{1,110}/tcp/(?P<port>[1-9][0-9]{0,4}))"
     rf"/p2p/(?P<peer>[A-Za-z0-9]{{52}})/token/(?P<token>{TOKEN.pattern}|{_GUEST.pattern})"
 )
-_RULE = "copy the whole line that `zenmesh relay` gave: /ip4/HOST/tcp/PORT/p2p/PEER_ID/token/TOKEN"
+_RULE = "copy the whole line printed by `zenmesh relay`: /ip4/HOST/tcp/PORT/p2p/PEER_ID/token/TOKEN"
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,27 +34,27 @@ class RelayAddress:
 
     @property
     def text(self) -> str:
-        """The line that `parse_relay` reads."""
+        """The full address with its token, in the format that `parse_relay` accepts."""
         return f"{self.address}/p2p/{self.peer}/token/{self.token}"
 
     @property
     def name(self) -> str:
-        """HOST:PORT, for people."""
+        """The relay's HOST:PORT, for display."""
         _, family, host, _, port = self.address.split("/")
         return f"[{host}]:{port}" if family == "ip6" else f"{host}:{port}"
 
     @property
     def guest(self) -> bool:
-        """True for a guest token: one that came in a ticket, and expires."""
+        """Whether the token is a guest token, which comes from a ticket and expires."""
         return _GUEST.fullmatch(self.token) is not None
 
     def for_guest(self, ends_s: int) -> RelayAddress:
-        """The same relay with a token that is good until `ends_s`, in seconds since 1970."""
+        """Return this address with a guest token that expires at `ends_s`, in seconds since 1970."""
         return self if self.guest else replace(self, token=_guest_token(self.token, ends_s))
 
 
 def parse_relay(text: str) -> RelayAddress:
-    """Read the address of a relay. Raises ValueError, whose text never holds the token."""
+    """Parse a relay address. Raises ValueError, whose message never contains the token."""
     found = _ADDRESS.fullmatch(text.strip())
     if found is None or int(found["port"]) > 0xFFFF or node_key_of(PeerId(found["peer"])) is None:
         raise ValueError(_RULE)
@@ -62,7 +62,7 @@ def parse_relay(text: str) -> RelayAddress:
 
 
 def parse_relays(texts: tuple[str, ...]) -> list[RelayAddress]:
-    """The addresses among `texts` that this version can read."""
+    """Parse relay addresses, skipping any that this version cannot parse."""
     found = []
     for text in texts:
         try:

@@ -1,15 +1,15 @@
-"""Decides which nodes have a place on a relay.
+"""Decides which nodes a relay admits to its limited connection slots.
 
 Every node needs the token, or a guest token. But a member that leaves still knows the token, can make guest tokens
-from it, and can come back with a new peer id. So the relay follows the federation's membership, which the nodes prove
+from it, and can come back with a new peer ID. So the relay follows the federation's membership, which the nodes prove
 to it (`consensus.light_client`), and ranks them:
 
     MEMBER     the chain names the node, as queen or backup of a present member
     EXPECTED   it has an unused ticket of a present member, or the certificate of a present member's next term
     STRANGER   it has only the token. This is enough until a member has left
 
-On a full relay, a node takes the place of one with a lower rank. A node needs no place to prove the membership, so
-nobody can keep the news of its own departure from the relay.
+On a full relay, a node evicts one with a lower rank. A node needs no slot to send a membership proof, so nobody
+can hide its own departure from the relay.
 
 A relay follows the federations that its operator names, or else the first one that it is shown. It follows no later
 one, because a former member could found it.
@@ -47,7 +47,7 @@ _COUNTED_AS: dict[str, str] = {
 
 
 class Rank(IntEnum):
-    """How strong a node's claim to a place is."""
+    """A node's priority for a slot on the relay."""
 
     STRANGER = 0
     EXPECTED = 1
@@ -55,7 +55,7 @@ class Rank(IntEnum):
 
 
 class _Claim(NamedTuple):
-    """A node's rank, or why it is refused. `voucher` is the id of a ticket or swarm: each gives one place."""
+    """A node's rank, or why it is rejected. `voucher` is a ticket or swarm ID, each of which grants one slot."""
 
     rank: Rank = Rank.STRANGER
     voucher: bytes | None = None
@@ -72,7 +72,10 @@ class Verdict:
 
 
 class Places:
-    """The nodes that a relay serves. `known` are the federations on its disk, `named` the ids from its operator."""
+    """Tracks the nodes admitted to a relay.
+
+    `known` are the federations stored on its disk, and `named` the federation IDs that its operator specified.
+    """
 
     def __init__(
         self,
@@ -100,11 +103,11 @@ class Places:
         return len(self._held)
 
     def release(self, peer: PeerId) -> None:
-        """Free the place of a node that has disconnected."""
+        """Free the slot of a node that has disconnected."""
         self._held.pop(peer, None)
 
     def ask(self, peer: PeerId, request: AdmissionRequest, now_ms: int) -> Verdict:
-        """Learn what `request` proves, and then give `peer` a place, let it keep its place, or refuse it."""
+        """Apply the membership proof in `request`, then admit `peer`, let it keep its slot, or reject it."""
         if not admits(self._token, request.token, now_ms / 1000):
             return Verdict(AdmissionReply(self._refuse(peer, REFUSED)))
         learnt = self._learn(request)
@@ -122,7 +125,7 @@ class Places:
         else:
             self._held[peer] = shown, claim
         if held and refusal and wanted is not None:
-            evicted.append(peer)  # else its connection would go on, with the links that it carries
+            evicted.append(peer)  # otherwise its connection would stay open, along with its relayed links
         self._stats["evictions"] += len(evicted)
         return Verdict(
             AdmissionReply(refusal, wanted, request.federation in self.federations), tuple(evicted), learnt
@@ -136,7 +139,7 @@ class Places:
     # the membership
 
     def _wanted(self, request: AdmissionRequest) -> int | None:
-        """Return the first part of the node's proof that this relay lacks and would take."""
+        """Return the first part of the node's proof that this relay lacks and would accept."""
         if request.federation is None or request.epoch is None:
             return None
         if known := self.federations.get(request.federation):
@@ -162,16 +165,16 @@ class Places:
         self.federations[request.federation] = client
         return client
 
-    # places
+    # slots
 
     def _review(self, now_ms: int) -> list[PeerId]:
-        """Judge all nodes by a new membership. Return those that have lost their place."""
+        """Re-evaluate all nodes against a new membership. Return those that have lost their slot."""
         judged = {peer: (shown, self._claim(peer, shown, now_ms)) for peer, (shown, _) in self._held.items()}
         self._held = {peer: place for peer, place in judged.items() if not place[1].refusal}
         return [peer for peer in judged if peer not in self._held]
 
     def _make_room(self, peer: PeerId, claim: _Claim, evicted: list[PeerId]) -> str:
-        """Return why there is no place for `claim`, if so. A node that must yield is added to `evicted`."""
+        """Return why there is no slot for `claim`, or "". A displaced node is added to `evicted`."""
         vouchers = (other.voucher for one, (_, other) in self._held.items() if one != peer)
         if claim.voucher and claim.voucher in vouchers:
             return IN_USE
@@ -197,7 +200,7 @@ class Places:
         return _Claim(refusal=GONE if any(one.belonged(peer) for one in self.federations.values()) else NO_MEMBER)
 
     def _ticket(self, peer: PeerId, shown: AdmissionRequest, federation: LightClient, now_ms: int) -> bytes | None:
-        """Return the id of the ticket that `peer` holds, if it can still join with it. Raises RemoteError."""
+        """Return the ID of the ticket that `peer` holds, if it is still usable. Raises RemoteError."""
         if shown.grant is None or shown.holder is None:
             return None
         inviter = federation.member(SwarmId(peek_grant(shown.grant).inviter))
@@ -209,7 +212,7 @@ class Places:
         return grant.ticket_id if usable else None
 
     def _next_term(self, peer: PeerId, shown: AdmissionRequest, federation: LightClient) -> bytes | None:
-        """Return the id of the member whose root key names `peer` as its next queen. Raises RemoteError."""
+        """Return the ID of the member whose root key certifies `peer` as its next queen. Raises RemoteError."""
         if shown.certificate is None:
             return None
         cert = parse_member_cert(shown.certificate, federation.genesis.federation_id, self._verify)

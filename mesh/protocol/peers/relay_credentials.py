@@ -1,8 +1,8 @@
-"""What a node shows a relay to get a place, and what the relay answers (`mesh.protocol.peers.relay_admission`).
+"""The credentials that a node presents to a relay, and the relay's reply (`mesh.protocol.peers.relay_admission`).
 
-A member proves nothing but its peer id. It only keeps the relay's copy of the membership current, with a *proof*: the
-genesis is its part 0, and the block that ended epoch n is its part n + 1. A node that the chain does not name yet
-shows its ticket, or the certificate of its swarm's next term.
+A member only has to prove its peer ID. It also keeps the relay's copy of the membership up to date with a *proof*:
+part 0 is the genesis, and part n + 1 is the block that ended epoch n. A node that is not on the chain yet presents
+its ticket, or the certificate for its swarm's next term.
 """
 
 from __future__ import annotations
@@ -25,20 +25,20 @@ _PAGE = 512 * KIB
 
 
 class AdmissionRequest(Struct, frozen=True, array_like=True):
-    """Asks a relay for a place, or to keep it. `epoch` is that of the node's chain of `federation`."""
+    """A request to get or keep a slot on a relay. `epoch` is the node's current epoch in `federation`."""
 
     token: Annotated[str, Meta(max_length=255)]
     federation: Bytes32 | None = None
     epoch: Natural | None = None
     grant: bytes | None = None
-    holder: bytes | None = None  # the ticket key's signature of the node's peer id
+    holder: bytes | None = None  # the ticket key's signature over the node's peer ID
     certificate: bytes | None = None
     genesis: bytes | None = None
     epoch_ends: Annotated[tuple[BlockRecord, ...], Meta(max_length=256)] = ()
 
 
 class AdmissionReply(Struct, frozen=True, array_like=True):
-    """A relay's answer. While it wants a part of the proof, a refusal is not final."""
+    """A relay's reply. A refusal is not final while `wanted` requests more of the proof."""
 
     refusal: Annotated[str, Meta(max_length=255)] = ""
     wanted: Natural | None = None
@@ -46,13 +46,13 @@ class AdmissionReply(Struct, frozen=True, array_like=True):
 
 
 def holder_statement(peer: PeerId) -> bytes:
-    """The bytes that a ticket's key signs for a relay. They are no certificate, so the signature joins nobody."""
+    """Return the bytes that a ticket's key signs for a relay. The signature cannot be reused to join."""
     return f"zenmesh relay guest {peer}".encode()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Credentials:
-    """All that a node can show beside a token. `chain` is a copy that nobody changes."""
+    """Everything that a node can present to a relay besides a token. `chain` is a copy that is never modified."""
 
     federation: bytes | None = None
     chain: Chain | None = None
@@ -62,12 +62,12 @@ class Credentials:
 
     @classmethod
     def of_guest(cls, peer: PeerId, ticket: Ticket) -> Credentials:
-        """The credentials of a node that joins with `ticket`."""
+        """Return the credentials of a node that is joining with `ticket`."""
         return cls(federation=ticket.federation, grant=ticket.grant, holder=seal_join(ticket, holder_statement(peer)))
 
     @classmethod
     def of_member(cls, peer: PeerId, chain: Chain, certificate: bytes) -> Credentials:
-        """The credentials of a node that has a chain. `certificate` is shown only until the chain names the node."""
+        """Return the credentials of a node with a chain. `certificate` is included until the node is on the chain."""
         unnamed = certificate if certificate and chain.member_by_peer(peer) is None else None
         return cls(federation=chain.federation_id, chain=chain.copy(), certificate=unnamed)
 
@@ -87,7 +87,7 @@ class Credentials:
 
 
 class Prover:
-    """Answers a relay's wishes on one connection. Each part is sent once, even if the relay cannot use it."""
+    """Sends the proof parts that a relay requests on one connection. Each part is sent only once."""
 
     def __init__(self) -> None:
         self._sent = 0

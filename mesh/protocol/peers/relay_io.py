@@ -10,7 +10,7 @@ from zenmesh import results
 from zenmesh.codes import Code
 from zenmesh.common.old_sentences import frozen, recognise
 
-# A relay's answer is only a sentence, so these never change.
+# A relay's reply has no error code, only text, so these strings must never change.
 REFUSED = str(frozen("relay", Code.RELAY_TOKEN_REFUSED))
 FULL = str(frozen("relay", Code.RELAY_FULL))
 GONE = str(frozen("relay", Code.RELAY_MEMBER_GONE))
@@ -65,7 +65,7 @@ class RelaysChanged(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def by_relay(states: tuple[RelayState, ...]) -> list[RelayState]:
-    """Return one state for each relay: that of its working address, or else of its first address."""
+    """Return one state per relay: that of its working address, or else of its first address."""
     best = {state.relay.peer: state for state in states if state.connected}
     for state in states:
         best.setdefault(state.relay.peer, state)

@@ -1,13 +1,13 @@
-"""Carried links: two members that cannot dial each other are linked through a third, the carrier.
+"""Relayed connections: two members that cannot dial each other connect through a third node, the `carrier`.
 
     member behind a firewall ──link──► carrier ◄──link── another member behind a firewall
                             └───────── pipe of bytes ───────────┘
 
 The carrier is a member, or a relay (`mesh.protocol.discovery.relays`), which does nothing else.
 
-Both ends run the usual handshake in the pipe. So the layers above treat a carried link like any
+Both ends run the usual handshake in the pipe. So the layers above treat a relayed link like any
 other, and the carrier sees only encrypted bytes. The dialling node asks for a pipe while it dials
-(`mesh.protocol.peers.dialer`); the other end accepts it like a connection. The address of a carried link names
+(`mesh.protocol.peers.dialer`); the other end accepts it like a connection. The address of a relayed link names
 its carrier, as libp2p writes it.
 """
 
@@ -20,9 +20,9 @@ from wire.ids import PeerId
 from zenmesh.codes import Code
 from zenmesh.common.old_sentences import frozen
 
-MOST_ASKED = 3  # the most members that one dial asks to be its carrier
-MAX_PIPES = 256  # that one member carries
-PIPES_OF_ONE = 32  # the most pipes from one member, and the most pipes to one member
+MOST_ASKED = 3  # maximum number of members asked to relay in one dial
+MAX_PIPES = 256  # maximum connections that one member relays
+PIPES_OF_ONE = 32  # maximum relayed connections from one member, and to one member
 NOT_NEAR = str(frozen("relay", Code.RELAY_NOT_LINKED))  # the answer has no code
 _BEFORE, _BEHIND = "/p2p/", "/p2p-circuit"
 
@@ -32,14 +32,14 @@ def through(carrier: PeerId) -> str:
 
 
 def carrier_of(address: str) -> PeerId | None:
-    """Return the carrier named in this address; None for a direct one."""
+    """Return the relaying peer in this address, or None for a direct address."""
     if not (address.startswith(_BEFORE) and address.endswith(_BEHIND)):
         return None
     return PeerId(address.removeprefix(_BEFORE).removesuffix(_BEHIND))
 
 
 class RelayedLinks:
-    """The pipes that this node carries for others. `near` tells whether a peer is a member with a direct link."""
+    """Counts the connections that this node relays. `near` returns whether a peer is a directly connected member."""
 
     def __init__(self, near: Callable[[PeerId], bool], most: int = MAX_PIPES) -> None:
         self._near = near
@@ -52,11 +52,11 @@ class RelayedLinks:
         return self._asked.total()
 
     def open(self, asker: PeerId, target: PeerId) -> str:
-        """Count a new pipe from `asker` to `target`, or return the reason for refusing it."""
+        """Register a relayed connection from `asker` to `target`, or return the reason for rejecting it."""
         if not self._near(asker) or not self._near(target) or asker == target:
             return NOT_NEAR
         if self._asked.total() >= self._most or max(self._asked[asker], self._led[target]) >= PIPES_OF_ONE:
-            return "it is at its limit of relayed links"
+            return "it has reached its limit of relayed connections"
         self._asked[asker] += 1
         self._led[target] += 1
         return ""

@@ -1,8 +1,8 @@
-"""Peer scores: offences add up and decay, and a peer with too many is banned for a while.
+"""Peer scores: penalties accumulate and decay, and a peer with too many is banned temporarily.
 
-Each offence costs points; scores halve every ten minutes; at `BAN_AT` a peer is banned for ten minutes. A ban closes
-a stranger's link. A member keeps its priority lane (pings, consensus and failure detection): only a decision of the
-federation can silence a member. The table is bounded; the mildest scores are dropped first.
+Each offence costs points, scores halve every ten minutes, and at `BAN_AT` a peer is banned for ten minutes. A ban
+closes a non-member's link. A member keeps its priority channel (pings, consensus and failure detection), because only
+a federation decision can silence a member. The table is bounded, and the mildest scores are evicted first.
 """
 
 from __future__ import annotations

@@ -40,12 +40,12 @@ from zenmesh import results
 
 
 def owner_file(author: Author) -> str:
-    """The store's name for the snapshot of one owner log."""
+    """Return the file name of an owner log's snapshot in the store."""
     return f"owner-{author.swarm.hex()}-{author.term}"
 
 
 TIMER = "anti-entropy"
-LEAST_MESSAGE = 4 * KIB  # the least bytes charged for any message of a session
+LEAST_MESSAGE = 4 * KIB  # minimum bytes charged per session message
 _SESSION = [kind for kind in MessageType if MessageType.SYNC_HELLO <= kind <= MessageType.SYNC_HEADER]
 _DATA = (
     MessageType.SYNC_BATCHES,
@@ -168,13 +168,13 @@ class AntiEntropy(Service):
         author, place = receipt.author, (receipt.author.term, receipt.seq)
         own = source.swarm == author.swarm
         if receipt.status is ReceiptStatus.DUPLICATE and (not own or place <= source.told):
-            out.blame(source.peer, Offence.REPLAY, f"batch {receipt.seq} is known, and not news of the sender")
+            out.blame(source.peer, Offence.REPLAY, f"batch {receipt.seq} was replayed")
         early = receipt.status is ReceiptStatus.APPLIED and self._context.ahead_ms(author, now) > 0
         if early:
             self._context.counters["batches_early"] += 1
         if early and not source.early:
             source.early = True
-            out.blame(source.peer, Offence.FUTURE_CLOCK, f"batch {receipt.seq} is from the future")
+            out.blame(source.peer, Offence.FUTURE_CLOCK, f"batch {receipt.seq} has a timestamp in the future")
         if own:
             source.told = max(source.told, place)
 
@@ -191,7 +191,7 @@ class AntiEntropy(Service):
 
     def _forked(self, receipt: Receipt, out: Outbox) -> None:
         """Persist, publish and trace a new fork proof."""
-        assert receipt.proof is not None, "a FORKED receipt carries its proof"
+        assert receipt.proof is not None, "a FORKED receipt must include its proof"
         context = self._context
         out.persist(RecordKind.FORK, receipt.proof)
         message = pack(MessageType.FORK, receipt.proof)
@@ -200,7 +200,9 @@ class AntiEntropy(Service):
         context.counters["forks_found"] += 1
         member = context.chain.member(receipt.author.swarm)
         if member is not None and member.term == receipt.author.term and member.swarm != context.me.swarm:
-            out.blame(PeerId(member.peer), Offence.FORK, f"two records signed for place {receipt.seq}")
+            out.blame(
+                PeerId(member.peer), Offence.FORK, f"signed two different batches with sequence number {receipt.seq}"
+            )
 
     def _acknowledge(self, source: Link, author: Author, out: Outbox) -> None:
         """Send HELD with the head of our copy of a log, if `source` is the link to that log's author."""
@@ -213,8 +215,8 @@ class AntiEntropy(Service):
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Schedule a session on a new link if the peer's state root differs, or its claim on our log needs proof."""
-        assert link.hello is not None, "an established link has said HELLO"
-        assert link.swarm is not None, "an established link is a member's"
+        assert link.hello is not None, "an established link must have a HELLO"
+        assert link.swarm is not None, "an established link must belong to a member"
         informed = link.queen or link.swarm == self._context.me.swarm
         if informed and self._own_log.answer(link.swarm, link.hello.yours):
             self.want(link.peer)
@@ -224,7 +226,7 @@ class AntiEntropy(Service):
             self.differs(link, link.hello.state_root, now)
 
     def _on_heartbeat(self, received: HeartbeatReceived, now: Instant, out: Outbox) -> None:
-        """Sync with a swarm whose heartbeat names more of its log than we hold."""
+        """Sync with a swarm whose heartbeat shows that its log is longer than our copy."""
         context, swarm = self._context, SwarmId(received.beat.swarm)
         link, head = context.links.of_swarm(swarm), context.replica.head(context.author_of(swarm))
         if link is not None and received.beat.seq > (head.seq if head else 0):
@@ -237,7 +239,7 @@ class AntiEntropy(Service):
         self._finished[peer] = None
 
     def want(self, peer: PeerId) -> None:
-        """Open a session with `peer` as soon as bounds allow, whatever its state root is."""
+        """Open a session with `peer` as soon as the limits allow, regardless of its state root."""
         self.scheduler.certain(peer)
         self._set_timer()
 
@@ -310,7 +312,7 @@ class AntiEntropy(Service):
         active.received = 0
         if link.writes.wait(now):
             self._close(link.peer, now)
-            raise ProtocolViolation("small messages that make this node write much", Offence.FLOOD)
+            raise ProtocolViolation("the peer's small sync messages are causing excessive disk writes", Offence.FLOOD)
 
     def _act_on(self, event: SyncEvent, out: Outbox) -> None:
         match event:

@@ -1,7 +1,7 @@
-"""Writes the entries that a swarm has brought from another federation into its new log.
+"""Writes the entries that a swarm migrated from another federation into its new log.
 
-A signature holds in one federation only, so a switch stores the entries as plain records. Each stays until the log
-has its key.
+A signature is valid in only one federation, so a switch stores the entries as plain records. Each record is kept
+until its key is in the log.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ class CarriedEntry(Struct, frozen=True, array_like=True):
     """The body of a CARRIED_ENTRY record."""
 
     key: str
-    value: bytes | None = None  # None: the log has the key now
+    value: bytes | None = None  # None means that the key is now in the log
 
 
 class CarriedEntries(Service):
-    """Writes them as soon as this node may sign."""
+    """Writes the entries migrated from a previous federation as soon as this node may sign."""
 
     name = "carried-entries"
 
@@ -62,7 +62,8 @@ class CarriedEntries(Service):
         if self._values and self._context.signing:
             yield Coded(
                 Code.MEMORY_CLOSED,
-                f"this swarm's memory has no room for {counted(len(self._values), 'key')} from its last federation",
+                f"this swarm's memory is too full to import {counted(len(self._values), 'key')} from its previous"
+                " federation",
             )
 
     def _write(self, now: Instant, out: Outbox) -> None:

@@ -40,7 +40,7 @@ COLLECTION = "memory"
 
 
 class Memory(Service):
-    """Answers the commands for the swarms' own entries."""
+    """Handles the commands that read and write each swarm's own memory entries."""
 
     def __init__(self, context: Context, signing: Signing, writer: Writer) -> None:
         self._context = context
@@ -60,7 +60,7 @@ class Memory(Service):
         if isinstance(op, Failure):
             out.reply(request_id, op)
         elif reason := self._signing.read_only_reason(now):
-            out.reply(request_id, not_now("nothing was written", reason))
+            out.reply(request_id, not_now("cannot write", reason))
         else:
             self._writer.submit(Write(op=op, request_id=request_id, replicated=operation.replicated), out)
 
@@ -76,27 +76,27 @@ def parse_json(text: bytes) -> object:
 
 
 def _no_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is not JSON")
+    raise ValueError(f"{name} is not valid JSON")
 
 
 def put_op(operation: MemoryPut) -> Op | Failure:
-    """The op that writes one value, or why it cannot be written."""
+    """Return the op that writes one value, or a failure if the key or value is invalid."""
     if not operation.key:
-        return Failure(kind=FailureKind.USAGE, message="the key is empty: name what you store")
+        return Failure(kind=FailureKind.USAGE, message="the key must not be empty")
     try:
         parse_json(operation.value)
     except ValueError as error:
-        text = f"the value is not JSON ({error}): quote strings, for example '\"hello\"'"
+        text = f"the value is not valid JSON ({error}): strings must be quoted, for example '\"hello\"'"
         return Failure(kind=FailureKind.USAGE, message=text)
     return Op(collection=COLLECTION, key=operation.key, kind=OpKind.PUT, value=operation.value, observed=())
 
 
 def remove_op(operation: MemoryRemove, context: Context) -> Op | Failure:
-    """The op that removes one key of this swarm's namespace, or why it cannot."""
+    """Return the op that removes a key from this swarm's namespace, or a failure if it does not exist."""
     me = context.me
     entry = context.replica.get(me.swarm, COLLECTION, operation.key)
     if entry is None:
-        message = f"{operation.key!r} is not in the memory of {me.name}: only a swarm's own keys can be removed"
+        message = f"key {operation.key!r} not found in the memory of {me.name}: a swarm can only remove its own keys"
         return _absent(message, operation.key, context)
     observed = context.replica.observed(me.author, COLLECTION, operation.key)
     return Op(collection=COLLECTION, key=operation.key, kind=OpKind.DEL, value=None, observed=observed)
@@ -104,7 +104,7 @@ def remove_op(operation: MemoryRemove, context: Context) -> Op | Failure:
 
 def _absent(message: str, key: str, context: Context) -> Failure:
     if context.replica.shared.kind(key) is not None:
-        message += "; all swarms share something under this key: add --shared"
+        message += "; a shared value exists with this key: use --shared"
     return Failure(kind=FailureKind.FAILED, message=message)
 
 
@@ -118,14 +118,14 @@ def get(operation: MemoryGet, context: Context) -> Outcome:
                 values[context.name_of(swarm)] = _readable(entry.value)
         if values:
             return Success(result=results.Values(key=operation.key, values=values))
-        message = f"no swarm has {operation.key!r} in its memory, as far as this node knows"
+        message = f"key {operation.key!r} not found in this node's copy of any swarm's memory"
         return _absent(message, operation.key, context)
     found = _find_swarm(operation.swarm, context)
     if isinstance(found, Failure):
         return found
     entry = context.replica.get(found, COLLECTION, operation.key)
     if entry is None:
-        message = f"{operation.swarm} has no {operation.key!r} in its memory, as far as this node knows"
+        message = f"key {operation.key!r} not found in this node's copy of the memory of {operation.swarm}"
         return Failure(kind=FailureKind.FAILED, message=message)
     return Success(
         result=results.Value(key=operation.key, swarm=context.name_of(found), value=_readable(entry.value))
@@ -170,10 +170,10 @@ def _readable(value: bytes) -> object:
 
 
 def _find_swarm(text: str, context: Context) -> SwarmId | Failure:
-    """A member by name or by its id in hex."""
+    """Find a member by name or hex ID."""
     member = context.chain.member(swarm_named(context.chain, text))
     if member is None:
         names = ", ".join(m.name for m in context.chain.members())
-        message = f"no member is called {text!r}; the members are: {names}"
+        message = f"no member is named {text!r}; current members: {names}"
         return ambiguity(context.chain, text) or Failure(kind=FailureKind.USAGE, message=message)
     return member.swarm

@@ -1,7 +1,7 @@
-"""Keeps the entries that the node itself writes into its swarm's log, such as its catalog, at their wanted values.
+"""Keeps the entries that the node maintains in its swarm's log, such as its catalog, up to date.
 
-Nobody waits for such a write, so it waits until the node is in step with a majority. A node whose home was rolled
-back has its own log again by then, and does not fork it.
+No request waits for these writes, so they are deferred until the node is in sync with a majority. By then a node
+whose home was rolled back has recovered its own log, and will not fork it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ RETRY = seconds(10)  # after a refused write: the log is full, or no quorum answ
 
 
 class OwnEntries(Service):
-    """Writes an entry only if the log has another value."""
+    """Writes the node's own entries, but only when the log has a different value."""
 
     def __init__(self, context: Context, writer: Writer, sync: AntiEntropy) -> None:
         self._context = context
@@ -43,7 +43,7 @@ class OwnEntries(Service):
                 context.timers.set("own entries", now + RETRY, self._check)
 
     def _cut_off(self) -> bool:
-        """Return True if it is in step with none of the other members. The only voter is operational then too."""
+        """Return True if this node is in sync with no other member. A sole voter is operational even then."""
         context = self._context
         return context.population() > 1 and not (context.links.others(context.me.swarm) and self._sync.in_step())
 
@@ -55,7 +55,7 @@ class OwnEntries(Service):
         self._due = True
 
     def _change(self, entry: OwnEntryWanted) -> Op | None:
-        """Return the op that gives the entry its value, or None if it has it."""
+        """Return the op that sets the entry to its desired value, or None if it already has that value."""
         replica, me = self._context.replica, self._context.me
         found = replica.get(me.swarm, entry.collection, entry.key)
         if entry.value == (None if found is None else found.value):

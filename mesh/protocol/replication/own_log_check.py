@@ -54,10 +54,10 @@ from wire.ids import ZERO_DIGEST, SwarmId
 from wire.time import Instant
 
 FORGOTTEN_FILE = "forgotten"  # a `Doubt`
-FORGOTTEN = "this node's earlier votes may be lost with its disk: it votes again in the next epoch"
+FORGOTTEN = "this node's disk may have lost its earlier votes, so it will not vote until the next epoch"
 RECOVER_HINT = (
-    "If this node's disk was lost or restored, or a copy of its home runs, stop the copy and run "
-    "`zenmesh recover --new-term` with the root key."
+    "If this node's disk was lost or restored, or a copy of its home is running, stop any copy and run `zenmesh"
+    " recover --new-term` with the root key."
 )
 
 _WAITING = (ReceiptStatus.GAP, ReceiptStatus.HELD)
@@ -157,7 +157,9 @@ class OwnLogCheck(Service):
             self._append_beyond_gap(out)
         log = self._context.replica.logs.get(self._context.me.author)
         if log is not None and log.flag is Flag.FORKED:
-            self._conflict = "two different records of this swarm's log are signed for one position"
+            self._conflict = (
+                "this swarm's log has forked: two different records were signed with the same sequence number"
+            )
             self._confirmed = False
         if not self._confirmed:
             self._check(now, out)
@@ -183,7 +185,7 @@ class OwnLogCheck(Service):
         self._forgot, self._unheard = True, False
 
     def unheard(self) -> None:
-        """Record that no block names this queen yet. It has never voted, so it cannot have lost a vote."""
+        """Record that this queen is not on the chain yet. It has never voted, so it cannot have lost a vote."""
         self._unheard = True
 
     @property
@@ -198,7 +200,7 @@ class OwnLogCheck(Service):
 
     @property
     def doubt(self) -> Doubt:
-        """Return whether votes may be missing on this disk, as an earlier start saved it."""
+        """Whether votes may be missing from this disk, as saved by an earlier start."""
         return self._disk.doubt
 
     def doubt_after(self, saved: Doubt) -> Doubt:
@@ -240,9 +242,9 @@ class OwnLogCheck(Service):
         name = self._context.name_of(swarm)
         claim = ""
         if self._later(row.term):
-            claim = f"{name} knows term {row.term} of this swarm, this home is of an older one"
+            claim = f"{name} reports that this swarm is in term {row.term}, but this home is from an older term"
         elif mine is not None and row.seq == mine.seq and row.head != mine.hash:
-            claim = f"{name} holds another record {row.seq} of this swarm's log"
+            claim = f"{name} has a different record {row.seq} in its copy of this swarm's log"
         if claim and not self._confirmed:
             self._claims[swarm] = claim
         return bool(claim)
@@ -304,7 +306,7 @@ class OwnLogCheck(Service):
         return swarm == self._context.me.swarm
 
     def reason(self) -> str:
-        """A sentence for `status`; empty once confirmed."""
+        """Return why this node is read-only, for `status`, or "" once its log is confirmed."""
         match self.verdict:
             case Verdict.CONFIRMED:
                 return ""
@@ -313,7 +315,7 @@ class OwnLogCheck(Service):
             case Verdict.CATCHING_UP:
                 return "read-only: fetching this swarm's own log from the other members"
             case Verdict.ASKING:
-                return f"read-only: asking the other members what they hold of this swarm's log{self._doubt()}"
+                return f"read-only: verifying this swarm's log with the other members{self._doubt()}"
 
     def _doubt(self) -> str:
         """Describe which answers this node waits for because its disk was damaged."""
@@ -323,10 +325,11 @@ class OwnLogCheck(Service):
             return f"; the end of the log on disk was damaged, so a majority must confirm it. {RECOVER_HINT}"
         context = self._context
         if not context.others():
-            return f"; the disk was damaged, and no other member is known that could confirm it. {RECOVER_HINT}"
+            return f"; the disk was damaged, and there is no known member that could confirm the log. {RECOVER_HINT}"
         silent = ", ".join(context.name_of(swarm) for swarm in context.neighbours() if swarm not in self._answers)
         return (
-            f"; the log on disk was damaged, so every other member must confirm it: {silent} did not. {RECOVER_HINT}"
+            f"; the log on disk was damaged, so every other member must confirm it: waiting for {silent}."
+            f" {RECOVER_HINT}"
         )
 
     def majority_answered(self) -> bool:
@@ -366,7 +369,7 @@ class OwnLogCheck(Service):
         return term > self._context.me.term and self._context.backup() is None
 
     def _behind(self) -> bool:
-        """Return True if a peer or the marker names more of our log than we hold, up to the close of each term."""
+        """Return True if a peer or the marker reports more of our log than we have, up to each term's close."""
         return bool(self._beyond) or any(
             self._held(term) < self._up_to_close(term, seq)
             for term, seq in self._known_ends().items()

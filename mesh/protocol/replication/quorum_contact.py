@@ -44,7 +44,7 @@ class QuorumContact(Service):
         }
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Ping a queen as soon as she is linked, because writes may wait for her first answer."""
+        """Ping a queen as soon as it connects, because writes may be waiting for its first response."""
         if link.queen and self.until(now) is not None:
             self._context.links.ask(link.peer, now + 1)  # the pings of this moment may have been sent already
 
@@ -77,7 +77,7 @@ class QuorumContact(Service):
         return until is not None and now > until
 
     def may_be_replaced(self, since: Instant, now: Instant) -> bool:
-        """Return True if the members that have not answered since then, or not lately, could order a takeover."""
+        """Return True if the members that have been silent since `since`, or recently, could order a takeover."""
         if self.until(now) is None:
             return False
         chain = self._context.chain
@@ -91,7 +91,7 @@ class QuorumContact(Service):
             return ""
         members = len(self._context.chain.members())
         silent_s = self._context.config.profile.fence_of(members) / 1_000_000
-        return f"read-only: no quorum answered this queen for {silent_s:g} s, and a backup may have taken over"
+        return f"read-only: this queen has not reached a quorum for {silent_s:g} s, so a backup may have taken over"
 
     def _quorum_at(self, now: Instant) -> Instant:
         """Return the latest time since which every member of some quorum has answered."""

@@ -32,21 +32,21 @@ from wire.time import Instant
 from zenmesh import results
 from zenmesh.codes import Code, Coded
 
-MAX_STEP = 10**15  # of one addition: the total of a swarm has 63 bits
+MAX_STEP = 10**15  # limit for one increment, since a swarm's total must fit in 63 bits
 MAX_SHOWN = (1 << 63) - 1  # only a Byzantine member can cause a larger sum
 
-_NO_WRITE = "the federation's policy lets this swarm write its own entries only, and no shared values"
+_NO_WRITE = "federation policy only allows this swarm to write its own entries, not shared values"
 _KINDS = {
-    Kind.COUNT: "a count, which `memory incr` changes",
-    Kind.SET: "a set, which `memory add` and `memory discard` change",
-    Kind.VALUE: "a value, which `memory put --shared` changes",
+    Kind.COUNT: "a counter (use `memory incr`)",
+    Kind.SET: "a set (use `memory add` or `memory discard`)",
+    Kind.VALUE: "a value (use `memory put --shared`)",
 }
 
 
 @operation("shared/put")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedPut(ServiceOperation):
-    """Write the value (JSON) that all swarms share under `key`. The last writer wins."""
+    """Write the shared JSON value at `key`. The last writer wins."""
 
     key: str
     value: bytes
@@ -56,7 +56,7 @@ class SharedPut(ServiceOperation):
 @operation("shared/add")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedAdd(ServiceOperation):
-    """Put `element` (JSON) into the set at `key`."""
+    """Add the JSON value `element` to the shared set at `key`."""
 
     key: str
     element: bytes
@@ -66,7 +66,7 @@ class SharedAdd(ServiceOperation):
 @operation("shared/discard")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedDiscard(ServiceOperation):
-    """Take `element` (JSON) out of the set at `key`, if it is there."""
+    """Remove the JSON value `element` from the shared set at `key`, if it is present."""
 
     key: str
     element: bytes
@@ -76,7 +76,7 @@ class SharedDiscard(ServiceOperation):
 @operation("shared/increment")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedIncrement(ServiceOperation):
-    """Add `by` to the count at `key`. An addition that is sent again with the same `id` counts once."""
+    """Add `by` to the shared counter at `key`. Repeating a request with the same `id` has no further effect."""
 
     key: str
     by: Annotated[int, Meta(ge=-MAX_STEP, le=MAX_STEP)] = 1
@@ -87,7 +87,7 @@ class SharedIncrement(ServiceOperation):
 @operation("shared/remove")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedRemove(ServiceOperation):
-    """Remove what all swarms share under `key`."""
+    """Remove the shared value, set or counter at `key`."""
 
     key: str
     replicated: bool = False
@@ -96,7 +96,7 @@ class SharedRemove(ServiceOperation):
 @operation("shared/get")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedGet(ServiceOperation):
-    """The content of `key`: its kind, and the value, the elements or the number."""
+    """Get the kind and contents of the shared value, set or counter at `key`."""
 
     key: str
 
@@ -104,7 +104,7 @@ class SharedGet(ServiceOperation):
 @operation("shared/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedList(ServiceOperation):
-    """List the shared keys that begin with `prefix`, by kind. With `limit`: one page, after `after`."""
+    """List the shared keys that start with `prefix`, by kind. Use `limit` and `after` to paginate."""
 
     prefix: str = ""
     limit: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
@@ -134,7 +134,7 @@ class SharedMemory(Service):
         return {kind: _answered(handler) for kind, handler in table.items()}
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Apply the policies' write limits. A policy may have taken `write` from a swarm, or given it back."""
+        """Apply the policies' write limits, since a policy may have revoked or restored a swarm's `write`."""
         chain = self._context.chain
         if chain.standing.policies:
             swarms = chain.state.membership.everyone
@@ -149,8 +149,8 @@ class SharedMemory(Service):
             yield (
                 Coded(
                     Code.OLD_RULES,
-                    "a policy with `write: false` has no effect: decide it again under rules of version"
-                    f" {WRITE_POLICY} (`set_protocol_version`)",
+                    "a policy with `write: false` has no effect: propose it again once the federation uses rules"
+                    f" version {WRITE_POLICY} (`set_protocol_version`)",
                 )
             )
 
@@ -216,15 +216,15 @@ class SharedMemory(Service):
     def _write(self, kind: Kind, write: Write, now: Instant, out: Outbox) -> None:
         """Submit `write`, which gives its key this `kind`. Raises UsageError if it is invalid or the kind differs."""
         if self._context.chain.standing.write_limit(self._context.me.swarm):
-            refusal = Failure(kind=FailureKind.REJECTED, message=f"nothing was written: {_NO_WRITE}")
+            refusal = Failure(kind=FailureKind.REJECTED, message=f"cannot write: {_NO_WRITE}")
             out.reply(write.request_id, refusal)
             return
         key = write.op.key
         encode_op(write.op)
         current = self._shared.kind(key, self._context.latest_stamp(now))
         if current not in (None, kind):
-            remedy = "remove that first (`memory rm --shared`), or take another key"
-            raise UsageError(f"nothing was written: {key!r} is {_KINDS[current]}; {remedy}")
+            remedy = "remove it first with `memory rm --shared`, or use another key"
+            raise UsageError(f"cannot write: {key!r} is {_KINDS[current]}; to change its type, {remedy}")
         self._writer.submit(write, out)
 
     # reading
@@ -256,14 +256,13 @@ class SharedMemory(Service):
 def canonical(text: bytes) -> bytes:
     """Return the canonical form of a JSON text, so that key order and spacing do not distinguish elements.
 
-    Raises:
-        UsageError: it is no JSON, or has a number or a text that cannot be kept.
+    Raises UsageError if it is not valid JSON, or contains a number or string that cannot be stored.
     """
     try:
         value = parse_json(text)
         return json.dumps(value, ensure_ascii=False, allow_nan=False, sort_keys=True, separators=(",", ":")).encode()
     except ValueError as error:
-        raise UsageError(f"nothing was written: this JSON cannot be stored ({error})") from error
+        raise UsageError(f"cannot write: invalid or unsupported JSON ({error})") from error
 
 
 def _answered(handler: OnCommand) -> OnCommand:
@@ -292,5 +291,5 @@ def _put_of(collection: str, key: str, value: bytes = b"") -> Op:
 
 
 def _missing(key: str) -> Failure:
-    message = f"nothing is shared under {key!r}, as far as this node knows"
+    message = f"key {key!r} not found in this node's copy of the shared memory"
     return Failure(kind=FailureKind.FAILED, message=message)

@@ -1,4 +1,4 @@
-"""Whether this node may sign for its swarm, and if not, why.
+"""Decides whether this node may sign for its swarm, and explains why if it may not.
 
 It signs when all of these hold:
 
@@ -37,12 +37,12 @@ class _Gone(NamedTuple):
 _GONE: dict[MemberState | None, _Gone] = {
     MemberState.LEFT: _Gone(
         "this swarm has left the federation",
-        "stop this node, its home stays readable; to come back, make a new home (`zenmesh init`) and join by ticket."
-        " `zenmesh join --switch -` takes this home into another federation",
+        "stop this node (its home remains readable). To rejoin, create a new home with `zenmesh init` and join with"
+        " a ticket. To move this home to another federation, run `zenmesh join --switch -`",
     ),
     MemberState.EXPELLED: _Gone(
         "the members have expelled this swarm",
-        "one of them can ask the others to take it back (`zenmesh federation reinstate`)",
+        "a member can propose readmitting it with `zenmesh federation reinstate`",
     ),
 }
 
@@ -106,7 +106,7 @@ class Signing(Service):
         }
 
     def read_only_reason(self, now: Instant) -> str:
-        """Why this node takes no writes and no other commands that sign; empty when it does."""
+        """Return why this node rejects writes and other commands that sign, or "" if it accepts them."""
         if gone := self.gone():
             return f"read-only: {gone}"
         return self._backup_reason(now) or self._own_log.reason() or self._term_reason() or self._contact.reason(now)
@@ -126,22 +126,23 @@ class Signing(Service):
         return f"{gone.why}: {gone.then}" if gone is not None else ""
 
     def _backup_reason(self, now: Instant) -> str:
-        """Why this node does not sign, if it is a backup or just took over; else empty."""
+        """Return why this node cannot sign if it is a backup or has just taken over, otherwise ""."""
         context = self._context
         member = context.chain.member(context.me.swarm)
         if member is None:
             return ""
         if self.guarding(now):
-            return f"read-only: taking over as queen of {member.name} in term {member.term}, in a few seconds"
+            return f"read-only: taking over as queen of {member.name} in term {member.term}; this takes a few seconds"
         if context.backup() is None:
             return ""
         where = ", ".join(f"{address}/p2p/{member.peer}" for address in context.dialer.addresses(member.peer)[:1])
         queen = f"the queen of {member.name} in term {member.term} is {where or member.peer}"
         if not self.replaced():
-            return f"NotLeader: this node is a backup; {queen}: ask there"
+            return f"NotLeader: this node is a backup; {queen}: send the request there"
         return (
-            f"NotLeader: a backup took over while this node, queen of term {context.me.term}, was silent; {queen},"
-            " and this node is its backup now. To make it queen again: `zenmesh recover --new-term` with the root key"
+            f"NotLeader: a backup took over while this node, the queen of term {context.me.term}, was unreachable;"
+            f" {queen}, and this node is now its backup. To make this node the queen again, run `zenmesh recover"
+            " --new-term` with the root key"
         )
 
     def _term_reason(self) -> str:
@@ -149,18 +150,21 @@ class Signing(Service):
         me = self._context.me
         member = self._context.chain.member(me.swarm)
         if member is None:
-            return "read-only: the part of the federation's chain held here does not name this swarm yet"
+            return "read-only: this node's copy of the chain does not include this swarm yet"
         if not self._context.chain.anchored:
-            return "read-only: the chain held here does not reach the block that this swarm's ticket names"
+            return "read-only: this node's copy of the chain has not reached the ticket's anchor block yet"
         if member.term > me.term:
-            older = f"the federation knows term {member.term} of this swarm, this home is of term {me.term}"
-            remedy = "stop this one, or begin a newer term here: `zenmesh recover --new-term` with the root key"
-            return f"read-only: {older}: another node speaks for it; {remedy}"
+            older = f"this swarm is in term {member.term}, but this home is from term {me.term}"
+            remedy = (
+                "stop this node, or start a newer term on it by running `zenmesh recover --new-term` with the root"
+                " key"
+            )
+            return f"read-only: {older}, so another node is its queen; {remedy}"
         if member.term == me.term and member.queen_key != me.queen_key.public:
-            other = f"the federation knows another queen key of term {me.term} than this home holds"
-            return f"read-only: {other}: begin a newer term here with `zenmesh recover --new-term` and the root key"
+            other = f"this home's queen key does not match the federation's record for term {me.term}"
+            return f"read-only: {other}: start a newer term by running `zenmesh recover --new-term` with the root key"
         if member.term < me.term:
-            waits = f"read-only: term {me.term} of this swarm waits for the federation to order it"
+            waits = f"read-only: waiting for the federation to confirm term {me.term} of this swarm"
             why = LONE if self._context.chain.decides_alone(me.swarm) else self._unconfirmable()
             return f"{waits}: {why}" if why else waits
         return ""
@@ -174,4 +178,7 @@ class Signing(Service):
         if not anew or not context.chain.governed or voters.is_quorum(left):
             return ""
         names = ", ".join(map(context.name_of, anew))
-        return f"impossible, as {names} lost its term too, and the others lack a quorum: found a new federation"
+        return (
+            f"this cannot happen, because {names} also lost its term and the remaining voters have no quorum: create"
+            " a new federation"
+        )

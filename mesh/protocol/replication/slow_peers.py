@@ -16,7 +16,7 @@ from wire.types import KIB
 
 WINDOW = seconds(15)
 PART = 16  # a peer is slow below 1/PART of the best rate
-LEAST = 512 * KIB  # the least that the best peer must deliver in a window
+LEAST = 512 * KIB  # minimum bytes that the best peer must deliver in a window
 
 
 class SlowPeers:
@@ -25,7 +25,7 @@ class SlowPeers:
     def __init__(self) -> None:
         self._brought: Counter[PeerId] = Counter()
         self._best = 0
-        self.ends: Instant = 0  # of the window
+        self.ends: Instant = 0  # end of the current window
 
     def brought(self, peer: PeerId, size: int) -> None:
         self._brought[peer] += size

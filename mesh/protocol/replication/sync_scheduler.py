@@ -13,7 +13,7 @@ A root that was ours less than a period ago is no doubt, because the missing wri
 doubt may also resolve before its turn: we reach the peer's root, or it reaches ours. So sessions for doubts are
 paced:
 
-- The dialer starts at once. The other end starts after half a probe period, if the roots still differ.
+- The dialer starts immediately. The other end starts after half a probe period, if the roots still differ.
 - The next session starts when the previous one ends or has run for a quarter of a period.
 - At most `sync_sessions` start per probe period.
 - A doubt that has waited for half a period asks for the root again (a ping) before it compares rows.
@@ -39,7 +39,7 @@ MAX_ROOTS = 256  # foreign roots remembered
 
 @dataclass(frozen=True, slots=True)
 class _Doubt:
-    root: bytes  # that the peer showed
+    root: bytes  # the root that the peer reported
     since: Instant
     old_at: Instant  # from then on, ask for the peer's root again before a session starts
 

@@ -1,13 +1,12 @@
 """Writes this swarm's own log. Writes become signed batches, and a batch is sent only once it is durable.
 
-Writes within `flush_interval` of each other share a batch; a write after a pause goes out at once. A batch is
-composed (signed and applied), persisted, acknowledged, and only then sent. It goes directly to every linked member if
-the federation is small or writes come fast. It goes on gossip at most twice a second, because gossip is expensive,
-unless `gossip_writes` sends all batches there. Either path may drop a batch: anti-entropy repairs the loss from the
-version vectors.
+Writes within `flush_interval` of each other share a batch, and a write after a pause is flushed immediately. A batch
+is composed (signed and applied), persisted, acknowledged, and only then sent. It is sent directly to every connected
+member if the federation is small or writes are frequent. It is gossiped at most twice a second, because gossip is
+expensive, unless `gossip_writes` is set. Either path may drop a batch, and anti-entropy repairs the loss.
 
-`--replicated` waits until other members that together have weak-quorum weight acknowledged the batch. The only
-voter waits for any one member.
+`--replicated` waits until other members with a weak quorum of the weight have acknowledged the batch. A sole voter
+waits for any one member.
 """
 
 from __future__ import annotations
@@ -156,7 +155,7 @@ class Writer(Service):
     def refuse(self, reason: str, out: Outbox) -> None:
         """Fail all pending writes, because this node may not sign."""
         while self._pending:
-            message = f"nothing was written: {reason}"
+            message = f"cannot write: {reason}"
             write = self._pending.popleft()
             out.reply(write.request_id, _failure(FailureKind.REJECTED, message))
         self._pending_bytes = 0
@@ -220,7 +219,7 @@ class Writer(Service):
         context = self._context
         batch = context.replica.compose(context.me.author, ops, stamp, context.me.queen_key)
         head = context.replica.head(context.me.author)
-        assert head is not None, "compose applies what it signs"
+        assert head is not None, "compose must apply the batch that it signs"
         out.persist(RecordKind.BATCH, batch)
         out.trace(TraceKind.BATCH_WRITTEN, seq=head.seq, term=context.me.author.term, ops=len(ops))
         return batch, head.seq
@@ -332,14 +331,14 @@ class Writer(Service):
     def _give_up(self, waiting: _Waiting, now: Instant, out: Outbox) -> None:
         self._waiting.remove(waiting)
         message = (
-            f"{waiting.key!r} is durable on this node (record {waiting.seq}), but too few other members "
-            "confirmed it in time. It spreads as soon as they are reachable: see `zenmesh peers`."
+            f"{waiting.key!r} was saved on this node (record {waiting.seq}), but too few other members confirmed it"
+            " before the timeout. It will be replicated as soon as they are reachable: see `zenmesh peers`."
         )
         out.reply(waiting.request_id, _failure(FailureKind.NO_QUORUM, message, 5.0))
 
 
 def _ops(writes: Sequence[Write], stamp: int) -> list[Op]:
-    """The ops of `writes`. Raises UsageError."""
+    """Return the ops for `writes`. Raises UsageError."""
     ops: dict[object, Op] = {}
     for number, write in enumerate(writes):
         if write.finish is None:
