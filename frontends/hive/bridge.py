@@ -1,7 +1,7 @@
-"""The bridge's loop. Each round reads the hive and the node, and writes what differs.
+"""The bridge's main loop. Each round reads the state of the hive and the node, and syncs the differences.
 
-Only the journal of requests carries state between rounds. So the bridge, the node and the hive can each
-stop at any moment, and a write that the hive overwrote is made again.
+Only the request journal carries state between rounds. So the bridge, the node and the hive can each stop at any time,
+and a write that the hive overwrote is repeated.
 """
 
 from __future__ import annotations
@@ -22,17 +22,17 @@ from zenmesh import Client, NotRunning, ZenmeshError
 from zenmesh.results import Agents, OpenProposal
 
 ROUND_S = 1.0
-_DECISIONS = 100  # this many of the newest decisions go to the hive
+_DECISIONS = 100  # number of recent decisions to mirror to the hive
 _MAX_TYPES = 64  # in an announcement
 _TYPE = re.compile(r"[\w.-]{1,64}", re.ASCII)
-# The hive's commands print values as they are: no control characters, and nothing that hides text from a reader.
+# The hive's commands print values unescaped, so control characters and characters that hide text are replaced.
 _UNSAFE = re.compile(
     r"[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff\U000e0000-\U000e007f]|\r(?!\n)"
 )
 
 
 class Bridge:
-    """Connects one hive to one node. `say` gets a line for each event, and one for each new problem."""
+    """Connects one hive to one node. `say` is called with a line for each event and each new problem."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class Bridge:
         self._voted: set[str] = set()  # proposals that we voted on; the chain shows a vote only later
 
     def run(self) -> NoReturn:
-        """Work until the process is stopped."""
+        """Run rounds until the process is stopped."""
         while True:
             self.step()
             time.sleep(ROUND_S)
@@ -62,7 +62,7 @@ class Bridge:
         try:
             self._round()
         except (ZenmeshError, OSError) as error:
-            self._warn(f"{error}; trying again")
+            self._warn(f"{error}; retrying")
 
     def _round(self) -> None:
         status, agents, proposals = self._node.status(), self._node.agents(), self._node.proposals()
@@ -96,7 +96,7 @@ class Bridge:
         entries, token = [], self._hive.token()
         for entry in self._hive.entries():
             if token and token in entry.key + entry.value:
-                self._warn(f"an entry of {entry.namespace} is ignored: it contains the hive's token")
+                self._warn(f"ignoring an entry in {entry.namespace}, because it contains the hive's token")
             else:
                 entries.append(entry)
         return entries
@@ -138,7 +138,7 @@ class Bridge:
         except NotRunning:
             raise
         except (ZenmeshError, OSError) as error:
-            self._warn(f"{error}; trying again")
+            self._warn(f"{error}; retrying")
 
     def _warn(self, problem: str) -> None:
         if problem not in self._problems and problem not in self._last_problems:

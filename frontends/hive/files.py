@@ -1,4 +1,4 @@
-"""Reads and writes a hive's files safely. Its own programs use them at the same time, unaware of the bridge."""
+"""Reads and writes a hive's files safely while its own programs, unaware of the bridge, are using them."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ _LOCK_WAIT_S = 2
 
 
 class UnknownSchema(UsageError):
-    """The bridge does not know this file's format, and does not write to it."""
+    """A hive file has an unrecognized format, so the bridge does not write to it."""
 
     def __init__(self, path: Path, problem: object) -> None:
-        super().__init__(f"unknown schema in {path}: {problem}. zenmesh knows claude-flow 2 and ruflo 3")
+        super().__init__(f"unknown schema in {path}: {problem}. zenmesh supports claude-flow 2 and ruflo 3")
 
 
 @contextmanager
@@ -47,7 +47,7 @@ def has_table(db: sqlite3.Connection, path: Path, table: str, columns: str) -> b
     """Return False if there is no such table. Raises UnknownSchema if it lacks one of `columns`."""
     found = [name for (name,) in db.execute("SELECT name FROM pragma_table_info(?)", (table,))]
     if found and (missing := [name for name in columns.split() if name not in found]):
-        raise UnknownSchema(path, f"the table {table} has no column {', '.join(missing)}")
+        raise UnknownSchema(path, f"table {table} is missing the column(s) {', '.join(missing)}")
     return bool(found)
 
 

@@ -1,4 +1,4 @@
-"""Reads the memory, agents and decisions of a hive: a Hive Mind project of claude-flow 2 or of ruflo 3."""
+"""Reads the memory, agents and decisions of a hive (a claude-flow 2 or ruflo 3 Hive Mind project)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from zenmesh import UsageError
 Choice = Literal["approve", "reject"]
 
 ROLES = ("researcher", "coder", "analyst", "tester")
-# A repository is sent without these. They hold the hive's token and the namespaces that it does not share.
+# Excluded when the repository is sent, because they contain the hive's token and its unshared namespaces.
 PRIVATE = (".hive-mind", ".claude-flow", ".swarm", "**/.claude/memory.db*", "memory-store.json", ".zenmesh-*")
 _CHOICES: Mapping[str, Choice] = {
     "approve": "approve",
@@ -35,7 +35,7 @@ class Worker(NamedTuple):
 
 
 def topic_of(proposal: str) -> str:
-    """Return the name that a proposal of the federation has in the hive's consensus."""
+    """Return the hive's consensus topic for a federation proposal."""
     return f"zenmesh:{proposal}"
 
 
@@ -47,7 +47,7 @@ class Hive(ABC):
     stores: Sequence[Store]
 
     def entries(self) -> list[Entry]:
-        """Return the entries that the hive itself stored, oldest first. Of several for one key, the last counts."""
+        """Return the entries that the hive itself stored, oldest first. For duplicate keys, the last one wins."""
         found = [entry for store in self.stores for entry in store.entries() or () if not entry.ours]
         found.sort(key=lambda entry: entry.written_ms)
         newest = {entry.place: entry for entry in found}  # ruflo stores in both of its files, but deletes in one
@@ -104,7 +104,7 @@ class ClaudeFlow(Hive):
         return config
 
     def _agents(self) -> list[tuple[str, bool, Worker]]:
-        """List the agents of active swarms: the id, whether it is a queen, and what it does."""
+        """List the agents of active swarms as (ID, is queen, worker) tuples."""
         tables = {"swarms": "id status", "agents": "id swarm_id type role status", "tasks": "agent_id status"}
         query = """
             SELECT id, role IS 'queen', type, status,
@@ -113,7 +113,7 @@ class ClaudeFlow(Hive):
         with database(self._path) as db:
             for table, columns in tables.items():
                 if not has_table(db, self._path, table, columns):
-                    raise UnknownSchema(self._path, f"there is no table {table}")
+                    raise UnknownSchema(self._path, f"table {table} is missing")
             return [
                 (id_, queen, Worker(str(type_), bool(busy)))
                 for id_, queen, type_, status, busy in db.execute(query)
@@ -145,7 +145,9 @@ class ClaudeFlow(Hive):
             voters += choice is not None
             votes += [choice] * (3 if queen and rule.algorithm.startswith("weighted") else 1)
         if rule.algorithm not in ("majority", "weighted", "weighted-majority", "byzantine"):
-            raise UnknownSchema(self._path.with_name("config.json"), f"the consensus algorithm {rule.algorithm}")
+            raise UnknownSchema(
+                self._path.with_name("config.json"), f"unsupported consensus algorithm {rule.algorithm}"
+            )
         too_few = 2 * len(votes) // 3 if rule.algorithm == "byzantine" else len(votes) // 2
         needed = max(too_few + 1, rule.required_consensus * len(votes))
         winner = next((choice for choice in votes if choice and votes.count(choice) >= needed), None)
@@ -227,9 +229,11 @@ def open_hive(directory: Path, shared: Sequence[str] = ()) -> Hive:
             hive = kind(directory.resolve(), shared)
             hive.workers()
             if [store.entries() for store in hive.stores].count(None) == len(hive.stores):
-                raise UsageError(f"{directory}/.swarm has no table memory_entries: run `ruflo memory init` first")
+                raise UsageError(
+                    f"the memory_entries table is missing in {directory}/.swarm: run `ruflo memory init` first"
+                )
             return hive
     raise UsageError(
-        f"{directory} has neither {ClaudeFlow.MAIN} nor {Ruflo.MAIN}: "
-        "run `claude-flow hive-mind init` or `ruflo hive-mind init` there"
+        f"no hive found in {directory} (expected {ClaudeFlow.MAIN} or {Ruflo.MAIN}): run `claude-flow hive-mind"
+        " init` or `ruflo hive-mind init` there"
     )

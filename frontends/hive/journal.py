@@ -1,4 +1,4 @@
-"""The outcome of each request, on disk in the node's home. Its lock allows one bridge for each node."""
+"""Records the outcome of each request in the node's home. Its lock limits each node to one bridge."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ KEEP_S = 90 * 24 * 3600  # how long a deleted request is kept: the hive may stil
 
 
 class Journal:
-    """A durable map from the ids of requests to their answers."""
+    """A durable map from request IDs to their answers."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -60,5 +60,5 @@ class Journal:
             return self._db.execute(statement, values).fetchall()
         except sqlite3.Error as error:
             if error.sqlite_errorcode == sqlite3.SQLITE_BUSY:
-                raise Busy("a hive is attached to this node already: each hive needs a node of its own") from None
+                raise Busy("a hive is already attached to this node: each hive requires its own node") from None
             raise StorageError(f"{self._path}: {error}") from None

@@ -1,8 +1,8 @@
-"""Requests that the hive stores in its memory. Each is carried out once.
+"""Executes the requests that the hive stores in its memory, each exactly once.
 
-The id of a request is the hash of its key and text. The journal says BEGUN before the node hears of it. After a crash
-in that state, a task is found again by its key, and a plan by its name. The node has no keys for the other
-operations, so they are not repeated, and the hive is told that their outcome is unknown.
+A request's ID is the hash of its key and text. It is recorded as BEGUN in the journal before it is sent to the node.
+After a crash in that state, a task is recovered by its key and a plan by its name. The other operations have no
+idempotency key, so they are not repeated, and their outcome is reported to the hive as unknown.
 """
 
 from __future__ import annotations
@@ -24,17 +24,20 @@ from zenmesh.results import Priority, Subject
 
 PENDING = ("BEGUN", "QUEUED", "RUNNING")
 MAX_RESULT = 16_000  # characters
-MAX_STEPS = 100  # of a plan
-PRUNE_S = 3600  # between two prunings of the journal
-_UNKNOWN = "the bridge or the node stopped during this request: see federation:leases and federation:proposals"
+MAX_STEPS = 100  # per plan
+PRUNE_S = 3600  # interval for pruning the journal
+_UNKNOWN = (
+    "the bridge or the node stopped during this request, so its outcome is unknown: check federation:leases and"
+    " federation:proposals"
+)
 
 
 class _Request(msgspec.Struct, tag_field="op", tag=str.lower, forbid_unknown_fields=True):
-    """A JSON object. Its field `op` names one of the classes below."""
+    """A request from the hive: a JSON object whose `op` field selects one of the subclasses."""
 
 
 class Submit(_Request):
-    """Give a task to an agent."""
+    """Submit a task to an agent."""
 
     type: str | None = None
     text: str | None = None
@@ -68,7 +71,7 @@ class Step(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True):
 
 
 class Plan(_Request):
-    """Run steps that need each other."""
+    """Run a plan of interdependent steps."""
 
     steps: Annotated[dict[str, Step], msgspec.Meta(max_length=MAX_STEPS)]
     max_usd: float | None = None
@@ -82,7 +85,7 @@ class Cancel(_Request):
 
 
 class Borrow(_Request):
-    """Hold agents for a while."""
+    """Lease agents for a period of time."""
 
     type: str
     count: int = 1
@@ -92,13 +95,13 @@ class Borrow(_Request):
 
 
 class Release(_Request):
-    """Give a held agent back."""
+    """Release a leased agent."""
 
     lease: str
 
 
 class Propose(_Request):
-    """Ask the queens to decide."""
+    """Submit a proposal for the queens to vote on."""
 
     subject: Subject
     action: str
@@ -117,11 +120,11 @@ class Requests:
         self._pruned = 0.0
 
     def answers(self, requests: Mapping[str, str]) -> dict[str, Answer]:
-        """Return what the journal knows about these requests, by key."""
+        """Return the journal's answers to these requests, by key."""
         return {key: answer for key, text in requests.items() if (answer := self._journal.get(_id_of(key, text)))}
 
     def advance(self, key: str, text: str) -> None:
-        """Start a new request, or poll a pending one. Raises only errors that a later try may overcome."""
+        """Start a new request, or poll a pending one. Only raises errors that are worth retrying."""
         id_ = _id_of(key, text)
         known = self._journal.get(id_)
         if known and known["state"] not in PENDING:
@@ -143,7 +146,7 @@ class Requests:
             self._say(f"request {key}: {answer['state']} {answer.get('error') or answer.get('task', '')}".strip())
 
     def prune(self, requests: Mapping[str, str]) -> None:
-        """Let the journal forget old requests. `requests` are all that the hive stores now."""
+        """Prune old requests from the journal. `requests` contains all requests that the hive currently stores."""
         if abs((now := time.time()) - self._pruned) > PRUNE_S:
             self._journal.prune((_id_of(key, text) for key, text in requests.items()), now)
             self._pruned = now
@@ -174,10 +177,10 @@ class Requests:
         if fields.pop("repo") or (last_turn and last_turn.info.get("repo")):
             fields |= {"repo": self._directory, "exclude": PRIVATE}
         fields["after"] = [self._own_task(task).id for task in request.after]
-        return self._node.submit(key=id_, despite_block=(), **fields)  # only the user passes a block
+        return self._node.submit(key=id_, despite_block=(), **fields)  # only the user may override a block
 
     def _plan_file(self, id_: str, request: Plan) -> PlanFile:
-        """Build a plan that is named after the request, so that a hive cannot replace a plan of its owner."""
+        """Build a plan that is named after the request, so that a hive cannot overwrite one of the user's plans."""
         steps = json.loads(msgspec.json.encode(request.steps))
         for step in steps.values():
             if step.get("repo"):
@@ -197,7 +200,7 @@ class Requests:
         if found["open"]:
             answer["state"] = "RUNNING"
         elif review["state"] != "accepted":
-            answer |= {"state": "FAILED", "error": "the owner has not accepted the change"}
+            answer |= {"state": "FAILED", "error": "the project's owner did not accept the change"}
         return answer | {
             "review": {"state": review["state"], "comment": review["comment"], "branch": review["branch"]}
         }
@@ -227,10 +230,10 @@ class Requests:
                 return {"released": self._node.release(request.lease)["lease"]}
             case Propose() if self._may_propose:
                 return {"proposal": self._node.propose(**fields)}
-        raise UsageError("a hive may propose only if it was attached with --vote")
+        raise UsageError("a hive can only submit proposals if it was attached with --vote")
 
     def _own_task(self, id_: str) -> Task:
-        """Return a task only if this hive submitted it. The owner's other tasks can hold other repositories."""
+        """Return a task only if this hive submitted it. The user's other tasks may contain other repositories."""
         task = self._node.task(id_)
         if self._journal.get(task.info["key"]) is None:
             raise UsageError(f"this hive did not submit task {id_}")
@@ -246,7 +249,7 @@ def _parse(text: str) -> _Request:
         fields = {"op": "submit", **msgspec.json.decode(text, type=dict[str, Any])}
         request: _Request = msgspec.convert(fields, Submit | Plan | Cancel | Borrow | Release | Propose)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise UsageError(f'{error}. A request looks like {{"type": "coder", "text": "..."}}') from None
+        raise UsageError(f'{error}. Example request: {{"type": "coder", "text": "..."}}') from None
     return request
 
 

@@ -1,7 +1,7 @@
-"""Shares memory between the hive and the federation.
+"""Syncs memory between the hive and the federation.
 
-A key of a shared namespace is the swarm's own entry `hive/NAMESPACE/KEY`. A key of the global namespace is the shared
-value `hive/KEY`.
+A key in a shared namespace maps to the swarm's own entry `hive/NAMESPACE/KEY`. A key in the global namespace maps to
+the shared value `hive/KEY`.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from zenmesh.results import Status
 
 GLOBAL = f"{FEDERATION}global"
 NAMESPACE = re.compile(r"\w[\w.:-]{0,63}", re.ASCII)
-MAX_ENTRIES = 1000  # of each swarm, and of the global namespace
+MAX_ENTRIES = 1000  # per swarm, and for the global namespace
 MAX_KEY, MAX_VALUE = 128, 16_000  # bytes
 _PREFIX = "hive/"
 
@@ -29,7 +29,7 @@ class Sharing:
         self._cache: dict[str | None, tuple[object, dict[str, object]]] = {}  # by swarm; None for shared values
 
     def publish(self, status: Status, entries: Sequence[Entry]) -> None:
-        """Make this swarm's entries equal to the shared namespaces."""
+        """Update this swarm's entries to match the hive's shared namespaces."""
         newest: dict[str, str] = {}
         for entry in reversed(entries):
             if entry.namespace in self._shared:
@@ -46,7 +46,7 @@ class Sharing:
                 self._put(key, value, shared=False)
 
     def publish_global(self, entries: Sequence[Entry]) -> set[Entry]:
-        """Write what the hive stored in the global namespace. Return the entries that the federation holds now."""
+        """Publish the hive's entries in the global namespace. Return those that the federation now stores."""
         stored = [entry for entry in entries if entry.namespace == GLOBAL]
         newest = {entry.key: entry.value for entry in stored}
         done = {key for key, value in newest.items() if self._fits(key, value) and self._put(key, value, shared=True)}
@@ -69,16 +69,16 @@ class Sharing:
         if swarm not in self._cache or self._cache[swarm][0] != version:
             keys = self._memory.keys(_PREFIX, swarm=swarm)
             if len(keys) > MAX_ENTRIES:
-                self._warn(f"the hive gets only the first {MAX_ENTRIES:,} entries of {swarm or GLOBAL}")
+                self._warn(f"only the first {MAX_ENTRIES:,} entries of {swarm or GLOBAL} are copied to the hive")
             values = {key.removeprefix(_PREFIX): self._memory.get(key, swarm=swarm) for key in keys[:MAX_ENTRIES]}
             self._cache[swarm] = version, values
         return self._cache[swarm][1]
 
     def _fits(self, key: str, value: str) -> bool:
         if len((_PREFIX + key).encode()) > MAX_KEY:
-            self._warn(f"{key[:MAX_KEY]} is not shared: its name has more than {MAX_KEY - len(_PREFIX)} bytes")
+            self._warn(f"{key[:MAX_KEY]} is not shared: its name exceeds the limit of {MAX_KEY - len(_PREFIX)} bytes")
         elif len(json.dumps(value, ensure_ascii=False).encode()) > MAX_VALUE:
-            self._warn(f"{key} is not shared: it has more than {MAX_VALUE:,} bytes")
+            self._warn(f"{key} is not shared: its value exceeds the limit of {MAX_VALUE:,} bytes")
         else:
             return True
         return False

@@ -1,11 +1,11 @@
-"""The places where a hive keeps its memory. They do not see each other, so the bridge serves all of them.
+"""The stores in which a hive keeps its memory. They are independent, so the bridge syncs all of them.
 
     claude-flow 2   `memory store`, `query`    `patterns` in .swarm/memory.db (ReasoningBank)
                     the same with `--basic`    memory/memory-store.json, also when a native addon is missing
                     the tool `memory_usage`    `memory_entries` in .swarm/memory.db
     ruflo 3         commands; tools            `memory_entries` in .swarm/memory.db; in .swarm/agentdb-memory.db
 
-An entry of the bridge carries the hash of its value as a mark. Any other entry belongs to the hive.
+Entries written by the bridge are marked with the hash of their value. All other entries belong to the hive.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ Place = tuple[str, str]  # namespace, key
 Values = dict[Place, str]
 
 FEDERATION, SWARM = "federation:", "swarm:"  # the bridge writes only to namespaces with these prefixes
-_SETTLED_NS = 2 * 10**9  # a younger file can change again without a new time stamp
+_SETTLED_NS = 2 * 10**9  # a more recently modified file can change again without its timestamp changing
 
 
 class Entry(NamedTuple):
@@ -94,7 +94,7 @@ class Store(ABC):
         return self._entries
 
     def mirror(self, wanted: Values, taken: Collection[Entry] = ()) -> None:
-        """Make the bridge's entries equal to `wanted`. Keep the hive's own entries, except those in `taken`."""
+        """Update the bridge's entries to match `wanted`. Keep the hive's own entries, except those in `taken`."""
         entries = self.entries()
         if entries is not None and any(_changes(entries, wanted, taken)):
             self._write(wanted, taken)
@@ -108,7 +108,7 @@ class Store(ABC):
 
 @dataclass(frozen=True, kw_only=True)
 class Schema:
-    """The statements for one kind of table. `select` gives the fields of an `Entry`."""
+    """The SQL statements for one table layout. `select` returns the fields of an `Entry`."""
 
     tables: Mapping[str, str]  # the columns that the statements need, by table
     select: str
@@ -157,7 +157,7 @@ ENTRIES_3 = Schema(
 
 
 class SqlStore(Store):
-    """A table that the hive has made. The bridge changes rows, in one transaction, and never the schema."""
+    """A SQLite table that the hive created. The bridge changes rows in one transaction, and never the schema."""
 
     def __init__(self, path: Path, shared: Sequence[str], schema: Schema) -> None:
         super().__init__(path, shared)

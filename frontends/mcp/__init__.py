@@ -1,1 +1,1 @@
-"""`zenmesh mcp`: the federation as tools for coding agents, by the Model Context Protocol."""
+"""`zenmesh mcp`: exposes the federation as tools for coding agents, using the Model Context Protocol."""

@@ -1,6 +1,6 @@
-"""The tool `request_change` for the user's own agent. This server asks for her yes, by MCP's elicitation."""
+"""The `request_change` tool for the user's own agent. It asks for the user's consent through MCP elicitation."""
 
-# The package `mcp` reads the annotations of local functions here, so they must not be postponed.
+# The `mcp` package reads the annotations of local functions here, so they must not be postponed.
 
 from collections.abc import Awaitable, Callable
 from typing import Annotated
@@ -16,14 +16,14 @@ Call = Callable[[str, Json], Json]
 AsTool = Callable[[Callable[..., str]], Callable[..., Awaitable[str]]]
 
 NO_YES = (
-    "the request was not sent: the user has not said yes. If her client cannot ask her, she can name the project "
-    "under `request_changes` in her zenmesh settings"
+    "the request was not sent, because the user did not approve it. If the client cannot show a confirmation, the"
+    " user can list the project under `request_changes` in their zenmesh settings"
 )
 FOLLOW_UP = (
-    "No message will tell you of her decision. Before you go on with the work that depends on it, call wait_task "
-    "with the `task` below and `seconds` 0. Its `review` has the state, her comment and the branch, and task_diff "
-    "shows the change. If it has a `next_turn`, she has sent the change back: use that task instead. Give the user "
-    "the task's id, for a later session."
+    "You will not be notified of the owner's decision. Before continuing with work that depends on it, call wait_task"
+    " with the `task` below and `seconds` 0. Its `review` contains the state, the owner's comment and the branch, and"
+    " task_diff shows the change. If it has a `next_turn`, the owner sent the change back: use that task instead."
+    " Give the user the task ID for a later session."
 )
 
 

@@ -1,7 +1,7 @@
-"""The tools. A model reads their docstrings.
+"""The MCP tools. Their docstrings are the tool descriptions that the model reads.
 
-Text of other swarms can steer that model. So no tool votes, invites, lends or changes a working tree, and only
-repositories below one directory can be sent.
+Text from other swarms could prompt-inject that model. So no tool can vote, invite, lend or modify a working tree, and
+only repositories under one directory can be sent.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from zenmesh.files.git.visible import files_of
 from zenmesh.plans.plan_file import PlanFile
 from zenmesh.results import PlanInfo
 
-MAX_WAIT_S = 40  # clients give up on a tool after 45 to 60 s
-ANSWER_S = 300  # the time that the model has for an answer, since it may ask its user first
-_NAMES_BYTES = 2000  # of the files that follow a part of a diff
+MAX_WAIT_S = 40  # clients time out tool calls after 45 to 60 s
+ANSWER_S = 300  # how long the model has to answer, since it may ask its user first
+_NAMES_BYTES = 2000  # size limit for the list of files remaining after a page of a diff
 _MISSING = object()
 
 
@@ -45,9 +45,9 @@ class Tools:
         return quoted(shown)
 
     def find_agents(self, type: str = "") -> str:
-        """List the agents that can take tasks: type, swarm, how many are free, cost an hour. `type` filters them.
+        """List available agents with their type, swarm, free count and hourly cost. `type` filters the list.
 
-        An agent with `works_on` changes its lender's project, which `about` describes. Give it only text.
+        An agent with `works_on` edits its lender's project, which `about` describes. Send it only text.
         """
         found = self._node.agents()
         own = [
@@ -64,9 +64,9 @@ class Tools:
         return quoted(self._node.lease(type, count, duration_s=60 * minutes, to=swarm or None, budget=budget))
 
     def release_agent(self, lease: str) -> str:
-        """Give back an agent that request_agents reserved."""
+        """Release an agent that request_agents reserved."""
         self._node.release(lease)
-        return "The agent is released."
+        return "The agent was released."
 
     def submit_task(
         self,
@@ -87,15 +87,15 @@ class Tools:
         best_of: int = 1,
         other_types: tuple[str, ...] = (),
     ) -> str:
-        """Give a task to an agent of `type` (see find_agents), and return its id for wait_task.
+        """Submit a task to an agent of `type` (see find_agents), and return its ID for wait_task.
 
-        Give a prompt as `text`, or JSON as `input`. The agent knows nothing of your conversation. `repo` sends a
-        copy of a git repository without ignored files: "." or a directory below it. The other swarm can read all
-        that you send. `swarms` limits who may run the task, `budget` what the agent may cost an hour.
-        `history` sends the commits too, for `git log`, `blame` and `diff`. A coding agent takes a `model` and an
-        `effort` from find_agents. With `plan` it changes nothing until answer_task approves its plan.
-        `check` is a command that must pass afterwards. With `best_of`, so many agents of `type` and `other_types`
-        try and share `max_usd`. The task ends with the smallest change that passes the check on this machine.
+        Pass a prompt as `text`, or JSON as `input`. The agent cannot see your conversation. `repo` ("." or a
+        subdirectory) sends a copy of a git repository, without ignored files. The other swarm can read everything you
+        send. `swarms` limits who may run the task, and `budget` limits the agent's hourly cost. `history` also sends
+        the commits, for `git log`, `blame` and `diff`. Coding agents accept a `model` and an `effort` from
+        find_agents. With `plan`, the agent makes no changes until answer_task approves its plan. `check` is a command
+        that must pass afterwards. `best_of` runs that many agents of `type` and `other_types`, sharing `max_usd`, and
+        returns the smallest change that passes the check on this machine.
         """
         if history and repo:
             _check_history(self._inside(repo))
@@ -105,7 +105,7 @@ class Tools:
             text=text or None,
             repo=self._inside(repo) if repo else None,
             to=swarms,
-            despite_block=(),  # the model has chosen `swarms`, and only the user passes a block
+            despite_block=(),  # the model chose `swarms`, and only the user may override a block
             lease=lease or None,
             max_tokens=max_tokens,
             max_usd=max_usd,
@@ -120,22 +120,22 @@ class Tools:
         return _submitted(task)
 
     def continue_task(self, task: str, text: str, max_tokens: int | None = None, max_usd: float | None = None) -> str:
-        """Send the next prompt to the agent of an ended task. It has the history and the files, with your edits."""
+        """Send a follow-up prompt for a finished task. The agent keeps its history and files, plus your edits."""
         last = self._own_turn(task)
         return _submitted(next_turn(self._node, last.id, text, {"max_tokens": max_tokens, "max_usd": max_usd}))
 
     def check_task(self, task: str, check: str = "") -> str:
-        """Run a task's check, or the command `check`, on its changes in a closed sandbox of this machine.
+        """Run a task's check, or the command `check`, on its changes in a closed sandbox on this machine.
 
-        Its lender may have lied about its own check. Returns a new task for wait_task.
+        Use this to verify the lender's reported result, which may be false. Returns a new task for wait_task.
         """
         self._check_sent_from_here(found := self._node.task(task))
         return _submitted(self._node.check(found.id, check=check or None))
 
     def say_to_task(self, task: str, text: str) -> str:
-        """Tell a task's agent something while it works, such as a correction. After its end, this is a new turn."""
+        """Send a message, such as a correction, to a working agent. If the task has finished, start a new turn."""
         turn = self._own_turn(task).say(text)
-        return f"Task {turn.id} has your words. wait_task brings its result."
+        return f"Your message was sent to task {turn.id}. Call wait_task for the result."
 
     def answer_task(
         self,
@@ -145,42 +145,44 @@ class Tools:
         text: str = "",
         approve: bool | None = None,
     ) -> str:
-        """Answer the question, or judge the plan, that wait_task has shown. `question` is its id.
+        """Answer a question, or approve or reject a plan, that wait_task returned. `question` is its ID.
 
-        `answers` has a label or any text for the name of each field; `text` answers all the others. A plan takes
-        `approve`, and `text` as a comment. Ask your user if the decision is theirs.
+        `answers` maps each field name to an option label or free text; `text` answers the remaining fields. For a
+        plan, pass `approve`, with `text` as a comment. Ask your user if the decision is theirs.
         """
         found = self._own_turn(task)
         question = question or (found.info.get("question") or {"id": ""})["id"]
         if question.startswith(CONSENT) and approve is not False:
             command = f"zenmesh task answer {found.id[:8]}"
-            raise UsageError(f"only your user can allow this: she runs `{command}`. `approve` false refuses it")
+            raise UsageError(
+                f"only your user can approve this, by running `{command}`. To reject it, set `approve` to false"
+            )
         turn = found.answer(question or None, answers=answers, text=text or None, approve=approve)
-        return f"Task {turn.id} has your answer. wait_task brings its result."
+        return f"Your answer was sent to task {turn.id}. Call wait_task for the result."
 
     def wait_task(self, task: str, seconds: float = MAX_WAIT_S, offset: int = 0, attached: bool = False) -> str:
-        """Wait up to 40 seconds for a task. Return its result, or how far it is: then call this again.
+        """Wait up to 40 seconds for a task and return its result. If it only returns progress, call it again.
 
-        With `attached`, its agent may ask you instead of deciding alone. Then this returns the question or plan.
+        With `attached`, the agent may ask you instead of deciding alone. This then returns the question or plan.
         """
         found = self._node.task(task)
         with suppress(WaitTimeout):
             _wait(found, min(MAX_WAIT_S, seconds), attached)
         if attached and (question := found.info.get("question")):
             self._node.call("task/events", {"task": found.id, "attached": True, "attached_s": ANSWER_S})
-            return f"Task {found.id} waits for answer_task, up to {ANSWER_S // 60} minutes.\n{quoted(question)}"
+            return f"Task {found.id} is waiting up to {ANSWER_S // 60} minutes for answer_task.\n{quoted(question)}"
         info = found.info
         head = f"Task {found.id} is {info['state']}."
         compared = _only(info, "comparison", "warnings") if info.get("comparison") else {}
         if info["state"] == "DONE":
             changes = " task_diff shows its changes." if info.get("repo") else ""
             if review := info.get("review"):
-                changes = " task_diff shows its change to the lender's project. Only the owner decides on it."
+                changes = " task_diff shows its change to the lender's project. Only the owner can accept it."
                 compared = {"review": _only(review, "state", "comment", "branch"), **_only(info, "next_turn")}
             elif later := info.get("next_turn"):
-                changes += f" Your last words came too late for it, and are task {later}."
+                changes += f" Your last message arrived too late for it, and became task {later}."
             elif info.get("plan"):
-                changes = " No plan is approved yet: answer_task does that."
+                changes = " No plan has been approved yet: use answer_task to approve one."
             result = {**compared, "answer": found.result()} if compared else found.result()
             return f"{head}{changes} Its result:\n{quoted(result, max(0, offset))}"
         if info["ended_ms"]:
@@ -189,63 +191,68 @@ class Tools:
         return f"{head} Call wait_task again.\n{quoted(_only(info, 'swarm', 'reason', 'progress', 'note'))}"
 
     def task_events(self, task: str, after: int = 0) -> str:
-        """Show what a task's agent has said and done so far: words, tool calls with output, diffs, to-do lists."""
+        """Show the agent's activity on a task so far: messages, tool calls with output, diffs and to-do lists."""
         lines: list[str] = []
         room, more = MAX_BYTES, ""
         for event in self._node.task(task).typed_events(after=max(0, after), follow=False):
             line = json.dumps({name: value for name, value in event.items() if value}, ensure_ascii=False)
             if (room := room - len(line.encode()) - 1) < 0 and lines:
-                more = "More events have come. "
+                more = "More events are available. "
                 break
             lines.append(line)
             after = event["seq"]
         shown = quoted("\n".join(lines)) if lines else "There are no new events."
-        return f"{shown}\n{more}Call again with after={after} for what follows."
+        return f"{shown}\n{more}Call again with after={after} for later events."
 
     def task_diff(self, task: str, offset: int = 0) -> str:
-        """Show what the agent changed in its copy of the repository. Your files stay as they are."""
+        """Show what the agent changed in its copy of the repository. Your files are not modified."""
         found = self._node.task(task)
         if not (patch := found.diff()):
-            return "The agent changed nothing."
+            return "The agent made no changes."
         if found.info.get("works_on"):
             return f"This changes the lender's project.\n{_page_of(patch, max(0, offset))}"
         how = f"Review it first. The shell command `zenmesh task apply {found.id}` merges it into your files."
         return f"{how}\n{_page_of(patch, max(0, offset))}"
 
     def task_branch(self, task: str, name: str) -> str:
-        """Put the agent's commits on a new git branch. Your files, index and other branches stay as they are."""
+        """Create a git branch with the agent's commits. Your files, index and other branches are not modified."""
         self._check_sent_from_here(found := self._node.task(task))
         if not (commits := found.branch(name).commits):
-            return "The agent changed nothing, so no branch was made."
+            return "The agent made no changes, so no branch was created."
         return f"The branch has these commits. Review them before you check it out.\n{quoted(commits)}"
 
     def cancel_task(self, task: str) -> str:
-        """Stop a task, wherever it runs."""
-        return "The task is cancelled." if self._node.task(task).cancel() else "The task had ended already."
+        """Cancel a task, wherever it is running."""
+        return "The task was cancelled." if self._node.task(task).cancel() else "The task had already finished."
 
     def run_plan(self, file: str, dry_run: bool = False, keep_base: bool = False) -> str:
-        """Run a TOML file of steps that need each other. A second run does only what has failed or changed.
+        """Run a plan: a TOML file of interdependent steps. Running it again repeats only failed or changed steps.
 
-        Each step is a table [steps.NAME] with `type` (see find_agents) and `text`, and optionally `needs` (names of
-        steps), `repo` (from its directory), `check` (a command), `best_of` and `swarm`. A step gets the answers
-        and changes of those that it needs. `max_usd` at the top limits all steps.
-        `dry_run` only checks the file. After an edit of a repository its steps run again, unless `keep_base` is set.
+        Each step is a table [steps.NAME] with `type` (see find_agents) and `text`, and optionally `needs` (step
+        names), `repo` (relative to the file), `check` (a command), `best_of` and `swarm`. A step receives the answers
+        and changes of the steps it needs. A top-level `max_usd` limits the total cost. `dry_run` only validates the
+        file. Editing a repository reruns its steps, unless `keep_base` is set.
         """
         read = PlanFile(self._inside(file))
         for repo, step in ((step.repo, step) for step in read.steps if step.repo):
             self._inside(str(repo))
             if step.fields.get("include") or any(one.startswith("!") for one in step.fields.get("exclude", ())):
-                raise UsageError(f"step {step.name} would send ignored files: only `zenmesh plan run` does that")
+                raise UsageError(f"step {step.name} would send ignored files, which only `zenmesh plan run` may do")
             if step.fields.get("history"):
                 _check_history(repo)
         plan = self._node.run_plan(read, dry_run=dry_run, keep_base=keep_base)
-        head = "The plan is valid. Nothing was submitted." if dry_run else "The plan runs. wait_plan follows it."
+        head = (
+            "The plan is valid. Nothing was submitted."
+            if dry_run
+            else "The plan is running. Call wait_plan to follow it."
+        )
         return f"{head}\n{quoted(_only(plan.info, 'name', 'new', 'again', 'warnings'))}"
 
     def wait_plan(self, name: str, seconds: float = MAX_WAIT_S, offset: int = 0) -> str:
-        """Wait up to 40 seconds for a plan, and return the task and the state of each step.
+        """Wait up to 40 seconds for a plan, and return each step's task and state.
 
-        wait_task brings a step's result. task_diff and task_branch of a repository's last step have the work of all.
+        wait_task returns a step's result. For a repository's last step, task_diff and task_branch cover all its
+        steps.
         """
         plan = self._node.plan(name)
         with suppress(WaitTimeout):
@@ -254,25 +261,25 @@ class Tools:
         return f"The plan is {plan.info['state']}.{again}\n{quoted(_plan_row(plan.info), max(0, offset))}"
 
     def cancel_plan(self, name: str) -> str:
-        """Stop the steps of a plan that have not ended."""
+        """Cancel a plan's unfinished steps."""
         self._node.plan(name).cancel()
-        return "The plan is cancelled."
+        return "The plan was cancelled."
 
     def memory_get(self, key: str, swarm: str = "", offset: int = 0) -> str:
-        """Read a value, set or count that all swarms share; with `swarm`, that swarm's own value."""
+        """Read a value, set or counter from shared memory. With `swarm`, read that swarm's own value instead."""
         value = self._node.memory.get(key, _MISSING, swarm=swarm or None)
-        return "There is no such key." if value is _MISSING else quoted(value, max(0, offset))
+        return "Key not found." if value is _MISSING else quoted(value, max(0, offset))
 
     def memory_list(self, prefix: str = "", swarm: str = "", offset: int = 0) -> str:
-        """List the shared keys that begin with `prefix`; with `swarm`, that swarm's own keys."""
+        """List the shared keys that start with `prefix`. With `swarm`, list that swarm's own keys instead."""
         return quoted(self._node.memory.keys(prefix, swarm=swarm or None), max(0, offset))
 
     def memory_write(
         self, key: str, value: Any = None, action: Literal["put", "add", "discard", "incr", "remove"] = "put"
     ) -> str:
-        """Write to the memory that all swarms can read.
+        """Write to shared memory, which all swarms can read.
 
-        put sets a JSON value; add and discard change a set; incr adds a number to a count; remove deletes the key.
+        put sets a JSON value; add and discard change a set; incr adds a number to a counter; remove deletes the key.
         """
         memory = self._node.memory
         if action == "incr":
@@ -287,7 +294,7 @@ class Tools:
         """Return a task, if its files and those of the last turn were sent from here. A new turn reuses them."""
         task = self._node.task(name)
         turns = [task]
-        with suppress(UsageError):  # an older node, or a task that is no turn
+        with suppress(UsageError):  # an older node, or a task that is not part of a conversation
             found = self._node.call("conversation/show", {"conversation": task.id, "results": False})
             turns.append(self._node.task(found["last_turn"]["id"]))
         for turn in turns:
@@ -298,18 +305,18 @@ class Tools:
     def _check_sent_from_here(self, task: Task) -> None:
         origin = origins.recall(bytes.fromhex(task.info.get("sent_files") or "00"))
         if origin is None or not task.info["repo"]:
-            raise UsageError("that task did not get a repository from here: submit a new task")
+            raise UsageError("that task's repository was not sent from this machine: submit a new task")
         self._inside(origin.directory)
 
     def _inside(self, directory: str) -> Path:
         path = (self._root / directory).resolve()
         if not path.is_relative_to(self._root):
-            raise UsageError(f"only what is below {self._root} can be sent, and {directory} is outside of it")
+            raise UsageError(f"{directory} cannot be sent, because it is outside {self._root}")
         return path
 
 
 def _wait(task: Task, seconds: float, attached: bool) -> None:
-    """Wait for the end of a task, or for its question. Raises WaitTimeout."""
+    """Wait until a task finishes or, if `attached`, asks a question. Raises WaitTimeout."""
     if not attached:
         task.wait(seconds)
         return
@@ -321,7 +328,10 @@ def _wait(task: Task, seconds: float, attached: bool) -> None:
 
 def _check_history(repo: Path) -> None:
     if git.run(repo, "config", "--type=bool", "--default=false", "zenmesh.allowHistory").stdout.strip() != b"true":
-        raise UsageError("old commits can hold secrets: the user must run `git config zenmesh.allowHistory true`")
+        raise UsageError(
+            "sending history is disabled, because old commits may contain secrets: the user must run `git config"
+            " zenmesh.allowHistory true`"
+        )
 
 
 def _plan_row(plan: PlanInfo) -> dict[str, Any]:
@@ -330,17 +340,17 @@ def _plan_row(plan: PlanInfo) -> dict[str, Any]:
 
 
 def _submitted(task: Task) -> str:
-    return f"Task {task.id} is submitted. wait_task brings its result."
+    return f"Task {task.id} was submitted. Call wait_task for the result."
 
 
 def _page_of(patch: bytes, offset: int) -> str:
-    """Quote a part of a diff, and name the files that follow it."""
+    """Quote one page of a diff, and list the files that remain."""
     files = [(file.name, file.text) for file in files_of(patch)]
     whole = "".join(text for _, text in files)
     end = offset + len(whole[offset : offset + MAX_BYTES].encode()[:MAX_BYTES].decode(errors="ignore"))
     ends = accumulate(len(text) for _, text in files)
     later = "\n".join(name for (name, _), its_end in zip(files, ends, strict=True) if its_end > end)
-    rest = f"\nAll or a part of these files is not shown yet:\n{quoted(later, max_bytes=_NAMES_BYTES)}"
+    rest = f"\nThese files have not been shown in full yet:\n{quoted(later, max_bytes=_NAMES_BYTES)}"
     return quoted(whole, offset) + rest * bool(later)
 
 

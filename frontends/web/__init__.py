@@ -1,1 +1,1 @@
-"""The web server: the page for people and the API for other hosts, in a process beside the node."""
+"""The web server: serves the web UI and the remote API from a process separate from the node."""

@@ -1,12 +1,12 @@
 """The routes of the web server, and the checks that every request passes first.
 
     GET  /login            logs in with the code of a login URL, or with a client certificate
-    POST /v1/token         returns a token for a client certificate or the page's key
+    POST /v1/token         returns a token for a client certificate or the web UI's key
     POST /v1/<operation>   passed to the node, if `scopes.SCOPES` has it and the token allows it
     GET  /openapi.json
-    GET  /, /page/<file>   the page
+    GET  /, /page/<file>   the web UI
 
-Answers have the same form as on the control socket.
+Responses have the same format as on the control socket.
 """
 
 from __future__ import annotations
@@ -67,7 +67,10 @@ _MEDIA_TYPES = {".html": "text/html", ".js": "text/javascript", ".css": "text/cs
 
 
 def page_files() -> dict[str, tuple[bytes, str]]:
-    """Return the content and media type of each file of the page, by its URL. No request reaches the disk."""
+    """Map each web UI file's URL to its content and media type.
+
+    They are preloaded, so requests never hit the disk.
+    """
     stored = {
         "/" if file.name == "index.html" else f"/page/{file.name}": (file.read_bytes(), media_type)
         for file in (files("frontends.web") / "page").iterdir()
@@ -77,7 +80,7 @@ def page_files() -> dict[str, tuple[bytes, str]]:
 
 
 def _settings_module() -> bytes:
-    """Return the script with the settings that the form of a new task offers."""
+    """Return the JavaScript module that lists the settings for the new task form."""
     rows = [
         {"name": one.spelling("page"), "type": one.type.__name__, "help": one.help, "bounds": one.bounds}
         for one in offered_by("page")
@@ -86,7 +89,7 @@ def _settings_module() -> bytes:
 
 
 class App:
-    """The ASGI application. It answers only to the names in `hosts`."""
+    """The ASGI application. It only accepts requests for the host names in `hosts`."""
 
     def __init__(self, node: Client, logins: Logins, hosts: Collection[str]) -> None:
         self._node = node
@@ -138,12 +141,12 @@ class App:
         host = request.headers.get("host", "").lower()
         name, _, port = host.rpartition(":")
         if (name if port.isdecimal() else host).strip("[]") not in self._hosts:
-            raise HTTPException(421, "this server does not have that name: add it with `zenmesh web --name`")
+            raise HTTPException(421, "unknown host name: allow it with `zenmesh web --name`")
         if request.headers.get("origin") not in (None, f"{request.scope['scheme']}://{host}"):
-            raise HTTPException(403, "requests from the pages of other sites are refused")
+            raise HTTPException(403, "cross-origin requests are not allowed")
 
     def _authorize(self, request: Request) -> None:
-        """Refuse a request without the login that its path needs. Runs before routing, so no route can forget it."""
+        """Reject a request that lacks the credentials for its path. Runs before routing, so no route can skip it."""
         path = request.scope["path"]
         if path in self._page:
             self._logins.require_for_page(request)
@@ -151,7 +154,9 @@ class App:
             needed = Scope.READ if path == "/openapi.json" else SCOPES.get(path.removeprefix(PREFIX))
             request.scope["granted"] = self._logins.require(request, needed or Scope.READ)
             if needed is None:
-                raise HTTPException(404, f"{path!r} is not served to other hosts: /openapi.json lists what is")
+                raise HTTPException(
+                    404, f"{path!r} is not available remotely: see /openapi.json for the supported operations"
+                )
 
     async def _login(self, request: Request) -> Response:
         return self._logins.log_in(request)
@@ -176,7 +181,7 @@ class App:
         asked = await _body(request)
         if name in _MAY_BEGIN_A_TURN and method == "POST":
             await self._in_thread(partial(_check_next_turn, self._peeking, asked))
-        if name == "task/submit" and request.state.certificate is None:  # another host has settings of its own
+        if name == "task/submit" and request.state.certificate is None:  # remote clients apply their own settings
             asked = await self._in_thread(partial(_restricted, self._peeking, asked))
         status, body = await self._in_thread(partial(node.request, method, PREFIX + name, asked))
         raw = name in FILE_OPERATIONS and status == 200
@@ -187,26 +192,26 @@ class App:
 
 
 def _restricted(node: Client, body: bytes) -> bytes:
-    """Add the user's restrictions to a new task of the page."""
+    """Add the user's restrictions to a task submitted from the web UI."""
     try:
         fields = msgspec.json.decode(body, type=dict[str, object])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        return body  # the node says what is wrong with the request
+        return body  # the node reports the invalid request
     bound = restricted_request(session_of(node), fields)
     return body if bound == fields else msgspec.json.encode(bound)
 
 
 def _check_next_turn(node: Client, body: bytes) -> None:
-    """Raise Rejected as `Task.say` does: only this side of the node can read the user's rules for files."""
+    """Raise Rejected where `Task.say` would. The node cannot read the user's file rules, so they are checked here."""
     try:
         task = node.task(json.loads(body)["task"])
     except (ValueError, RecursionError, LookupError, TypeError, UsageError):
-        return  # the node says what is wrong with the request
+        return  # the node reports the invalid request
     check_next_turn(task)
 
 
 async def _body(request: Request) -> bytes:
-    too_large = HTTPException(413, f"a request has at most {MAX_BODY} bytes")
+    too_large = HTTPException(413, f"the request body exceeds the limit of {MAX_BODY} bytes")
     if int(request.headers.get("content-length", 0)) > MAX_BODY:
         raise too_large
     body = bytearray()
@@ -216,7 +221,7 @@ async def _body(request: Request) -> bytes:
             if len(body) > MAX_BODY:
                 raise too_large
         return bytes(body)
-    raise HTTPException(408, f"the request took over {_BODY_S:.0f} s")
+    raise HTTPException(408, f"timed out after {_BODY_S:.0f} s reading the request")
 
 
 def _refusal(request: Request, error: HTTPException | ZenmeshError) -> Response:

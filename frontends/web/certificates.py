@@ -1,7 +1,7 @@
 """The swarm's certificate authority for mutual TLS.
 
-It has a key of its own, so the root key can stay offline. Keys are P-256, because browsers do not take Ed25519
-certificates. A certificate is for a client or for a server, never both: no client can pose as the server.
+It has its own key, so the root key can stay offline. Keys are P-256, because browsers do not support Ed25519
+certificates. Each certificate is valid for either a client or a server, so no client can impersonate the server.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class KeyPair:
         """Parse the output of `pem`. Raises ValueError."""
         key = load_pem_private_key(pem, None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
-            raise ValueError("the key is of another type")
+            raise ValueError("expected an elliptic curve key")
         return cls(key, x509.load_pem_x509_certificate(pem))
 
     def pem(self) -> bytes:
@@ -53,18 +53,18 @@ class KeyPair:
 
 
 def new_authority(swarm: str) -> KeyPair:
-    """Make a self-signed authority."""
+    """Create a self-signed certificate authority."""
     organization = x509.NameAttribute(NameOID.ORGANIZATION_NAME, "zenmesh")
     return _issue(None, x509.Name([organization, *_name(swarm)]), _AUTHORITY_LIFE)
 
 
 def issue_client(authority: KeyPair, name: str, life: timedelta) -> KeyPair:
-    """Make a key and a certificate for the client `name`."""
+    """Generate a key and a certificate for the client `name`."""
     return _issue(authority, _name(name), life, x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]))
 
 
 def issue_server(authority: KeyPair, hosts: Iterable[str]) -> KeyPair:
-    """Make a key and a certificate for a server with these names and addresses."""
+    """Generate a key and a certificate for a server with these host names and addresses."""
     usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH])
     names = x509.SubjectAlternativeName(map(_general_name, sorted(hosts)))
     return _issue(authority, _name("zenmesh web"), _SERVER_LIFE, usage, names)

@@ -1,7 +1,7 @@
-"""Syntax colours for the page, as trees of elements.
+"""Syntax highlighting for the web UI, as element trees.
 
-A lexer can take minutes on a text that is made for that, and would hold up every thread meanwhile. So whole files are
-coloured in a child process, and stay plain if it runs out of time.
+A lexer can take minutes on crafted input, blocking all other threads. So whole files are highlighted in a child
+process, and shown as plain text if it times out.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ _COLOURS = {
 
 
 def coloured(code: str, lexer: Any) -> Iterator[tuple[str | None, str]]:
-    """Yield the parts of `code` with their colours. `lexer` is a class of Pygments."""
+    """Yield (colour, text) pairs for `code`. `lexer` is a Pygments lexer class."""
     lexemes = lexer(stripnl=False, ensurenl=False).get_tokens(code)
     for colour, run in groupby(lexemes, lambda lexeme: _colour(lexeme[0])):
         yield colour, "".join(part for _, part in run)
 
 
 def coloured_files(files: Sequence[tuple[str, list[str]]]) -> list[list[Line]]:
-    """Return the lines of each pair of a file's name and its lines, coloured where that is possible. This blocks."""
+    """Highlight each (file name, lines) pair where possible, and return the lines. This call blocks."""
     command, asked = launch.command(__name__), json.dumps(files).encode()
     try:
         output = subprocess.run(command, input=asked, capture_output=True, timeout=PATIENCE_S).stdout

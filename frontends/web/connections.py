@@ -1,8 +1,8 @@
-"""Accepts connections and hands them to Hypercorn.
+"""Accepts connections and passes them to Hypercorn.
 
-One port serves mutual TLS with anybody, and plain HTTP on loopback only. So the owner's browser needs no
-certificate. The accept loop is ours because Hypercorn's does not tell the application the client's certificate, has
-no limit on connections, and ends the server when one connection raises.
+One port serves mutual TLS to any host, and plain HTTP on loopback only, so the owner's browser needs no certificate.
+We use our own accept loop because Hypercorn's does not expose the client certificate, does not limit connections, and
+stops the server when one connection raises an exception.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def tls_context(grants: Grants, hosts: Iterable[str]) -> ssl.SSLContext:
 
 
 class _Connection(TCPServer):
-    """A connection that ends when its client leaves. Hypercorn's own would hold a slot until its idle timeout."""
+    """A connection that ends when the client disconnects. Hypercorn's would hold a slot until its idle timeout."""
 
     async def _read_data(self) -> None:
         await super()._read_data()
@@ -68,7 +68,8 @@ class Connections:
         self._config = Config()
         self._config.include_server_header = False
         self._config.keep_alive_timeout = _IDLE_S
-        # If this queue is full, Hypercorn never closes a refused, unread request. All other bodies are read at once.
+        # If this queue is full, Hypercorn never closes a rejected, unread request. All other bodies are read
+        # immediately.
         self._config.max_app_queue_size = sys.maxsize
         self._handshakes: dict[trio.CancelScope, None] = {}  # the oldest first
         self._slots = trio.CapacityLimiter(MAX_CONNECTIONS)

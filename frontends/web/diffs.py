@@ -1,4 +1,4 @@
-"""The operations on diffs, which the web server answers itself: a browser cannot compare trees of chunks."""
+"""The diff operations. The web server implements them itself, because a browser cannot compare chunk trees."""
 
 from __future__ import annotations
 
@@ -27,27 +27,30 @@ T = TypeVar("T")
 OPERATION = "task/diff"
 OF_REVIEW = "review/diff"
 MAX_DIFF = 1024 * 1024  # bytes
-MAX_FILE = 512 * 1024  # bytes of a file that gets colours and context
+MAX_FILE = 512 * 1024  # size limit in bytes for highlighting a file and showing its context
 MAX_PAGES = 20  # of a running task's events
 MAX_FILES = 10  # in one request
 
-HexPath = Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{2})*\Z")]  # a path need not be text
+HexPath = Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{2})*\Z")]  # paths need not be valid UTF-8
 
 
 class GetDiff(msgspec.Struct, forbid_unknown_fields=True):
-    """Show what a task changed in the files that were sent. For reading: invisible characters are spelled out."""
+    """Show a task's changes to the files that were sent.
+
+    The diff is for display: invisible characters are escaped.
+    """
 
     task: str
 
 
 class GetReviewDiff(msgspec.Struct, forbid_unknown_fields=True):
-    """Show the change of a review. For a waiting review, this returns more of the diff than `review/show`."""
+    """Show a review's changes. For a pending review, this returns more of the diff than `review/show`."""
 
     review: str
 
 
 class GetReviewFiles(msgspec.Struct, forbid_unknown_fields=True):
-    """Show changed files of a waiting review in full, with syntax colours. `paths` has rows from `review/diff`."""
+    """Show a pending review's changed files in full, with syntax highlighting. `paths` comes from `review/diff`."""
 
     review: str
     paths: Annotated[list[tuple[HexPath, HexPath]], msgspec.Meta(max_length=MAX_FILES)]
@@ -60,7 +63,10 @@ class GetSize(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Size(TypedDict):
-    """`partial`: there may be more. While a task runs, only the edits that its agent has reported count."""
+    """The size of a task's changes. If `partial` is true, there may be more.
+
+    While a task is running, only the edits that its agent has reported are counted.
+    """
 
     branch: str | None
     files_changed: int
@@ -70,20 +76,20 @@ class Size(TypedDict):
 
 
 class FileVersions(TypedDict):
-    """The lines of a file, each a list of nodes as in `markdown`. An absent, binary or large file has none."""
+    """A file's old and new lines, each a list of nodes as in `markdown`. Empty for missing, binary or large files."""
 
     before: list[Line]
     after: list[Line]
 
 
 class ReviewFiles(TypedDict):
-    """One row for each row of `paths`."""
+    """The requested files, one for each item in `paths`."""
 
     files: list[FileVersions]
 
 
 class Diff(TypedDict):
-    """A patch in git's format. `truncated` says that it was cut at 1 MiB; `warnings` name what it lacks."""
+    """A patch in git format. `truncated` is true if it was cut at 1 MiB. `warnings` describes anything omitted."""
 
     diff: str
     truncated: bool
@@ -91,7 +97,7 @@ class Diff(TypedDict):
 
 
 class ReviewDiff(Diff):
-    """The change of a review. `commits` has the messages of the agent's commits that its branch keeps."""
+    """A review's changes. `commits` lists the messages of the agent's commits that the branch will keep."""
 
     commits: list[str]
     paths: Annotated[list[list[str]], msgspec.Meta(description="the old and new path of each file, in hex")]
@@ -99,14 +105,14 @@ class ReviewDiff(Diff):
 
 def diff(node: Client, body: bytes) -> Diff:
     """Answer `task/diff`. Blocks. Raises ZenmeshError."""
-    request, warnings = _decode(body, GetDiff, f'{OPERATION} takes {{"task": ID}}'), list[str]()
+    request, warnings = _decode(body, GetDiff, f'{OPERATION} expects {{"task": ID}}'), list[str]()
     patch = Client(node, reconnect_s=0, on_warning=warnings.append).task(request.task).diff(limit=MAX_DIFF + 1)
     return _shown(patch, warnings)
 
 
 def review_diff(node: Client, body: bytes) -> ReviewDiff:
     """Answer `review/diff`. Blocks. Raises ZenmeshError."""
-    request, warnings = _decode(body, GetReviewDiff, f'{OF_REVIEW} takes {{"review": ID}}'), list[str]()
+    request, warnings = _decode(body, GetReviewDiff, f'{OF_REVIEW} expects {{"review": ID}}'), list[str]()
     review = node.review(request.review)
     if (proposal := Proposal.of_review(review, session_of(node).chunks(), warnings.append)) is None:
         kept = readable((review["diff"] or "").encode())
@@ -119,10 +125,10 @@ def review_diff(node: Client, body: bytes) -> ReviewDiff:
 
 def review_files(node: Client, body: bytes) -> ReviewFiles:
     """Answer `review/files`. Blocks. Raises ZenmeshError."""
-    request = _decode(body, GetReviewFiles, 'review/files takes {"review": ID, "paths": [[OLD, NEW]]}')
+    request = _decode(body, GetReviewFiles, 'review/files expects {"review": ID, "paths": [[OLD, NEW]]}')
     review = {**node.review(request.review), "commit_count": 0}
     if (proposal := Proposal.of_review(review, session_of(node).chunks(), lambda _: None)) is None:
-        raise UsageError("this review is decided, and its files are no longer kept")
+        raise UsageError("this review has already been decided, and its files are no longer stored")
     texts, edits = [], proposal.edits
     for old, new in (map(bytes.fromhex, pair) for pair in request.paths):
         texts.append((decoded(old), _lines(edits[old].base if old in edits else None)))
@@ -133,7 +139,7 @@ def review_files(node: Client, body: bytes) -> ReviewFiles:
 
 def size(node: Client, body: bytes) -> Size:
     """Answer `task/size`. Blocks. Raises ZenmeshError."""
-    request = _decode(body, GetSize, 'task/size takes {"task": ID}')
+    request = _decode(body, GetSize, 'task/size expects {"task": ID}')
     task = Client(node, reconnect_s=0, on_warning=lambda _: None).task(request.task)
     sent, runs = task.info.get("sent_files"), task.info["ended_ms"] is None
     patch = task.diff(limit=MAX_DIFF) if sent and task.info["files"] and not runs else b""

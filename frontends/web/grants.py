@@ -3,7 +3,7 @@
     access/authority     the key and certificate of the swarm's certificate authority
     access/NAME.grant    the scope, the expiry and the certificate's thumbprint of one client
 
-A certificate counts only while its grant is there. The server reads the grant for each request, so revoking needs no
+A certificate is only valid while its grant exists. The server reads the grant for each request, so revoking needs no
 restart and no revocation list. The client's private key is never stored in the home.
 """
 
@@ -52,7 +52,7 @@ class Grants:
         self.directory = home.path / "access"
 
     def authority(self) -> KeyPair:
-        """Return the authority; the first call makes it. Raises ConfigError and StoreError."""
+        """Return the certificate authority, creating it on first use. Raises ConfigError or StoreError."""
         file, kind = self.directory / "authority", "certificate authority"
         with self._locked():
             if not file.exists():
@@ -62,8 +62,9 @@ class Grants:
         return KeyPair.from_pem(checksummed_file.to_bytes(fields["pem"]))
 
     def add(self, name: str, scope: Scope, life: timedelta, out: Path) -> Grant:
-        """Grant access, and write the client's key, its certificate and the authority's into the new file `out`.
-        Raises UsageError if the name is invalid or taken, or `out` exists.
+        """Grant access, and write the client's key and certificate and the CA certificate to the new file `out`.
+
+        Raises UsageError if the name is invalid or already in use, or if `out` exists.
         """
         file, authority = self._file(name), self.authority()
         client = issue_client(authority, name, life)
@@ -71,26 +72,26 @@ class Grants:
         grant = Grant(name, scope, expires_ms, thumbprint(client.certificate))
         with self._locked():
             if file.exists() and not self._read(name).expired:
-                raise UsageError(f"{name} has access already: `zenmesh access revoke {name}` ends it")
+                raise UsageError(f"{name} already has access: to revoke it, run `zenmesh access revoke {name}`")
             _write_private(out, client.pem() + authority.public_pem())
             checksummed_file.write(file, "grant", {field: str(value) for field, value in asdict(grant).items()})
         return grant
 
     def revoke(self, name: str) -> None:
-        """End a grant durably. Raises UsageError if there is none."""
+        """Durably revoke a grant. Raises UsageError if it does not exist."""
         file = self._file(name)
         with self._locked(), disk_errors(file):
             if not file.exists():
-                raise UsageError(f"{name} has no access: see `zenmesh access list`")
+                raise UsageError(f"no grant named {name}: see `zenmesh access list`")
             file.unlink()
             POSIX.sync_directory(self.directory)
 
     def all(self) -> list[Grant]:
-        """Return all grants by name, expired ones too. Raises ConfigError if one is damaged."""
+        """Return all grants, including expired ones, sorted by name. Raises ConfigError if one is damaged."""
         return [self._read(file.stem) for file in sorted(self.directory.glob("*.grant"))]
 
     def of_certificate(self, certificate: x509.Certificate) -> Grant | None:
-        """Return the grant of a certificate that TLS has verified, or None if it no longer holds."""
+        """Return the grant for a TLS-verified certificate, or None if it was revoked or has expired."""
         try:
             grant = self._read(common_name(certificate))
         except ConfigError:
@@ -126,4 +127,4 @@ def _write_private(path: Path, data: bytes) -> None:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, FILE_MODE), "wb") as file:
             file.write(data)
     except FileExistsError:
-        raise UsageError(f"{path} exists already: name another file") from None
+        raise UsageError(f"{path} already exists: specify a different file") from None

@@ -3,11 +3,11 @@
 | who | logs in with | its tokens are bound to |
 |---|---|---|
 | a program or browser over TLS | the certificate of a grant | that certificate (RFC 8705) |
-| the owner's browser on loopback | a link that works once | this process |
+| the owner's browser on loopback | a single-use link | this process |
 
-Every operation needs a token, a JWT. A browser cannot send one for the files of the page, so it gets a cookie for
-them. Browsers hand a cookie to every port of a host, so the cookie opens nothing else. To get tokens, the owner's
-page also needs a key, which it keeps in the storage of its own origin.
+Every operation requires a JWT. A browser cannot send one when it loads the web UI's files, so it gets a cookie for
+those. Browsers send a cookie to every port of a host, so the cookie grants nothing else. To get tokens, the owner's
+browser also needs a key, which the web UI keeps in its own origin's storage.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _HOW = "open the link that `zenmesh web` printed, or get a token from /v1/token 
 
 
 class Token(TypedDict):
-    """A token, in the fields of OAuth 2."""
+    """An access token, with the standard OAuth 2 fields."""
 
     access_token: str
     token_type: str
@@ -54,14 +54,16 @@ class Logins:
         self._cookie, self._page_key, self._process, self.code = (secrets.token_urlsafe(24) for _ in range(4))
 
     def log_in(self, request: Request) -> Response:
-        """Set the cookie and redirect to the page. The browser needs a certificate, the link's code or the cookie."""
+        """Set the cookie and redirect to the web UI. Requires a certificate, the link's code or the cookie."""
         target = "/"
         if self._grant(request) is None:
             if _same(request.query_params.get("code", ""), self.code):
                 self.code, target = secrets.token_urlsafe(24), f"/#key={self._page_key}"
                 self._on_link_used()
             elif not self._has_cookie(request):
-                raise _unauthorized("this link is used up: take the newest from `zenmesh web`, or start it again")
+                raise _unauthorized(
+                    "this login link is no longer valid: use the latest one that `zenmesh web` printed, or restart it"
+                )
         response = RedirectResponse(target, 303)
         secure = request.scope["scheme"] == "https"
         response.set_cookie(self._cookie_name, self._cookie, _COOKIE_S, secure=secure, httponly=True)
@@ -84,7 +86,9 @@ class Logins:
         if claims["cnf"] != self._binding(grant):
             raise _unauthorized("this token belongs to another certificate or login")
         if not Scope(claims["scope"]).includes(needed):
-            raise HTTPException(403, f"this needs the scope {needed}, and {claims['sub']} has {claims['scope']}")
+            raise HTTPException(
+                403, f"this operation requires the {needed} scope, but {claims['sub']} has {claims['scope']}"
+            )
         return Scope(claims["scope"])
 
     def require_for_page(self, request: Request) -> None:
@@ -99,7 +103,9 @@ class Logins:
             return None
         grant = self._grants.of_certificate(request.state.certificate)
         if grant is None:
-            raise _unauthorized("this access was revoked or has expired: ask for a new `zenmesh access grant`")
+            raise _unauthorized(
+                "your access was revoked or has expired: ask the node's owner to run `zenmesh access grant` again"
+            )
         return grant
 
     def _claims(self, request: Request) -> dict[str, Any]:

@@ -1,9 +1,9 @@
-"""Turns Markdown into a tree of elements, which the page builds node by node. No HTML is made or read.
+"""Converts Markdown to an element tree, which the web UI builds node by node. No HTML is generated or parsed.
 
-HTML in the text stays text. A link needs the scheme http or https, and an image is only a link.
+HTML in the source is shown as text. Links must use http or https, and images become links.
 
-Markdown drops text: addresses, titles, surplus cells, and what is nested too deeply. A reviewer must see it all. So
-`parse_completely` writes addresses out, and shows the source of each block that would still lose a letter.
+Rendering Markdown hides some text: URLs, titles, extra table cells and overly nested content. A reviewer must see all
+of it. So `parse_completely` writes URLs out, and shows the source of any block that would still lose a character.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from zenmesh.files.git.visible import MAX_LINE, visible
 
 MAX_TEXTS = 200  # in one request
 MAX_TEXT = 200_000  # characters
-MAX_COLOURED = 8000  # characters of a block of code. Lexers are slow on some text.
-MAX_DEPTH = 40  # of elements in elements
+MAX_COLOURED = 8000  # characters per code block; lexers are slow on some input
+MAX_DEPTH = 40  # element nesting depth
 
 _PARSER = MarkdownIt("commonmark", {"html": False}).enable(["table", "strikethrough"])
 _WEB = re.compile(r"https?://", re.IGNORECASE)
@@ -39,7 +39,7 @@ _SYNTAX = re.compile(r"[\s!-/:-@\[-`{-~]+")  # blanks and ASCII's punctuation
 
 
 class ParseMarkdown(msgspec.Struct, forbid_unknown_fields=True):
-    """Parse texts in Markdown, for the page. With `complete`, the result has every word of the source."""
+    """Parse Markdown texts for the web UI. With `complete`, no text in the source is hidden."""
 
     texts: Annotated[list[Annotated[str, msgspec.Meta(max_length=MAX_TEXT)]], msgspec.Meta(max_length=MAX_TEXTS)]
     complete: bool = False
@@ -56,7 +56,7 @@ def documents(body: bytes) -> Documents:
     try:
         request = msgspec.json.decode(body, type=ParseMarkdown)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise UsageError(f'markdown takes {{"texts": [TEXT]}}: {error}') from None
+        raise UsageError(f'markdown expects {{"texts": [TEXT]}}: {error}') from None
     return {"documents": list(map(parse_completely if request.complete else parse, request.texts))}
 
 

@@ -1,4 +1,4 @@
-"""The OpenAPI document of the web server, made from the table of scopes and the types of the operations."""
+"""The web server's OpenAPI document, generated from the scope table and the operations' types."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from mesh.api.routes import PREFIX
 from mesh.api.schemas import Schema, request_schema, result_schema, schema_of
 
 _FILES = {
-    "files/missing": "Send names of chunks, 32 bytes each. The answer has those that the node lacks.",
-    "files/put": "Send a chunk. The answer is its name.",
-    "files/get": "Send the name of a chunk. The answer is the chunk.",
+    "files/missing": "Send chunk hashes, 32 bytes each. The response lists those that the node does not have.",
+    "files/put": "Upload a chunk. The response is its hash.",
+    "files/get": "Send a chunk's hash. The response is the chunk.",
 }
 
 
@@ -36,7 +36,9 @@ def document() -> Schema:
         "info": {"title": "zenmesh", "version": VERSION, "description": "One node of a zenmesh federation."},
         "paths": {PREFIX + name: {"post": operation} for name, operation in operations.items()},
         "components": {
-            "responses": {"Error": {"description": "Not done.", "content": _envelope(False, "error", error)}},
+            "responses": {
+                "Error": {"description": "The operation failed.", "content": _envelope(False, "error", error)}
+            },
             "securitySchemes": {
                 "certificate": {"type": "mutualTLS"},
                 "token": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT"},

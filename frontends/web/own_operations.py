@@ -1,4 +1,4 @@
-"""The operations that the web server answers itself, because a browser cannot do their work."""
+"""The operations that the web server implements itself, because a browser cannot perform them."""
 
 from __future__ import annotations
 

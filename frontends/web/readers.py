@@ -1,6 +1,6 @@
-"""Keeps a grant with the scope `read` from changing anything.
+"""Prevents clients with the `read` scope from changing anything.
 
-Some reads have side effects: a fetched result may be removed, and an agent waits for an attached client's answers.
+Some reads have side effects: a fetched result may be evicted, and an agent waits for an attached client's answers.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The operations that the web server offers, and the scope that each needs.
+"""The operations that the web server exposes, and the scope that each requires.
 
-An operation without a row is not served, whatever the token. Never add one that names a path of this host, adds a
-program to run, or signs tickets or certificates: those stay on the control socket.
+An operation that is not listed is never served, regardless of the token. Never add one that accepts a local path,
+configures a program to run, or signs tickets or certificates: those are restricted to the control socket.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from enum import StrEnum
 
 
 class Scope(StrEnum):
-    """The rights of a token. Each scope includes those before it."""
+    """The permissions of a token. Each scope includes the previous ones."""
 
     READ = "read"
     TASKS = "tasks"

@@ -1,4 +1,4 @@
-"""Runs the web server: where it listens, which names it answers to, and how it stops."""
+"""Runs the web server: binds its addresses, determines its host names, and stops on a signal."""
 
 from __future__ import annotations
 
@@ -30,8 +30,10 @@ async def serve(
     started: Callable[[str, str], None],
     link_used: Callable[[str], None],
 ) -> None:
-    """Serve until SIGINT or SIGTERM. `started` gets the login link and the API's URL, `link_used` each next link.
-    Raises UsageError for a malformed `listen` or name, and ConfigError or Busy if the address cannot be bound.
+    """Serve until SIGINT or SIGTERM.
+
+    `started` is called with the login link and the API's URL, and `link_used` with each replacement link. Raises
+    UsageError for a malformed `listen` or name, and ConfigError or Busy if the address cannot be bound.
     """
     host, port = _parse_listen(listen)
     names = [_parse_host("--name", name) for name in names]
@@ -64,25 +66,27 @@ async def _listen(host: str, port: int) -> list[trio.SocketListener]:
     try:
         return list(await trio.open_tcp_listeners(port, host=host))
     except OSError as error:
-        raise no_listening("--listen", f"{host}:{port}", error, "name another address with --listen") from error
+        raise no_listening(
+            "--listen", f"{host}:{port}", error, "specify a different address with --listen"
+        ) from error
 
 
 def _parse_listen(text: str) -> tuple[str, int]:
     host, _, port = text.rpartition(":")
     if not host or not re.fullmatch(r"[0-9]{1,5}", port) or int(port) > 65535:
-        raise UsageError(f"--listen {text}: write HOST:PORT, such as 127.0.0.1:7433 or 0.0.0.0:7433")
+        raise UsageError(f"--listen {text}: expected HOST:PORT, such as 127.0.0.1:7433 or 0.0.0.0:7433")
     return _parse_host("--listen", host), int(port)
 
 
 def _parse_host(option: str, text: str) -> str:
     host = text.strip("[]").lower()
     if not _HOST.fullmatch(host) or host.count(":") == 1:
-        raise UsageError(f"{option} {text}: this is not a host name or an IP address")
+        raise UsageError(f"{option} {text}: expected a host name or an IP address")
     return host
 
 
 def _own_names() -> list[str]:
-    """Return the names and addresses of this host, without asking DNS."""
+    """Return this host's names and addresses, without a DNS lookup."""
     name = socket.gethostname().lower()
     short = name.partition(".")[0]
     found = [one.ip for adapter in ifaddr.get_adapters() for one in adapter.ips]

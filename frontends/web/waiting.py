@@ -1,4 +1,4 @@
-"""The operation `conversation/waiting`. The web server answers it, since only the user's side can read her files."""
+"""The `conversation/waiting` operation. The web server implements it, as the node cannot read the user's files."""
 
 from __future__ import annotations
 
@@ -12,11 +12,13 @@ from zenmesh.results import Waiting
 
 
 class GetWaiting(msgspec.Struct):
-    """List what ended turns leave for the user: work, failures, plans, and questions that the agent decided alone."""
+    """List what needs attention after finished turns: changes, failures, plans, and questions the agent decided
+    alone.
+    """
 
 
 class WaitingList(TypedDict):
-    """The items of the newest conversation come first."""
+    """The items that need attention, newest conversation first."""
 
     waiting: list[Waiting]
 

@@ -1,4 +1,4 @@
-// Everything that the page can change. Each export returns a button, or false if the login's scope is too narrow.
+// All actions that change state. Each export returns a button, or false if the login lacks the required scope.
 
 import { call, may, parse } from "./api.js";
 import { h, render } from "./dom.js";
@@ -7,13 +7,13 @@ import { SETTINGS } from "./settings.js"; // the server makes it from the table 
 import { button, notice, select } from "./widgets.js";
 
 const TOAST_MS = 5000;
-const MAX_COMMENT = 16_000; // characters that the node takes
+const MAX_COMMENT = 16_000; // the node's limit, in characters
 let toastTimer;
 
 export const submitButton = () => may("tasks") && button("New task", newTask, "primary");
 
 export function cancelButton(task) {
-    const text = h("p", {}, "Its agent stops, and the task ends without a result.");
+    const text = h("p", {}, "The agent will stop, and the task will end without a result.");
     const cancel = () => call("task/cancel", { task: task.id });
     return (
         may("tasks") &&
@@ -31,12 +31,12 @@ export function dismissButton(conversation) {
 }
 
 export function cancelPlanButton({ name }) {
-    const text = h("p", {}, "The steps that have not ended are cancelled. Those that are done keep their results.");
+    const text = h("p", {}, "Unfinished steps will be cancelled. Completed steps keep their results.");
     const cancel = () => call("plan/cancel", { name });
     return may("tasks") && button("Cancel plan", () => ask(`Cancel the plan ${name}?`, text, "Cancel plan", cancel));
 }
 
-/** Returns the owner's buttons for a review. `cut` is true if the page shows only a part of the diff. */
+/** Returns the owner's buttons for a review. `cut` is true if only part of the diff is shown. */
 export function reviewButtons({ id, swarm }, cut, comments) {
     const comment = (label, required) => field(label, h("textarea", { name: "comment", rows: 4, required }));
     const counted = () => plural(comments.all().length, "line comment");
@@ -48,24 +48,24 @@ export function reviewButtons({ id, swarm }, cut, comments) {
             await call(operation, { review: id, branch: branch?.trim() || undefined, comment: text || undefined });
             if (lines !== undefined) comments.clear();
         };
-        return button(verb, () => ask(`${verb}: the change that ${swarm} asked for`, form(), verb, act), style);
+        return button(verb, () => ask(`${verb} the change requested by ${swarm}`, form(), verb, act), style);
     };
     const unsent = () =>
-        comments.all().length > 0 && notice("warn", `You have ${counted()}.`, "Only Send back sends that.");
+        comments.all().length > 0 && notice("warn", `You have ${counted()}.`, "Only Send back submits comments.");
     const reject = () => [
         unsent(),
-        h("p", {}, "Tasks that need this change do not start."),
+        h("p", {}, "Tasks that depend on this change will not start."),
         comment("Comment (optional)"),
     ];
     const sendBack = (lines = comments.message()) => [
-        h("p", {}, "Your comment is the agent's next turn. That comes as a new review."),
-        lines ? comment("Anything else? (optional)") : comment("What must change?", true),
+        h("p", {}, "Your comment is sent to the agent, and its revised change arrives as a new review."),
+        lines ? comment("Anything else? (optional)") : comment("What should change?", true),
         lines && field(counted(), h("textarea.mono", { name: "lines", rows: 8, readonly: true }, lines)),
     ];
     const accept = () => [
         unsent(),
-        cut && notice("warn", "This page shows only a part of the diff.", "You accept all of it."),
-        h("p", {}, "The change becomes a new branch. Your files and your other branches stay as they are."),
+        cut && notice("warn", "Only part of the diff is shown.", "Accepting includes the whole change."),
+        h("p", {}, "The change becomes a new branch. Your files and your other branches are not modified."),
         field("Branch (optional)", h("input", { name: "branch", placeholder: `zenmesh/${swarm}-${shortId(id)}` })),
         comment("Comment (optional)"),
     ];
@@ -80,7 +80,7 @@ export function reviewButtons({ id, swarm }, cut, comments) {
 
 export function stopButton({ task, borrower }) {
     const form = () => [
-        h("p", {}, `The task fails, and ${borrower} is told.`),
+        h("p", {}, `The task will fail, and ${borrower} will be notified.`),
         field("Reason", h("input", { name: "reason", maxlength: 200, autocomplete: "off" })),
     ];
     const stop = ({ reason }) => call("lent/stop", { task, reason, swarm: borrower });
@@ -89,7 +89,7 @@ export function stopButton({ task, borrower }) {
 
 export function moveButton(agent, swarms) {
     const form = () => [
-        h("p", {}, "The agent saves its state, and its task goes on at the other swarm."),
+        h("p", {}, "The agent saves its state, and its task continues at the destination swarm."),
         field("Destination", select({ name: "swarm" }, [["", "Any swarm"], ...swarms])),
     ];
     const move = async ({ swarm }) => {
@@ -102,20 +102,20 @@ export function moveButton(agent, swarms) {
 
 export function drainButton(draining) {
     const [verb, text] = draining
-        ? ["Resume", "This swarm takes new work again."]
-        : ["Drain", "This swarm takes no new work, and its busy agents move to other swarms."];
+        ? ["Resume", "This swarm will accept new tasks again."]
+        : ["Drain", "This swarm will stop accepting new tasks, and its busy agents will move to other swarms."];
     const drain = () => call("drain", { undo: draining });
     return may("admin") && button(verb, () => ask(`${verb} this swarm?`, h("p", {}, text), verb, drain));
 }
 
 export function voteButton(proposal, verb) {
     const form = () => [
-        h("p", {}, "You vote for your whole swarm, and a vote cannot be changed."),
+        h("p", {}, "You are voting on behalf of your swarm. Votes cannot be changed."),
         field("Reason (optional)", h("input", { name: "reason" })),
     ];
     const vote = async ({ reason }) => {
         await call("vote", { proposal: proposal.proposal, choice: verb.toLowerCase(), reason });
-        toast("Your vote is cast.");
+        toast("Your vote was submitted.");
     };
     return may("admin") && button(verb, () => ask(`${verb}: ${proposal.action}`, form(), verb, vote));
 }
@@ -126,7 +126,7 @@ async function newTask() {
         (error) => toast(error.message),
     );
     if (!pools) return;
-    if (!pools.length) return toast("No swarm offers you an agent yet. See: zenmesh lend --help");
+    if (!pools.length) return toast("No agents are available to you yet. See: zenmesh lend --help");
     const types = distinct(pools.map((pool) => pool.type));
     const swarms = distinct(pools.map((pool) => pool.swarm));
     const choices = {
@@ -155,7 +155,7 @@ async function newTask() {
             " in a terminal.",
         ),
     ];
-    const key = crypto.randomUUID(); // a second try after a lost answer makes no second task
+    const key = crypto.randomUUID(); // so that a retry does not create a second task
     ask("New task", form, "Submit", async ({ input, format, type, ...given }) => {
         const content = format === "JSON" ? { input: parse(input) } : { data: base64(input) };
         const settings = SETTINGS.filter(({ name }) => given[name]).map(({ name, bounds }) => [
@@ -180,7 +180,7 @@ const field = (label, control) => h("label", {}, h("span", {}, label), control);
 const base64 = (text) =>
     btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(""));
 
-/** Opens a form in a dialog, and calls `act` with its values. If that throws, the form stays and says why. */
+/** Opens a form in a dialog, and calls `act` with its values. If that throws, the dialog shows the error. */
 function ask(title, content, verb, act) {
     const problem = h("div", { role: "alert" });
     const confirm = h("button.primary", {}, verb);
@@ -192,7 +192,7 @@ function ask(title, content, verb, act) {
             dialog.close();
             dispatchEvent(new Event("acted"));
         } catch (error) {
-            render(problem, notice("bad", "That did not work.", error.message));
+            render(problem, notice("bad", "The action failed.", error.message));
         } finally {
             confirm.disabled = false;
         }

@@ -1,4 +1,4 @@
-// Agents: what each did over time, this swarm's own, their moves, and what other swarms offer.
+// The agents view: a timeline, this swarm's agents and their migrations, and other swarms' offers.
 
 import { drainButton, moveButton } from "./actions.js";
 import { call } from "./api.js";
@@ -19,10 +19,10 @@ export async function agents({ status, query }) {
     return [
         heading(
             "Agents",
-            `Those of ${status.swarm}, and those that work for it`,
+            `Agents that ${status.swarm} runs or borrows`,
             (pools.draining || pools.agents.length > 0) && drainButton(pools.draining),
         ),
-        pools.draining && notice("warn", "Draining.", "This swarm takes no new work."),
+        pools.draining && notice("warn", "Draining.", "This swarm is not accepting new tasks."),
         pools.pools?.map(
             ({ type, problem, remedy }) =>
                 problem && notice("bad", `${type} has no sandbox.`, [problem, remedy].filter(Boolean).join("; ")),
@@ -31,7 +31,8 @@ export async function agents({ status, query }) {
         lanes(status.swarm, pools, tasks, query.window),
         card("Your agents", null, own(pools, status)),
         migrations.length > 0 && card("Moves", null, moves(migrations)),
-        pools.projects?.length > 0 && card("Projects", muted("You send them only words"), projects(pools.projects)),
+        pools.projects?.length > 0 &&
+            card("Projects", muted("They receive your prompt, but no files"), projects(pools.projects)),
         card(
             "Offered to you",
             muted("A lender sees your files, and the commands and hosts of your tasks"),
@@ -43,7 +44,7 @@ export async function agents({ status, query }) {
 
 function own({ agents, pools = [] }, status) {
     if (!agents.length)
-        return empty("This swarm lends no agents yet.", "zenmesh lend coder --preset claude --key-file FILE");
+        return empty("This swarm is not lending agents yet.", "zenmesh lend coder --preset claude --key-file FILE");
     const others = distinct(
         status.members.filter((row) => row.connected && row.swarm !== status.swarm).map((row) => row.swarm),
     );
@@ -51,7 +52,7 @@ function own({ agents, pools = [] }, status) {
     return table(agents, (row) => row.agent, [
         ["Agent", name, "grow"],
         ["State", (row) => badge(row.state)],
-        ["Works for", (row) => row.for, "wide"],
+        ["Working for", (row) => row.for, "wide"],
         ["Sandbox", (row) => pools.find((pool) => pool.type === row.type)?.isolation, "wide"],
         ["Cost", (row) => row.cost, "wide right"],
         ["", (row) => row.state === "busy" && !row.works_on && moveButton(row.agent, others), "action"],
@@ -61,7 +62,7 @@ function own({ agents, pools = [] }, status) {
 function about({ about, works_on, swarm }) {
     return [
         about && h("p.wrapped", {}, visible(about)),
-        works_on && h("p.muted.wrapped", {}, `It works on a project of ${swarm}, who reviews each change.`),
+        works_on && h("p.muted.wrapped", {}, `Works on ${swarm}'s project. ${swarm} reviews each change.`),
     ];
 }
 
@@ -74,7 +75,7 @@ function projects(rows) {
     const takes = (row) => [row.answers && "questions", row.takes_changes && "changes"].filter(Boolean).join(", ");
     return table(rows, (row) => row.name, [
         ["Project", name, "grow"],
-        ["Takes", takes],
+        ["Accepts", takes],
         ["Commit", ({ commit }) => commit && h("code", {}, commit.replace(/(?<=^\w{8})\w+/, "")), "wide"],
     ]);
 }
@@ -95,7 +96,7 @@ function moves(migrations) {
 
 function offers({ offers: rows, allowed_types: allowed }) {
     const policy = allowed ? ` The federation's policy lets you borrow ${allowed.join(", ") || "none"}.` : "";
-    if (!rows.length) return empty(`No other swarm offers you an agent.${policy}`);
+    if (!rows.length) return empty(`No other swarm is offering you an agent.${policy}`);
     const key = (row) => `${row.type} ${row.swarm}`;
     return table(
         rows.toSorted((a, b) => key(a).localeCompare(key(b))),

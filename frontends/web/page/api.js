@@ -1,4 +1,4 @@
-// Calls operations of the node, and gets a new token whenever the server refuses the old one.
+// Calls the node's API, and renews the token whenever the server rejects it.
 
 const SCOPES = ["read", "tasks", "admin"];
 const TIMEOUT_MS = 30_000;
@@ -35,7 +35,7 @@ export async function call(operation, fields = {}, signal = null) {
     return answer.body.result;
 }
 
-/** Parses JSON. An integer that a double cannot hold keeps its digits, where the browser can do that. */
+/** Parses JSON. Integers too large for a double keep their exact digits, if the browser supports that. */
 export function parse(text) {
     if (!JSON.rawJSON || !/[:[,\s-]\d{16}|^\d{16}/.test(text)) return JSON.parse(text);
     const inexact = (value) => typeof value === "number" && Math.abs(value) > Number.MAX_SAFE_INTEGER;
@@ -57,10 +57,10 @@ async function post(operation, bearer, fields, signal) {
             signal: AbortSignal.any([AbortSignal.timeout(TIMEOUT_MS), signal].filter(Boolean)),
         });
         const text = await response.text();
-        // Other answers hold no user's values, and the page computes with their numbers.
+        // Other responses contain no user data, and the UI needs their numbers as plain numbers.
         const exact = ["task/show", "shared/get", "memory/get"].includes(operation);
         return { status: response.status, body: exact ? parse(text) : JSON.parse(text) };
     } catch {
-        throw new ApiError("no_server", "The web server does not answer.");
+        throw new ApiError("no_server", "The web server is not responding.");
     }
 }

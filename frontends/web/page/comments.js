@@ -1,4 +1,4 @@
-// The owner's comments on the lines of a review. They stay in her browser until she sends the change back.
+// The owner's line comments on a review. They are stored in the browser until the change is sent back.
 
 import { shorten } from "./format.js";
 
@@ -15,7 +15,7 @@ export class Comments {
         return JSON.parse(localStorage.getItem(this.name) ?? "[]");
     }
 
-    /** Stores a comment in place of any other on its line. An empty one only removes that. */
+    /** Stores a comment in place of any other on its line. An empty comment deletes the existing one. */
     set(comment) {
         const kept = [...this.all().filter((one) => !sameLine(one, comment)), comment].filter((one) =>
             one.text.trim(),
@@ -28,7 +28,7 @@ export class Comments {
         localStorage.removeItem(this.name);
     }
 
-    /** Returns the text for the agent. It wrote the names and the code itself, so both are quoted. */
+    /** Returns the text for the agent. File names and code came from the agent, so both are quoted. */
     message() {
         const paragraph = ({ file, line, removed, code, text }) =>
             `In ${JSON.stringify(file)}, ${removed ? `removed line ${line} of the old file` : `line ${line}`}:\n` +
@@ -39,7 +39,7 @@ export class Comments {
 
 export const sameLine = (a, b) => a.file === b.file && a.line === b.line && a.removed === b.removed;
 
-/** Drops the comments on all other reviews than these. They quote code that the node has deleted. */
+/** Drops the comments on all reviews except these. They quote code that the node has deleted. */
 export function keepCommentsOf(reviews) {
     const kept = new Set(reviews.filter((review) => review.requests.length).map((review) => PREFIX + review.id));
     for (const name of Object.keys(localStorage))

@@ -17,7 +17,7 @@ export function comparison({ comparison, check }) {
     const { candidates, winner, no_sandbox } = comparison;
     const checked = !no_sandbox && check && candidates.some(({ checks }) => checks.length);
     return [
-        no_sandbox && notice("warn", "The checks are the lenders' word.", visible(no_sandbox)),
+        no_sandbox && notice("warn", "The lenders' check results are unverified.", visible(no_sandbox)),
         card(
             "Comparison",
             checked && muted("checked in your own sandbox: ", h("code", {}, visible(check.command))),
@@ -46,7 +46,7 @@ function candidate(one, proposed) {
         h(
             "header",
             {},
-            link(one.task, h("strong", {}, [one.type, one.swarm].filter(Boolean).join(" of "))),
+            link(one.task, h("strong", {}, [one.type, one.swarm].filter(Boolean).join(" from "))),
             proposed && h("span.count", {}, "proposed"),
         ),
         h("div", {}, badge(VERDICTS[one.verdict] ?? one.verdict)),
@@ -58,7 +58,7 @@ function candidate(one, proposed) {
             "Est. cost": cost(one),
             Check: one.checks.length > 0 && one.checks.map((id, at) => h("p", {}, link(id, runs[at]))),
         }),
-        refuted && h("small.problem", {}, "Its lender said that it passed."),
+        refuted && h("small.problem", {}, "The lender reported that it passed."),
         one.unreadable?.map((warning) => h("small.problem", {}, `Warning: ${visible(warning)}.`)),
         one.why && h("small.muted", {}, visible(one.why)),
     );

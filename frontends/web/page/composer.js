@@ -1,4 +1,4 @@
-// The field below a thread. Its text steers a running turn, answers what the agent asks, or begins the next turn.
+// The message field below a thread. A message steers a running turn, answers a question, or starts the next turn.
 //
 // The tab stores the draft with an idempotency key, so it survives a reload, and a retry does not send it twice.
 
@@ -13,9 +13,9 @@ const PURPOSES = {
     ended: ["Reply to the agent", "Send"],
 };
 
-/** Returns the message form. `act` sends an operation, and returns whether that worked. */
+/** Returns the message form. `act` sends an operation, and returns whether it succeeded. */
 export function composer(conversation, task, act) {
-    if (!may("tasks")) return h("p.note.center", {}, "This login can only read.");
+    if (!may("tasks")) return h("p.note.center", {}, "This login is read-only.");
     const place = `draft ${conversation}`;
     const draft = () => JSON.parse(sessionStorage.getItem(place)) ?? { text: "" };
     const keep = (text) => sessionStorage.setItem(place, JSON.stringify({ text, key: crypto.randomUUID() }));

@@ -13,14 +13,14 @@ import { blocksOf, markdownOf, turnContent } from "./turn.js";
 import { badge, button, empty, heading, notice, withQuery } from "./widgets.js";
 
 const PAGE = 50;
-const LIST_MS = 4000; // the list beside a thread is asked for this often
-const OPEN_LINES = 60; // the files of a longer diff begin folded
+const LIST_MS = 4000; // refresh interval of the list beside a thread
+const OPEN_LINES = 60; // in a longer diff, files start collapsed
 
 export async function conversations({ status, query: { before } }) {
     const page = await call("conversation/list", { limit: PAGE, before: before ? Number(before) : undefined });
-    const nothing = empty("No conversations yet. Begin one in a repository, and go on with it here.", "zenmesh chat");
+    const nothing = empty("No conversations yet. Start one in a repository, then continue it here.", "zenmesh chat");
     return [
-        heading("Conversations", `What ${status.swarm} has discussed with coding agents, newest first`),
+        heading("Conversations", `${status.swarm}'s conversations with coding agents, newest first`),
         h(
             "section.card.talks",
             {},
@@ -63,7 +63,7 @@ export async function conversation({ id, memo, signal, redraw }) {
         info.requested?.map(requestedChange),
         thread.last.state === "DONE" && hasPlan(thread.last) && lateVerdict(thread.last, act),
     );
-    const problem = h("div", { role: "alert" }, memo.problem && notice("bad", "That did not work.", memo.problem));
+    const problem = h("div", { role: "alert" }, memo.problem && notice("bad", "The action failed.", memo.problem));
     return h(
         "div.chat",
         {},
@@ -119,7 +119,7 @@ export const hasPlan = ({ state, plan, question }) => question?.kind === "plan" 
 
 function state(task) {
     const { state, question } = task;
-    if (question || hasPlan(task)) return badge("queued", hasPlan(task) ? "has a plan" : "asks you");
+    if (question || hasPlan(task)) return badge("queued", hasPlan(task) ? "has a plan" : "has a question");
     if (state === "CANCELLED") return badge(state, "interrupted");
     return state !== "DONE" && badge(state);
 }
@@ -146,7 +146,7 @@ function header({ info, last, turns }) {
         unpriced_tokens: sum(spent, (task) => task.cost?.unpriced_tokens ?? 0),
     };
     const used = spent.length > 0 && `${number(sum(spent, ({ usage }) => tokens(usage)))} tokens`;
-    const agent = [last.type, last.swarm ?? info.swarm].filter(Boolean).join(" of ");
+    const agent = [last.type, last.swarm ?? info.swarm].filter(Boolean).join(" from ");
     return h(
         "header",
         {},

@@ -1,5 +1,5 @@
 // Shows a patch in git's format: one block for each file, with line numbers and colours.
-// The server has spelled out what a reader could not see.
+// The server has already escaped invisible characters.
 
 import { h } from "./dom.js";
 import { number, plural, shortId, sum } from "./format.js";
@@ -20,7 +20,7 @@ export function taskDiff(task, changes, open) {
  * `draw(file, place, isCut)` returns the lines of a file, if plain ones are not enough.
  */
 export function diffCard({ diff, truncated, problem }, { whole, apply, hint, open = true, most = MAX_LINES, draw }) {
-    if (!diff) return card("Changes", null, empty(problem ?? "The agent changed no file."));
+    if (!diff) return card("Changes", null, empty(problem ?? "The agent did not change any files."));
     const files = parse(diff.split("\n"));
     let room = most;
     const blocks = files.map((file, place) => {
@@ -41,7 +41,7 @@ export function diffCard({ diff, truncated, problem }, { whole, apply, hint, ope
             apply && h("code", {}, apply),
         ),
         blocks,
-        cut && empty("This is only the beginning. To read all of it:", whole),
+        cut && empty("This diff is truncated. To see all of it, run:", whole),
     );
 }
 

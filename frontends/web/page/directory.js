@@ -1,16 +1,16 @@
-// The pools of other swarms: who holds their agents until when, and what offline swarms last offered.
+// Other swarms' pools: who has leased their agents and for how long, and what offline swarms last offered.
 
 import { h } from "./dom.js";
 import { duration, plural, visible } from "./format.js";
 import { badge, muted, table } from "./widgets.js";
 
-const UNKNOWN = { asking: "no answer yet", refused: "hidden by policy", unsupported: "old version" };
+const UNKNOWN = { asking: "no response yet", refused: "hidden by policy", unsupported: "old version" };
 
 export function directory(members) {
     const rows = members.flatMap((member) => member.pools.map((pool) => ({ member, pool })));
     return table(rows, ({ member, pool }) => `${member.swarm_id} ${pool.type}`, [
-        ["Pool", ({ member, pool }) => h("strong", {}, `${visible(pool.type)} of ${member.swarm}`)],
-        ["Held by", holders, "grow"],
+        ["Pool", ({ member, pool }) => h("strong", {}, `${visible(pool.type)} from ${member.swarm}`)],
+        ["Leased by", holders, "grow"],
         ["Load", ({ member }) => (member.load === null ? null : `${Math.round(100 * member.load)}%`), "wide right"],
         ["Free memory", ({ member }) => gibibytes(member.memory_available), "wide right"],
         ["Agents", count, "right"],

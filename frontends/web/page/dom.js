@@ -1,9 +1,9 @@
 // Builds and updates the document. Strings only ever become text nodes or attribute values, never markup.
 
-/** Makes an HTML element: `h("a.button", {href}, "Open")`. Children that are null or false are left out. */
+/** Creates an HTML element: `h("a.button", {href}, "Open")`. Children that are null or false are left out. */
 export const h = builder("http://www.w3.org/1999/xhtml");
 
-/** Makes an SVG element in the same way. */
+/** Creates an SVG element in the same way. */
 export const svg = builder("http://www.w3.org/2000/svg");
 
 const HANDLERS = ["onclick", "oninput", "onchange", "onsubmit", "onkeydown"];
@@ -29,14 +29,14 @@ function builder(namespace) {
 
 const present = (value) => value !== null && value !== undefined && value !== false;
 
-/** Makes an element. Skips its children if the document has this `version` already, unless `version` is false. */
+/** Creates an element. Skips its children if the document already has this `version`, unless `version` is false. */
 export function cached(selector, id, version, children) {
     const same = version && document.getElementById(id)?.version === version;
     return Object.assign(h(selector, { id, key: id }, !same && children()), { version });
 }
 
 /**
- * Makes `parent` show `children`. It changes only what differs, so focus, selection, input and scrolling survive.
+ * Renders `children` into `parent`. It changes only what differs, so focus, selection, input and scrolling survive.
  * An element with `data-follow` stays scrolled to its end until the reader scrolls up.
  */
 export function render(parent, ...children) {

@@ -1,11 +1,11 @@
-// The events of a task: words, tool calls that fold, to-do lists, and what the lender waits for.
+// The events of a task: messages, collapsible tool calls, to-do lists, and waits.
 
 import { h } from "./dom.js";
 import { number, plain, plural, visible } from "./format.js";
 import { card, empty, muted } from "./widgets.js";
 
 const MAX_EVENTS = 1000;
-export const AWAITED = { setup: "the set-up", model: "the model", rate_limit: "a rate limit", check: "the check" };
+export const AWAITED = { setup: "setup", model: "the model", rate_limit: "a rate limit", check: "the check" };
 const MARKS = { pending: "☐", in_progress: "▸", completed: "✔" };
 const LINES = ["text", "thought", "tool", "stdout", "stderr", "notice"];
 const TALK = { said: "You", question: "Question", plan: "Plan", answered: "Answer" };
@@ -26,7 +26,7 @@ export function eventsCard(events, { state, ended_ms }) {
         .filter(Boolean);
     const content = rows.length
         ? h("div.terminal", { role: "log", tabindex: 0 }, h("div", {}, rows))
-        : empty(ended_ms === null ? "What the agent does appears here." : "The agent printed nothing.");
+        : empty(ended_ms === null ? "The agent's activity will appear here." : "The agent produced no output.");
     return card("Output", events.length === MAX_EVENTS && muted(`the last ${number(MAX_EVENTS)} events`), content);
 }
 
@@ -62,7 +62,7 @@ function row(item) {
     if (LINES.includes(kind)) return line(plain(text));
     if (kind === "call") return toolCall(item, true);
     if (kind in TALK) return text && line(`${TALK[kind]}: ${text}`);
-    if (kind === "restart") return line("The task goes on in another process.");
+    if (kind === "restart") return line("The task is continuing in a new process.");
     if (kind === "todos") return todoList(item.items, key);
     if (kind === "wait" && (item.active || text || item.what !== "model")) {
         return line(`${item.active ? "Waiting" : "Waited"} for ${AWAITED[item.what]}${text && ": "}${text}`);

@@ -1,4 +1,4 @@
-// Numbers, times and values as people read them.
+// Formats numbers, times and values for display.
 
 const COMPACT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 
@@ -14,7 +14,7 @@ export const sum = (rows, value) => rows.reduce((total, row) => total + value(ro
 export const distinct = (values) => [...new Set(values)].sort();
 export const tokens = (usage) => usage.input_tokens + usage.output_tokens;
 export const dollars = (usd) => `$${usd.toFixed(usd > 0 && usd < 0.01 ? 4 : 2)}`;
-/** Formats an estimated cost. A plus sign says that some tokens have no price. */
+/** Formats an estimated cost. A plus sign means that some tokens have no price. */
 export const cost = ({ cost }) => (cost?.usd == null ? null : dollars(cost.usd) + (cost.unpriced_tokens ? "+" : ""));
 export const title = (task) => (task.summary && task.summary !== "null" ? task.summary : `Task ${shortId(task.id)}`);
 

@@ -39,7 +39,7 @@ export function graph(steps, chosen) {
     const [width, height] = xy(depth * (along + between) - between, breadth);
     return h(
         "div.graph",
-        { class: down && "down", tabindex: 0, role: "group", "aria-label": "Steps and their needs" },
+        { class: down && "down", tabindex: 0, role: "group", "aria-label": "Steps and their dependencies" },
         h(
             "div",
             { style: pixels({ width, height }) },

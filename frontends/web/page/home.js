@@ -1,4 +1,4 @@
-// The first view: what waits for the reader, then the work that runs, then what has ended last.
+// The home view: items that need the user's attention, then running tasks, then recently finished ones.
 
 import { dismissButton } from "./actions.js";
 import { call, may } from "./api.js";
@@ -13,7 +13,7 @@ import { badge, card, empty, heading, muted } from "./widgets.js";
 const MAX_RUNNING = 20; // rows of each side
 const MAX_ENDED = 5;
 const SEARCHED = 200; // running tasks, for their questions
-const SLOW_MS = 10_000; // for answers that cost the node more
+const SLOW_MS = 10_000; // refresh interval for expensive queries
 const LEFT = {
     not_applied: ["queued", "to apply"],
     failed: ["failed", "failed"],
@@ -21,7 +21,7 @@ const LEFT = {
     plan: ["queued", "plan"],
 };
 
-let acts = 0; // the reader's own changes are shown at once
+let acts = 0; // counts the user's own actions, so that their effects appear immediately
 addEventListener("acted", () => acts++, { capture: true });
 
 export async function home({ status, memo, redraw }) {
@@ -59,11 +59,11 @@ export async function home({ status, memo, redraw }) {
     return [
         heading("Home", `${status.swarm}, in the federation ${status.federation_name}`),
         alarms(status),
-        list("Waiting for you", waiting, "No work, question, review, vote or request waits for you."),
+        list("Waiting for you", waiting, "Nothing needs your attention."),
         isNew && firstSteps(status, await call("agents")),
-        list("Running", [...own.map(row), ...lent.map(lentItem)], "No task runs for you, or on your agents."),
+        list("Running", [...own.map(row), ...lent.map(lentItem)], "No tasks are running for you or on your agents."),
         ended.length > 0 &&
-            card("Ended last", h("a", { href: "#/tasks" }, "All tasks"), h("div.items", {}, ended.map(row))),
+            card("Recently finished", h("a", { href: "#/tasks" }, "All tasks"), h("div.items", {}, ended.map(row))),
     ];
 }
 
@@ -114,7 +114,7 @@ const branchOf = (work) => work?.branch && h("code.clip", { title: "Branch" }, v
 const sizeOf = (work) =>
     work?.files_changed > 0 && [work.partial && muted("at least"), size(work.files_changed, work)];
 const checkOf = ({ check, ended_ms }) =>
-    check && (check.status === "not_run" && !ended_ms ? badge("check to come") : checkBadge(check, "check "));
+    check && (check.status === "not_run" && !ended_ms ? badge("check pending") : checkBadge(check, "check "));
 
 function reviewItem(review) {
     const about = joined(`${review.swarm} asked ${review.type}`, ago(review.since_ms), cost(review));
@@ -128,7 +128,7 @@ function questionItem(task) {
     return item(`#/conversations/${task.id}`, badge("queued", "question"), text, about);
 }
 
-/** Something that an ended turn has left. The page cannot write the reader's files, so it names the command. */
+/** A follow-up item from a finished turn. The UI cannot write the user's files, so it shows the command. */
 function leftItem({ conversation, title, repository, kind, text, since_ms, command }) {
     const name = visible(title) || `Conversation ${shortId(conversation)}`;
     const link = h("a", { href: `#/conversations/${conversation}` }, h("strong", {}, name));
@@ -151,14 +151,14 @@ function voteItem({ action, details, proposer, left_s }) {
     );
 }
 
-/** A newcomer's request. The page cannot admit it, because only the node's own socket makes tickets. */
+/** A join request. The web UI cannot admit it, because tickets are only issued over the control socket. */
 export function joinRequest({ swarm, code }) {
     const command = h("code", {}, `zenmesh federation admit ${swarm}`, code && ` --code ${code}`);
     const advice = [command, " For a laptop, add ", h("code", {}, "--no-vote")];
-    if (!code) return [`${swarm} asks to join.`, advice];
+    if (!code) return [`${swarm} is asking to join.`, advice];
     return [
-        `${swarm} asks to join, with the code ${code.slice(0, 3)} ${code.slice(3)}.`,
-        [`Talk to ${swarm}, and admit only if you both see this code: `, ...advice],
+        `${swarm} is asking to join, with the code ${code.slice(0, 3)} ${code.slice(3)}.`,
+        [`Contact ${swarm}, and only admit them if you both see the same code: `, ...advice],
     ];
 }
 

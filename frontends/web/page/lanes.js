@@ -60,7 +60,7 @@ export function lanes(me, pools, tasks, seconds = "") {
     return card(
         "Timeline",
         tabs("window", WINDOWS, seconds),
-        names.length ? content : empty("No agent has worked in this time."),
+        names.length ? content : empty("No agent activity in this period."),
     );
 }
 

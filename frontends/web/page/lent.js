@@ -1,4 +1,4 @@
-// The lender's record: who ran what on this swarm's agents, with which models and hosts, and at what cost.
+// The lending log: who ran what on this swarm's agents, with which models and hosts, and at what cost.
 
 import { stopButton } from "./actions.js";
 import { call, may } from "./api.js";
@@ -8,9 +8,9 @@ import { badge, card, empty, facts, heading, muted, notice, table, withQuery } f
 
 export async function lent({ status, query: { before } }) {
     const { runs, next } = await call("lent/list", { before: before && Number(before) });
-    const nothing = empty("Nothing has run yet. Agents with a model, allowed hosts or a project are recorded.");
+    const nothing = empty("No runs yet. Runs are recorded for agents with a model, allowed hosts or a project.");
     return [
-        heading("Lent", `Work on the agents of ${status.swarm} in the last 90 days, newest first`),
+        heading("Lent", `Tasks run on ${status.swarm}'s agents in the last 90 days, newest first`),
         h("section.card", {}, runs.length ? runTable(runs.toReversed()) : nothing),
         h(
             "footer.row",
@@ -26,7 +26,7 @@ export async function lentTask({ id }) {
     const { runs } = await call(may("admin") ? "lent/show" : "lent/list", { task: id });
     return runs.length
         ? runs.toReversed().map(oneRun)
-        : h("section.card", {}, empty("No such task is recorded here."));
+        : h("section.card", {}, empty("No record of this task was found."));
 }
 
 const subject = (run) => visible(run.summary) || `Task ${shortId(run.task)}`;
@@ -43,9 +43,9 @@ function oneRun(run) {
         Models: visible(run.models.join(", ")),
         Tokens: run.usage && number(tokens(run.usage)),
         "Estimated cost": cost(run),
-        Took: run.ended_ms && duration(run.ended_ms - run.started_ms),
+        Duration: run.ended_ms && duration(run.ended_ms - run.started_ms),
     });
-    const hosts = [listed("Hosts reached", "hosts"), listed("Hosts refused", "refused_hosts")];
+    const hosts = [listed("Hosts reached", "hosts"), listed("Hosts blocked", "refused_hosts")];
     return [
         heading(
             subject(run),
@@ -53,7 +53,8 @@ function oneRun(run) {
             run.state === "running" && stopButton(run),
         ),
         run.error && notice("bad", "Why it ended:", visible(run.error)),
-        run.deleted && notice("idle", "Only counts remain.", `${run.borrower} has removed this task, or has left.`),
+        run.deleted &&
+            notice("idle", "Only counts remain.", `${run.borrower} deleted this task or left the federation.`),
         h(
             "div.split.top-aligned",
             {},
@@ -71,7 +72,7 @@ function runTable(runs) {
         h("a", { href: `#/lent/${run.task}` }, subject(run)),
         line("Models", run.models),
         line("Hosts", run.hosts),
-        line("Refused", run.refused_hosts ?? []),
+        line("Blocked", run.refused_hosts ?? []),
         run.error && h("p.problem", {}, run.error),
     ];
     return table(runs, (run) => `${run.agent} ${run.started_ms} ${run.task}`, [
@@ -80,8 +81,8 @@ function runTable(runs) {
         ["State", (run) => badge(run.state), "wide"],
         ["Tokens", (run) => run.usage && number(tokens(run.usage)), "wide right"],
         ["Est. cost", cost, "right"],
-        ["Took", (run) => run.ended_ms && duration(run.ended_ms - run.started_ms), "wide right"],
-        ["Began", (run) => ago(run.started_ms), "wide right muted"],
+        ["Duration", (run) => run.ended_ms && duration(run.ended_ms - run.started_ms), "wide right"],
+        ["Started", (run) => ago(run.started_ms), "wide right muted"],
         ["", (run) => run.state === "running" && stopButton(run), "action"],
     ]);
 }

@@ -1,8 +1,8 @@
-// The frame of the page: it picks the view for the address, and draws it again every few seconds while it is visible.
+// The web UI's shell: it selects the view for the URL, and redraws it every few seconds while the tab is visible.
 //
-// A view is an async function. It gets the node's status, the parts of the address, and an object `memo` that lasts
-// as long as the reader stays on it. It returns elements. A view that waits for news calls `redraw`, and stops when
-// `signal` aborts: the reader has left, or the tab is hidden.
+// A view is an async function. It receives the node's status, the parts of the URL, and a `memo` object that lasts
+// until the user leaves the view. It returns elements. A view that waits for updates calls `redraw`, and stops when
+// `signal` aborts: the user has left, or the tab is hidden.
 
 import { submitButton } from "./actions.js";
 import { agents } from "./agents.js";
@@ -45,9 +45,9 @@ const TABS = Map.groupBy(SECTIONS, (section) => section.tab ?? section.title);
 const REFRESH_MS = 2000;
 const LIVE_MS = 500; // while a view sets `memo.live`
 const OUTAGES = new Map([
-    ["not_running", ["The node is not running.", "This page comes back by itself once you start it:", "zenmesh up"]],
-    ["busy", ["The node does not answer.", "This page keeps trying. To see why:", "zenmesh status"]],
-    ["no_server", ["The web server does not answer.", "This page keeps trying. If it has stopped:", "zenmesh web"]],
+    ["not_running", ["The node is not running.", "This page will reconnect once you start it:", "zenmesh up"]],
+    ["busy", ["The node is not responding.", "Retrying. To see why, run:", "zenmesh status"]],
+    ["no_server", ["The web server is not responding.", "Retrying. If it has stopped, run:", "zenmesh web"]],
     ["logged_out", ["You are logged out.", "Open the link that this command prints:", "zenmesh web"]],
 ]);
 
@@ -93,7 +93,7 @@ async function load(view, request) {
     } catch (error) {
         if (!(error instanceof ApiError)) reportError(error);
         const outage = OUTAGES.get(error.kind);
-        return outage ? { outage } : { content: notice("bad", "This cannot be shown.", error.message) };
+        return outage ? { outage } : { content: notice("bad", "Failed to load this view.", error.message) };
     }
 }
 
@@ -113,7 +113,7 @@ function drawFrame(current, outage) {
     };
     const siblings = TABS.get(current.tab)?.map((section) => link(section.title, [section]));
     const state = outage || !status ? badge("offline") : badge(status.lifecycle, status.swarm);
-    const theme = h("button.theme", { key: "theme", "aria-label": "Switch light and dark", onclick: switchTheme });
+    const theme = h("button.theme", { key: "theme", "aria-label": "Toggle dark mode", onclick: switchTheme });
     render(
         part("nav"),
         [...TABS].map((tab) => link(...tab)),
@@ -132,7 +132,7 @@ function drawFrame(current, outage) {
 }
 
 function reminder(count) {
-    const text = count === 1 ? "A change waits for your review." : `${count} changes wait for your review.`;
+    const text = count === 1 ? "A change is awaiting your review." : `${count} changes are awaiting your review.`;
     return notice("busy", text, h("a", { href: "#/reviews" }, "Open"));
 }
 

@@ -38,7 +38,7 @@ export function map(swarms, leases, moves) {
     );
     const kinds = [
         ["line idle", "direct"],
-        ["line dotted idle", "carried"],
+        ["line dotted idle", "relayed"],
         ["line busy", "lends to"],
         ["line warn", "agent moves"],
     ];
@@ -68,7 +68,7 @@ function link(a, b) {
         : a.connected && b.connected && teller.report?.unlinked.includes(other.name) === false;
     if (!linked) return null;
     const carrier = a.own ? b.link.carried_by : new Map(Object.entries(teller.report.carried)).get(other.name);
-    const text = `${a.name} and ${b.name}: ${carrier ? `carried by ${carrier}` : "direct"}`;
+    const text = `${a.name} and ${b.name}: ${carrier ? `relayed by ${carrier}` : "direct"}`;
     return svg(
         "path.link",
         { class: carrier && "carried", d: `M${a.x} ${a.y}L${b.x} ${b.y}` },
@@ -81,7 +81,7 @@ function arrows(kind, flows, places) {
     return [...Map.groupBy(flows, ({ from, to }) => `${from} ${to}`).values()].map((same) => {
         const [a, b] = [find(same[0].from), find(same[0].to)];
         if (!a || !b || a === b) return null;
-        if (kind === "move") return arrow("move warn", a, b, 0.26, `An agent moves from ${a.name} to ${b.name}`);
+        if (kind === "move") return arrow("move warn", a, b, 0.26, `An agent is moving from ${a.name} to ${b.name}`);
         return arrow(
             "lease busy",
             a,

@@ -36,7 +36,7 @@ function node(tree) {
     return tag === "pre" ? h("div.code", {}, element, copyButton()) : element;
 }
 
-/** Returns a button that copies a code block as it is shown, with hidden characters spelled out. */
+/** Returns a button that copies a code block as it is shown, with hidden characters escaped. */
 function copyButton() {
     const onclick = async ({ target }) => {
         await navigator.clipboard.writeText(target.previousSibling.textContent);

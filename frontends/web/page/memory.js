@@ -1,4 +1,4 @@
-// The federation's memory: the keys that all share, each swarm's own, and the value of the chosen key.
+// The federation's memory: shared keys, each swarm's own keys, and the selected key's value.
 
 import { call } from "./api.js";
 import { h } from "./dom.js";
@@ -28,12 +28,12 @@ export async function memory({ query }) {
     const search = h("input", {
         type: "search",
         value: prefix,
-        placeholder: "Begins with…",
+        placeholder: "Starts with…",
         "aria-label": "Key prefix",
         oninput,
     });
     const nothing = prefix
-        ? empty("No key begins like that.")
+        ? empty("No keys match this prefix.")
         : empty("Nothing is stored here yet.", `zenmesh memory put ${space ? "" : "--shared "}plan '{"step": 1}'`);
     const keys = [
         h("div.list", {}, entries.map(item)),
@@ -42,7 +42,7 @@ export async function memory({ query }) {
     return [
         heading(
             "Memory",
-            "Every member holds a copy",
+            "Replicated to every member",
             tabs(
                 "space",
                 [

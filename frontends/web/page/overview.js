@@ -26,7 +26,7 @@ export async function overview({ status, memo }) {
     const borrowed = [...running.tasks, ...leases.filter((lease) => !lease.task)];
     const moves = [...ownMoves(migrations, memo), ...[...tasks, ...running.tasks].flatMap(recentMoves)];
     return [
-        heading(status.federation_name, `The federation as ${status.swarm} sees it`),
+        heading(status.federation_name, `The federation as seen by ${status.swarm}`),
         alarms(status),
         figures(swarms, federation.totals),
         h("div.split", {}, map(swarms, leaseFlows(swarms, borrowed, lent), moves), newest(tasks)),
@@ -38,7 +38,7 @@ export const alarms = ({ swarm, quorum, warnings, without_vote = [] }) => [
     quorum.state !== "QUORATE" &&
         notice(
             "warn",
-            without_vote.some((one) => one.swarm === swarm) ? "Nobody can join or leave." : "No quorum.",
+            without_vote.some((one) => one.swarm === swarm) ? "Members cannot join or leave." : "No quorum.",
             [quorum.reason, quorum.remedy].filter(Boolean).join("; "),
         ),
     warnings.map((warning) => notice("warn", "Warning.", warning)),
@@ -50,7 +50,7 @@ function describe(member, report, status, pools) {
     const offers = pools.offers.filter((offer) => offer.swarm === member.swarm);
     const offered = sum(offers, (offer) => offer.total);
     const agents = Math.max(offered, report?.status?.agents ?? 0);
-    let state = member.health?.state ?? "active"; // a federation that its creator governs judges nobody's health
+    let state = member.health?.state ?? "active"; // health is not tracked while the creator governs alone
     if (state === "suspected") state = "offline";
     // In a very large federation, a node keeps links to some members only, and does not dial the others.
     const peer = status.peers.find((row) => row.peer_id === member.peer_id);
@@ -151,7 +151,7 @@ function swarmTable(swarms) {
     const link = ({ own, link }) => {
         if (!link) return own ? muted("this node") : null;
         const rtt = link.rtt_ms !== null && muted(` ${link.rtt_ms.toFixed(1)} ms`);
-        return [link.carried_by ? `through ${link.carried_by}` : "direct", rtt];
+        return [link.carried_by ? `relayed by ${link.carried_by}` : "direct", rtt];
     };
     const load = ({ agents, busy }) =>
         agents ? h("span.load", {}, meter([busy / agents, "busy"]), `${busy}/${agents}`) : null;
@@ -163,7 +163,7 @@ function swarmTable(swarms) {
         ["Health", (swarm) => badge(swarm.state)],
         ["Agents", (swarm) => shorten(swarm.types.join(", "), 40) || null, "wide"],
         ["Load", load],
-        ["Link", link, "wide"],
+        ["Connection", link, "wide"],
         ["Tasks done", done, "wide right"],
         ["Reported", ({ report, answer }) => muted(report ? age(report) : answer), "wide right"],
     ]);

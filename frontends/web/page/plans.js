@@ -14,7 +14,7 @@ const STATES = ["DONE", "RUNNING", "FAILED", "CANCELLED"]; // in a bar. The queu
 
 export async function plans({ status }) {
     const { plans } = await call("plan/list");
-    const nothing = empty("No plans yet. A plan is a file of steps that need each other.", "zenmesh plan run FILE");
+    const nothing = empty("No plans yet. A plan is a file of interdependent steps.", "zenmesh plan run FILE");
     const rows = table(plans, (plan) => plan.name, [
         ["Plan", (plan) => h("a", { href: `#/plans/${plan.name}` }, plan.name), "grow"],
         ["State", (plan) => badge(plan.state)],
@@ -23,7 +23,7 @@ export async function plans({ status }) {
         ["Started", (plan) => ago(plan.started_ms), "wide right muted"],
     ]);
     return [
-        heading("Plans", `What ${status.swarm} has run, newest first`),
+        heading("Plans", `Plans that ${status.swarm} has run, newest first`),
         h("section.card", {}, plans.length ? rows : nothing),
     ];
 }
@@ -75,7 +75,7 @@ function large(steps, name) {
     return [
         card(
             "All steps",
-            muted("The steps in a frame can run at once. Choose one."),
+            muted("Steps in the same box can run concurrently. Select one for details."),
             squares(steps, chosen, new Set([...before, ...after])),
         ),
         card(
@@ -109,7 +109,7 @@ function stepTable(steps, { state = "", before }, small) {
     const filter = tabs("state", distinct(["", state, ...steps.map(stateOf)]).map(tab), state);
     const turn = (text, to) => h("a.button", { key: text, href: withQuery({ before: to }) }, text);
     return [
-        card("Steps", filter, matching.length ? rows : empty("No step is in this state now.")),
+        card("Steps", filter, matching.length ? rows : empty("No steps are in this state.")),
         h(
             "footer.row",
             {},

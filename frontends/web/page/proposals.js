@@ -15,7 +15,7 @@ export async function proposals({ status }) {
             : card(
                   "Open",
                   null,
-                  empty("Nothing is waiting for a vote. To see what you can propose:", "zenmesh propose --help"),
+                  empty("There are no open proposals. To see what you can propose:", "zenmesh propose --help"),
               ),
         decisions.length > 0 && card("Decided", null, decided(decisions)),
     ];

@@ -5,9 +5,9 @@ import { h } from "./dom.js";
 import { visible } from "./format.js";
 import { badge } from "./widgets.js";
 
-const UNATTENDED = "nobody is attached"; // the adapter closes a question with these words
+const UNATTENDED = "nobody is attached"; // the adapter closes a question with this text
 
-/** Returns whether the user's own node asks. It takes only a yes or a no, and no words reach the agent. */
+/** Returns whether this is a yes/no consent request from the user's node. No text reaches the agent. */
 export const isConsent = (id) => id.startsWith("allow-");
 
 export function questionCard({ id, text, fields, answer }, task, act) {
@@ -41,13 +41,13 @@ export function questionCard({ id, text, fields, answer }, task, act) {
 }
 
 export function planCard({ id, answer }, plan, task, act) {
-    const judged = { true: badge("approved"), false: badge("rejected") }[answer?.approved] ?? badge("not judged");
+    const judged = { true: badge("approved"), false: badge("rejected") }[answer?.approved] ?? badge("no decision");
     return panel("Plan", task, !task && judged, plan, task ? verdict(task, id, act) : reply(answer));
 }
 
 /** Asks for a verdict on a plan whose turn ended because nobody was attached. The verdict begins the next turn. */
 export function lateVerdict(task, act) {
-    const text = h("p", {}, "The agent has changed nothing yet. Approve its plan to let it begin.");
+    const text = h("p", {}, "The agent has not made any changes yet. Approve its plan to let it start.");
     return panel("Your decision", true, null, text, verdict(task, undefined, act));
 }
 
@@ -74,7 +74,7 @@ function verdict(task, id, act) {
 }
 
 function panel(title, open, state, ...content) {
-    const head = h("header", {}, h("strong", {}, title), open ? badge("open", "waits for an answer") : state);
+    const head = h("header", {}, h("strong", {}, title), open ? badge("open", "awaiting an answer") : state);
     return h("section.panel", { class: open && "open", "aria-label": title }, head, content);
 }
 

@@ -1,4 +1,4 @@
-// The diff of a waiting review: syntax colours, context that unfolds, and comments on lines.
+// The diff of a waiting review: syntax colours, expandable context, and comments on lines.
 //
 // It is drawn once and then changes in place, because it may have many thousands of lines. The plain diff comes first.
 // Both versions of a file are fetched when it comes into view: colours are right only if a whole file was read.
@@ -136,8 +136,8 @@ class FileLines {
         const editor = h(
             "aside",
             {},
-            h("textarea", { rows: 2, "aria-label": label, placeholder: "What must change here?", oninput }, text),
-            h("footer.row", {}, h("small.muted", {}, "The agent gets it with Send back."), button("Remove", remove)),
+            h("textarea", { rows: 2, "aria-label": label, placeholder: "What should change here?", oninput }, text),
+            h("footer.row", {}, h("small.muted", {}, "Submitted with Send back."), button("Remove", remove)),
         );
         return editor;
     }

@@ -12,17 +12,17 @@ import { badge, card, empty, facts, heading, muted, notice, table } from "./widg
 
 const PROJECT_FILE = ".zenmesh.toml";
 const MAX_DECIDED = 50;
-const ONLY_OWNER = "Only the owner sees reviews: this login lacks the scope admin.";
+const ONLY_OWNER = "Viewing reviews requires the admin scope, which this login does not have.";
 
 export async function reviews({ status }) {
-    const head = heading("Reviews", `Changes that others have asked for in the projects of ${status.swarm}`);
+    const head = heading("Reviews", `Changes that others have requested in ${status.swarm}'s projects`);
     if (!may("admin")) return [head, h("section.card", {}, empty(ONLY_OWNER))];
     const { reviews } = await call("review/list", { all: true });
     keepCommentsOf(reviews);
     const open = reviews.filter((review) => !review.decided_ms);
     const decided = reviews.filter((review) => review.decided_ms).sort((a, b) => b.decided_ms - a.decided_ms);
     const nothing = empty(
-        "No change waits for you. To let others ask for changes in your project:",
+        "No changes are awaiting review. To let others request changes to your project, run:",
         'zenmesh lend dev --preset claude --key-file FILE --works-on REPO --about "what it is"',
     );
     return [
@@ -43,7 +43,7 @@ export async function review({ id, memo }) {
         diffCard(changes, {
             whole: `zenmesh review show ${shortId(review.id)}`,
             most: Infinity,
-            hint: waits && "click a line's number to comment",
+            hint: waits && "click a line number to comment",
             draw: waits && reviewLines(review.id, changes.paths, comments),
         });
     const work = h(
@@ -54,13 +54,13 @@ export async function review({ id, memo }) {
         check(review),
     );
     return [
-        heading(subject(review), [stateBadge(review), ` asked by ${review.swarm} · ${ago(review.since_ms)}`]),
+        heading(subject(review), [stateBadge(review), ` requested by ${review.swarm} · ${ago(review.since_ms)}`]),
         outcome(review),
         review.note && notice("warn", "Note.", visible(review.note)),
         review.project_file &&
-            notice("warn", `It changes ${PROJECT_FILE}.`, "Your own set-up and check ran, not the new ones."),
+            notice("warn", `This modifies ${PROJECT_FILE}.`, "Your existing setup and check ran, not the new ones."),
         changedTests(review).length > 0 &&
-            notice("warn", "It changes tests, or how they run:", visible(changedTests(review).join(", "))),
+            notice("warn", "This modifies tests or test configuration:", visible(changedTests(review).join(", "))),
         warnings([...warningsOf(review), ...(changes.warnings ?? [])]),
         h("div.split.top-aligned", {}, work, details(review)),
         (changes.diff || waits) && cached("div", waits ? "changes" : "decided-changes", review.id, diff),
@@ -78,13 +78,13 @@ const changesOf = (review) =>
 export function askedReview({ id, review, swarm, next_turn, requested_from: project }) {
     if (!review) return null;
     const text = {
-        accepted: `${swarm} has accepted the change, as the branch ${review.branch}.`,
-        rejected: `${swarm} has rejected the change.`,
-        sent_back: `${swarm} has sent the change back.`,
-        expired: `${swarm} has not reviewed the change in time.`,
-        replaced: "A later turn has replaced the change.",
+        accepted: `${swarm} accepted the change as branch ${review.branch}.`,
+        rejected: `${swarm} rejected the change.`,
+        sent_back: `${swarm} sent the change back.`,
+        expired: `${swarm} did not review the change in time.`,
+        replaced: "A later turn replaced the change.",
     }[review.state];
-    const waits = `The change waits for ${swarm}, for up to ${duration(review.expires_ms - Date.now())}.`;
+    const waits = `Awaiting review by ${swarm}. Expires in ${duration(review.expires_ms - Date.now())}.`;
     return card(
         project ? requestTitle(id, project) : "Review",
         h("span.row", {}, size(review.files_changed, review), stateBadge(review)),
@@ -147,12 +147,12 @@ function outcome({ state, branch, commit, replaced_by, swarm }) {
             return notice("good", "Accepted.", [
                 "Your repository has the new branch ",
                 h("code", {}, visible(branch)),
-                ` at ${shortId(commit)}. Nothing is merged or pushed.`,
+                ` at ${shortId(commit)}. Nothing was merged or pushed.`,
             ]);
         case "sent_back":
-            return notice("idle", "Sent back.", `The next turn of the task of ${swarm} comes as a new review.`);
+            return notice("idle", "Sent back.", `The revised change for ${swarm} will arrive as a new review.`);
         case "replaced":
-            return notice("idle", "A later turn has replaced this change.", newer);
+            return notice("idle", "A later turn replaced this change.", newer);
     }
     return null;
 }
@@ -175,7 +175,7 @@ function talk({ requests, answer, comment, swarm }, trees, unsent) {
             ),
             answer.trim() && framed("The agent answered", markdown(answer, trees)),
             comment && words("You wrote", comment, "own"),
-            unsent && words("Your comments on lines, which were not sent", unsent, "own"),
+            unsent && words("Your unsent line comments", unsent, "own"),
         ),
     );
 }
@@ -188,7 +188,7 @@ function commits({ commits = [] }) {
 export const checkBadge = ({ status }, lead = "") => badge(status, lead + status.replace("_", " "));
 
 function check({ check }) {
-    if (!check) return notice("warn", "No check ran.", `Your project has none in ${PROJECT_FILE}.`);
+    if (!check) return notice("warn", "No check ran.", `Your project does not define one in ${PROJECT_FILE}.`);
     const output = visible(plain(check.output)).trimEnd();
     return card(
         "Your check",
@@ -200,7 +200,7 @@ function check({ check }) {
 function details(review) {
     const rows = facts({
         ID: h("span.mono", {}, shortId(review.id)),
-        "Asked by": review.swarm,
+        "Requested by": review.swarm,
         Project: h("span.mono", {}, visible(review.repo)),
         "Agent type": review.type,
         Turn: review.turn,

@@ -25,9 +25,10 @@ export async function task({ id, memo }) {
             !ended && cancelButton(task),
         ),
         task.state === "RUNNING" && task.progress > 0 && meter([task.progress, "busy"]),
-        task.state === "QUEUED" && notice("warn", "Why it waits:", task.reason ?? "it is looking for an agent"),
-        task.expected_ms > 0 && notice("warn", "The next agent is free by", new Date(task.expected_ms).toLocaleString()),
-        task.state === "FAILED" && notice("bad", "Why it failed:", task.error),
+        task.state === "QUEUED" && notice("warn", "Waiting:", task.reason ?? "looking for an agent"),
+        task.expected_ms > 0 &&
+            notice("warn", "An agent will be free by", new Date(task.expected_ms).toLocaleString()),
+        task.state === "FAILED" && notice("bad", "Failed:", task.error),
         [...(task.warnings ?? []), ...(memo.changes?.warnings ?? [])].map((warning) =>
             notice("warn", "Warning.", warning),
         ),
@@ -61,7 +62,7 @@ async function follow(id, memo) {
     if (memo.live === false && memo.task.review?.state !== "waiting") return memo;
     const { events = [], after = 0 } = memo;
     const asked = { task: id, after, wait_s: 0 };
-    // An older node does not know `typed`; any other error comes again.
+    // An older node does not know `typed`; any other error recurs on the retry.
     const news = await call("task/events", { ...asked, typed: true }).catch(() => call("task/events", asked));
     const task = news.ended ? await call("task/show", { task: id }) : news.task;
     if (news.ended && hasChanges(task)) {
@@ -83,10 +84,10 @@ function details(task) {
         "Agent type": task.type,
         Priority: task.priority,
         Submitted: new Date(task.submitted_ms).toLocaleString(),
-        Took: task.ended_ms && duration(task.ended_ms - task.submitted_ms),
+        Duration: task.ended_ms && duration(task.ended_ms - task.submitted_ms),
         "Next attempt": task.not_before_ms && clock(task.not_before_ms),
         Tokens: usage && `${number(usage.input_tokens)} in, ${number(usage.output_tokens)} out`,
-        "From the cache": task.cost?.cache_read_tokens > 0 && number(task.cost.cache_read_tokens),
+        "Cached tokens": task.cost?.cache_read_tokens > 0 && number(task.cost.cache_read_tokens),
         "Estimated cost": cost(task),
         Limits: limits(task),
         "Exit status": task.exit_status,
@@ -104,7 +105,7 @@ function limits({ limits }) {
     const set = [
         max_tokens && `${number(max_tokens)} tokens`,
         max_usd && dollars(max_usd),
-        conversation_usd && `${dollars(conversation_usd)} for all turns`,
+        conversation_usd && `${dollars(conversation_usd)} for the conversation`,
     ];
     return set.filter(Boolean).join(", ") || null;
 }
@@ -126,6 +127,6 @@ function attempts({ attempts = [], state }) {
     return card(
         "Attempts",
         null,
-        attempts.length ? h("ol.attempts", {}, attempts.map(item)) : empty("No agent has begun."),
+        attempts.length ? h("ol.attempts", {}, attempts.map(item)) : empty("No attempts yet."),
     );
 }

@@ -22,7 +22,7 @@ export async function tasks({ status, query, memo }) {
     ];
     const nothing =
         state || type || swarm || before
-            ? empty("No task matches these filters.")
+            ? empty("No tasks match these filters.")
             : empty(
                   "No tasks yet. Choose New task, or send a repository from a terminal.",
                   'zenmesh task submit --type coder --repo . --text "fix the test"',
@@ -76,7 +76,7 @@ function taskTable(rows) {
         ["Swarm", (task) => task.swarm, "wide"],
         ["Tokens", (task) => task.usage && number(tokens(task.usage)), "wide right"],
         ["Cost", cost, "wide right"],
-        ["Took", (task) => task.ended_ms && duration(task.ended_ms - task.submitted_ms), "wide right"],
+        ["Duration", (task) => task.ended_ms && duration(task.ended_ms - task.submitted_ms), "wide right"],
         ["Submitted", (task) => ago(task.submitted_ms), "wide right muted"],
     ]);
 }

@@ -6,7 +6,7 @@ import { merged } from "./events.js";
 
 const TURNS = 10; // shown at first, and added by "Show earlier turns"
 const MAX_EVENTS = 5000; // of one turn
-const POLL_S = 10; // the node holds a request for events this long
+const POLL_S = 10; // long-poll timeout for events
 const STALE_MS = 1500;
 
 export class Thread {
@@ -38,7 +38,7 @@ export class Thread {
         this.expire();
     }
 
-    /** Makes the next `update` ask the node. */
+    /** Forces the next `update` to query the node. */
     expire() {
         this.#updatedAt = -Infinity;
     }
@@ -54,7 +54,7 @@ export class Thread {
 
     /**
      * Waits for events of the running turn, and calls `redraw` after each batch, until `signal` aborts. These requests
-     * tell the node that somebody is attached. After an error, the next call begins again.
+     * tell the node that a client is attached. After an error, the next call begins again.
      */
     follow(signal, redraw) {
         const turn = this.turns.at(-1);

@@ -61,7 +61,7 @@ export function turnContent({ task, prompt, events, cut }, blocks, trees, act) {
         bubble("prompt", prompt),
         cut && h("p.note", {}, "The beginning of this turn is not shown."),
         blocks.map((block) => h("div", { key: `${block.kind} ${block.seq}` }, shown(block, task, trees, act))),
-        unheard.map(({ id, text }) => bubble(id, text, "The agent gets this at its next step")),
+        unheard.map(({ id, text }) => bubble(id, text, "The agent will receive this at its next step")),
         ended ? ending(task) : activity(task, events),
     ];
 }
@@ -105,7 +105,7 @@ function shown(block, task, trees, act) {
         case "wait":
             return h("p.note", {}, `Waited for ${AWAITED[block.what]}${text && ": "}${visible(text)}`);
         case "restart":
-            return h("p.note", {}, "The turn goes on in another process.");
+            return h("p.note", {}, "The turn is continuing in a new process.");
         case "asked":
             return askedCard(block);
         case "notice":
@@ -117,7 +117,7 @@ function shown(block, task, trees, act) {
 /** Returns a question to another project, or its answer with the commit and the cost. */
 function askedCard(event) {
     const { project, state, text, commit, usd } = event;
-    const title = { asked: "Question to", answered: "Answer of" }[state] ?? "No answer from";
+    const title = { asked: "Question to", answered: "Answer from" }[state] ?? "No answer from";
     const spent = usd === null ? tokens(event) > 0 && `${number(tokens(event))} tokens` : dollars(usd);
     const details = [commit && `commit ${visible(commit).replace(/^(\w{8})\w*/, "$1")}`, spent].filter(Boolean);
     const name = h("strong", {}, `${title} ${visible(project)}`);
@@ -136,7 +136,7 @@ function activity(task, events) {
     const wait = events.findLast(({ kind, over }) => kind === "restart" || (kind === "wait" && !over));
     const text =
         task.state === "QUEUED"
-            ? `Waiting: ${task.reason ?? "it is looking for an agent"}`
+            ? `Waiting: ${task.reason ?? "looking for an agent"}`
             : wait?.what
               ? `Waiting for ${AWAITED[wait.what]}${wait.text && ": "}${wait.text}`
               : "Working";
