@@ -1,6 +1,6 @@
 #!/bin/sh
-# Installs, upgrades or removes zenmesh for this user. It needs no root, and on most machines no compiler.
-# All work is in functions and starts in the last line, so half of this file does nothing.
+# Installs, upgrades or removes zenmesh for this user. It does not require root or, on most machines, a compiler.
+# Everything is in functions that are only called on the last line, so a partial download does nothing.
 set -eu
 
 UV_VERSION=0.13.15
@@ -13,8 +13,8 @@ Usage: sh install.sh [OPTIONS] [GIT-URL [BRANCH|TAG|COMMIT]]
 Installs zenmesh from this checkout, or from GIT-URL. Run it again to upgrade.
 
   --no-modify-path  Do not add the command's directory to the PATH in your shell's profile.
-  --no-restart      Let services and background nodes run the old version until you restart them.
-  --uninstall       Stop the nodes. Remove zenmesh, its services and its agents. Homes stay.
+  --no-restart      Keep services and background nodes on the old version until you restart them.
+  --uninstall       Stop all nodes and remove zenmesh, its services and its agents. Homes are kept.
 END
 }
 
@@ -30,7 +30,7 @@ misuse() {
   exit 2
 }
 
-# Prints this distribution's command that installs the packages.
+# Prints the command that installs the given packages on this distribution.
 package_command() {
   system=$(uname -s)
   if [ -r /etc/os-release ]; then system=$(. /etc/os-release && say "${ID:-} ${ID_LIKE:-}"); fi
@@ -47,14 +47,14 @@ package_command() {
   esac
 }
 
-# Names the compilers for the libraries that have no wheel for this machine.
+# Prints the build tools required for libraries that have no wheel for this machine.
 compilers() {
   if [ "$(uname -sm)" = 'Darwin x86_64' ]; then
-    say " On an Intel Mac, it compiles libraries. That needs \`xcode-select --install\` and: brew install rust openssl"
+    say " On an Intel Mac, building libraries requires \`xcode-select --install\` and: brew install rust openssl"
   fi
 }
 
-# Sets $uv to the first uv that knows the options used here.
+# Sets $uv to the first uv that supports the options used here.
 find_uv() {
   for uv in "$data/uv/bin/uv" uv; do
     if "$uv" tool install --help 2>/dev/null | grep -q -e --constraints; then return 0; fi
@@ -62,9 +62,9 @@ find_uv() {
   return 1
 }
 
-# pip comes first, because it follows the user's settings for an index or a proxy.
+# Try pip first, because it respects the user's index and proxy settings.
 fetch_uv() {
-  say "Fetching uv $UV_VERSION into $data/uv"
+  say "Downloading uv $UV_VERSION to $data/uv"
   rm -rf "$data/uv"
   pip=
   if python3 -m pip --version >/dev/null 2>&1; then
@@ -74,7 +74,7 @@ fetch_uv() {
   fi
   if [ -n "$pip" ]; then
     "$pip" -m pip install --quiet --disable-pip-version-check --no-cache-dir --only-binary :all: \
-      --target "$data/uv" "uv==$UV_VERSION" || say "pip did not fetch uv. Trying uv's own installer."
+      --target "$data/uv" "uv==$UV_VERSION" || say "Failed to install uv with pip. Trying uv's own installer."
     if find_uv; then return; fi
   fi
   address=https://astral.sh/uv/$UV_VERSION/install.sh
@@ -83,23 +83,23 @@ fetch_uv() {
   elif has wget; then
     wget --quiet -O "$scratch/uv.sh" "$address"
   else
-    fail "uv cannot be fetched without pip, curl or wget: $(package_command curl)"
-  fi || fail "$address did not answer. Install uv yourself, and run this again."
+    fail "downloading uv requires pip, curl or wget: $(package_command curl)"
+  fi || fail "failed to download $address. Install uv yourself, and run this again."
   UV_UNMANAGED_INSTALL=$data/uv/bin sh "$scratch/uv.sh" --quiet || fail "uv's installer failed."
-  find_uv || fail "the fetched uv does not run here. Install uv yourself, and run this again."
+  find_uv || fail "the downloaded uv does not run on this machine. Install uv yourself, and run this again."
 }
 
-# The clone stays: it remembers URL and branch for the next upgrade, and uv refers to it.
+# The clone is kept: it records the URL and branch for the next upgrade, and uv refers to it.
 fetch_source() {
-  has git || fail "a git URL needs git: $(package_command git)"
+  has git || fail "installing from a git URL requires git: $(package_command git)"
   say "Fetching the source"
-  git clone --quiet -- "$url" "$scratch/source" || fail "git could not clone that URL."
+  git clone --quiet -- "$url" "$scratch/source" || fail "failed to clone the repository."
   if [ -n "$ref" ]; then
     git -C "$scratch/source" -c advice.detachedHead=false checkout --quiet "$ref" -- ||
       fail "the repository has no branch, tag or commit $ref."
     git -C "$scratch/source" config zenmesh.ref "$ref"
   fi
-  is_source "$scratch/source" || fail "that repository is not zenmesh."
+  is_source "$scratch/source" || fail "that repository does not contain zenmesh."
   rm -rf "$data/source"
   mv "$scratch/source" "$data/source"
   source=$data/source
@@ -112,14 +112,14 @@ find_source() {
   if [ -f "$0" ]; then source=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd -P); fi
   if [ -z "$url" ] && is_source "$source" && [ "$source" != "$data/source" ]; then return; fi
   if [ -z "$url" ]; then
-    [ -d "$data/source/.git" ] || misuse "this is no checkout of zenmesh, so name a git URL."
+    [ -d "$data/source/.git" ] || misuse "not in a zenmesh checkout: specify a git URL."
     url=$(git -C "$data/source" config remote.origin.url)
     ref=$(git -C "$data/source" config zenmesh.ref || true)
   fi
   fetch_source
 }
 
-# Runs `refresh`, `keep` or `remove` on the services and nodes. Before 0.5 there is no such module.
+# Runs `refresh`, `keep` or `remove` on the services and nodes. Versions before 0.5 lack this module.
 nodes() {
   if "$python" -I -c 'import bootstrap.system.service' 2>/dev/null; then
     "$python" -I -m bootstrap.system "$1" "$uv_tools/zenmesh"
@@ -127,18 +127,18 @@ nodes() {
 }
 
 name_missing() {
-  has git || say "git is missing. Sending and lending repositories needs it: $(package_command git)"
+  has git || say "git is not installed. It is required to send and lend repositories: $(package_command git)"
   if [ "$(uname -s)" != Linux ]; then
-    say "This system has no sandbox. You can borrow coding agents here, but not lend them."
+    say "The sandbox is not supported on this system. You can borrow coding agents here, but not lend them."
     return
   fi
-  has bwrap || say "bubblewrap is missing. Lending needs it: $(package_command bubblewrap)"
+  has bwrap || say "bubblewrap is not installed. It is required for lending: $(package_command bubblewrap)"
   version=$(node --version 2>/dev/null | sed -n 's/^v\([0-9][0-9]*\)\..*/\1/p')
   if [ -z "$version" ]; then
-    say "Node.js is missing. Lending a coding agent needs version $OLDEST_NODE or newer."
-    say "  \`zenmesh lend --install\` fetches one. Or, if your distribution's is new enough: $(package_command nodejs npm)"
+    say "Node.js is not installed. Lending a coding agent requires version $OLDEST_NODE or newer."
+    say "  \`zenmesh lend --install\` downloads it. Or, if your distribution's is new enough: $(package_command nodejs npm)"
   elif [ "$version" -lt "$OLDEST_NODE" ]; then
-    say "Node.js $version is too old to lend a coding agent. \`zenmesh lend --install\` fetches a newer one for zenmesh."
+    say "Node.js $version is too old to lend a coding agent. \`zenmesh lend --install\` downloads a newer one."
   fi
 }
 
@@ -151,13 +151,13 @@ put_on_path() {
   if [ -n "$found" ]; then
     say "Another zenmesh comes first on your PATH: $found. This one is $bin/zenmesh."
   elif [ "$modify_path" ] && "$uv" tool update-shell --quiet 2>/dev/null; then
-    say "Added $bin to the PATH in your shell's profile. New terminals find zenmesh there."
+    say "Added $bin to the PATH in your shell's profile. This takes effect in new terminals."
   else
     say "$bin is not on the PATH of this terminal. Run: export PATH=\"$bin:\$PATH\""
   fi
 }
 
-# The source names its Pythons and its placeholders, since it may be older or newer than this script.
+# Read the Python versions and shim packages from the source, since it may be older or newer than this script.
 # Paths are relative, because uv splits some options at spaces. Only the larger lock has the libraries of `zenmesh mcp`.
 install_here() {
   pythons=$(sed -n 's/^requires-python = "\([^"]*\)".*/\1/p' pyproject.toml)
@@ -166,7 +166,7 @@ install_here() {
     --constraints requirements-dev.lock "$@" '.[mcp]'
 }
 
-# Sets $python to that of the installed version, if there is one. Up to 0.6, the script installed into $uv_tools.
+# Sets $python to the installed version's interpreter, if any. Up to 0.6, the script installed into $uv_tools.
 find_installed() {
   uv_tools=$("$uv" tool dir --color never)
   bin=$("$uv" tool dir --bin --color never)
@@ -179,7 +179,7 @@ find_installed() {
   return 1
 }
 
-# A node goes on loading files while it runs. So each version gets a new directory, and a link says which one starts.
+# A running node keeps loading files, so each version gets a new directory, and a symlink selects the current one.
 install_beside() {
   mkdir -p "$data/versions" "$bin"
   unfinished=$(mktemp -d "$data/versions/$(date +%Y-%m-%d)-XXXXXX")
@@ -187,21 +187,21 @@ install_beside() {
   (cd "$source" && export UV_TOOL_DIR="$unfinished" UV_TOOL_BIN_DIR="$unfinished/bin" && install_here) || cannot_install
   switch_to "$unfinished"
   if [ "$restart" ]; then step=refresh; else step=keep; fi
-  nodes "$step" || fail "a node did not restart. A service's log is in \`zenmesh service logs\`."
+  nodes "$step" || fail "a node failed to restart. To see a service's log, run \`zenmesh service logs\`."
 }
 
-# A release up to 0.6 goes where its own script looks for it.
+# Releases up to 0.6 are installed where their own script expects them.
 install_earlier_release() {
   (cd "$source" && install_here) || cannot_install
   switch_to "$uv_tools"
-  if [ "$restart" ]; then nodes refresh || fail "a service did not restart: see \`zenmesh service logs\`."; fi
-  if [ "$upgrade" ]; then say "Restart relays, and nodes that are no service."; fi
+  if [ "$restart" ]; then nodes refresh || fail "a service failed to restart: see \`zenmesh service logs\`."; fi
+  if [ "$upgrade" ]; then say "Restart any relays, and any nodes that do not run as a service."; fi
 }
 
 cannot_install() { fail "uv could not install zenmesh.$(compilers)"; }
 
 switch_to() {
-  version=$("$1/zenmesh/bin/zenmesh" version) || fail "the new zenmesh does not run."
+  version=$("$1/zenmesh/bin/zenmesh" version) || fail "the newly installed zenmesh failed to run."
   python=$1/zenmesh/bin/python
   unfinished=
   ln -sfn "$1" "$data/current"
@@ -222,7 +222,7 @@ install() {
   if find_installed; then
     upgrade=yes
   elif [ -e "$bin/zenmesh" ] || [ -L "$bin/zenmesh" ]; then
-    fail "$bin/zenmesh is another installation. Remove that file, and run this again."
+    fail "$bin/zenmesh belongs to another installation. Remove that file, and run this again."
   fi
   say "Installing zenmesh from $source"
   if [ -f "$source/bootstrap/system/versions.py" ]; then install_beside; else install_earlier_release; fi
@@ -237,17 +237,17 @@ install() {
 uninstall() {
   if find_uv && find_installed; then
     "$python" -I -c 'import bootstrap' 2>/dev/null ||
-      fail "zenmesh has lost its Python, so its services would stay. Install it again, then remove it."
-    nodes remove || fail "a node could not be stopped, so zenmesh stays."
+      fail "zenmesh's Python is missing, so its services cannot be removed. Reinstall zenmesh, then uninstall it."
+    nodes remove || fail "failed to stop a node, so zenmesh was not removed."
     rm -rf "$bin/zenmesh" "$data/current" "$data/versions" "$uv_tools/zenmesh"
     # The user may keep homes or other files in this directory. A home has `agents` and `lock` too.
     [ -d "$data/keys" ] || rm -rf "$data/agents" "$data/lock"
     rm -rf "$data/background"
     rm -rf "$data/uv" "$data/source" "$data"/node-[0-9][0-9] "$data"/genai-prices-[0-9]* "$data"/fetching-*
     rmdir "$data" 2>/dev/null || true
-    say "Removed zenmesh. Homes such as ~/.zenmesh stay, with their keys."
+    say "Removed zenmesh. Homes such as ~/.zenmesh were kept, including their keys."
   else
-    say "This script has not installed zenmesh for this user."
+    say "Found no zenmesh installation by this script for this user."
   fi
 }
 
@@ -259,11 +259,15 @@ main() {
       --uninstall) action=uninstall ;;
       --no-modify-path) modify_path= ;;
       --no-restart) restart= ;;
-      -*) misuse "there is no option $word." ;;
-      *) if [ -z "$url" ]; then url=${word#git+}; elif [ -z "$ref" ]; then ref=$word; else misuse "too many words."; fi ;;
+      -*) misuse "unknown option $word." ;;
+      *)
+        if [ -z "$url" ]; then url=${word#git+}; elif [ -z "$ref" ]; then ref=$word; else
+          misuse "too many arguments."
+        fi
+        ;;
     esac
   done
-  [ -d "${HOME:-}" ] || fail "\$HOME names no directory."
+  [ -d "${HOME:-}" ] || fail "\$HOME is not a directory."
   [ -z "${SUDO_USER:-}" ] || [ "$(id -u)" != 0 ] || fail "run this without sudo: it installs zenmesh for one user."
   case ${XDG_DATA_HOME:-} in
     /*) data=$XDG_DATA_HOME/zenmesh ;;

@@ -1,4 +1,4 @@
-"""The client of earlier releases, which raises `CallFailed` for every refusal. New code uses `zenmesh.Client`.
+"""The legacy API client, which raises `CallFailed` for every rejected call. New code uses `zenmesh.Client`.
 
 Client(home / "control.sock").call("memory/put", {"key": "plan", "value": {"step": 1}})
 """
@@ -20,7 +20,7 @@ from zenmesh.errors import Busy, ZenmeshError, code_of
 
 
 class CallFailed(ZenmeshError):
-    """The node refused the call. `kind` is the cause, and the message says what to do."""
+    """The node rejected the call. `kind` is the cause, and the message explains what to do."""
 
     def __init__(self, kind: FailureKind, message: str, retry_after_s: float | None = None) -> None:
         super().__init__(message)
@@ -35,15 +35,15 @@ class Client:
         self._transport = path if isinstance(path, SocketTransport) else SocketTransport(lambda: path, timeout_s)
 
     def call(self, operation: str, fields: Mapping[str, object] | None = None) -> dict[str, Any]:
-        """Return the result of `operation` (a name of `mesh.api.routes.OPERATIONS`).
+        """Call `operation` (a key of `mesh.api.routes.OPERATIONS`) and return its result.
 
         Raises:
-            NotRunning: no node serves this socket, or it vanished before it answered.
-            CallFailed: the node refused or failed, or is too busy or suspended to answer.
+            NotRunning: no node is listening on this socket, or it exited before responding.
+            CallFailed: the node rejected the call or failed, or is too busy or suspended to respond.
         """
         for name, value in (fields or {}).items():
             if isinstance(value, str) and not is_text(value):
-                raise CallFailed(FailureKind.USAGE, f"{name} = {value!r}: not a text in UTF-8")
+                raise CallFailed(FailureKind.USAGE, f"{name} = {value!r}: not valid UTF-8")
         with _as_call_failed(ZenmeshError):
             body = encode(fields or {})
         answer = self.request("POST", f"/v1/{operation}", body)
@@ -51,7 +51,7 @@ class Client:
             return result_of(*answer)
 
     def call_raw(self, operation: str, body: bytes) -> bytes:
-        """Return the answer to an operation of `mesh.api.files`, in plain bytes. Raises as `call`."""
+        """Call an operation in `mesh.api.files` and return the raw response. Raises the same errors as `call`."""
         answer = self.request("POST", f"/v1/{operation}", body)
         with _as_call_failed(ZenmeshError):
             return bytes_of(*answer)

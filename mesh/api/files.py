@@ -1,11 +1,11 @@
-"""Transfers directories between a client and its node. Chunks travel in raw bodies, since JSON would enlarge them.
+"""Transfers directories between a client and its node. Chunks are sent as raw bodies, to avoid JSON overhead.
 
-    POST /v1/files/missing   names (32 bytes each)  →  those that are not here; all others are here, and durable
+    POST /v1/files/missing   names (32 bytes each)  →  the missing ones; all others are stored durably
     POST /v1/files/put       a chunk                →  its name
     POST /v1/files/get       a name                 →  the chunk
 
-`missing-ahead` and `put-ahead` are for a client on this host that packs before it knows that it will send. Their
-chunks have no owner, like fetched ones, so each deletion takes them along.
+`missing-ahead` and `put-ahead` let a local client upload speculatively, before it knows that it will send a task.
+Like fetched chunks, theirs have no owner, so any deletion also removes them.
 
 Clients read and write directories themselves (`zenmesh.files`): the node may run as another user.
 """
@@ -24,7 +24,7 @@ MAX_NAMES = CHUNK // HASH_SIZE  # in one request
 
 
 class Refused(Exception):
-    """The request cannot be carried out. `kind` is the cause, and the message is shown to the client."""
+    """A file request failed. `kind` is the cause, and the message is shown to the client."""
 
     def __init__(self, kind: FailureKind, message: str) -> None:
         super().__init__(message)
@@ -39,10 +39,10 @@ def carry_out(store: ChunkStore, operation: str, body: bytes) -> bytes:
             return _missing(store, body, ahead)
         if operation in (PUT, AHEAD[PUT]):
             if not 0 < len(body) <= CHUNK:
-                raise Refused(FailureKind.USAGE, f"a chunk has 1 to {CHUNK} bytes, not {len(body)}")
+                raise Refused(FailureKind.USAGE, f"a chunk must be 1 to {CHUNK} bytes, got {len(body)}")
             return store.put(body, fetched=ahead)
         if len(body) != HASH_SIZE:
-            raise Refused(FailureKind.USAGE, f"the name of a chunk has {HASH_SIZE} bytes, not {len(body)}")
+            raise Refused(FailureKind.USAGE, f"a chunk hash must be {HASH_SIZE} bytes, got {len(body)}")
         return store.get(body)
     except MissingChunk as error:
         raise Refused(FailureKind.FAILED, str(error)) from error
@@ -54,7 +54,7 @@ def carry_out(store: ChunkStore, operation: str, body: bytes) -> bytes:
 
 def _missing(store: ChunkStore, body: bytes, ahead: bool) -> bytes:
     if len(body) % HASH_SIZE:
-        raise Refused(FailureKind.USAGE, f"names of chunks have {HASH_SIZE} bytes each, and these are {len(body)}")
+        raise Refused(FailureKind.USAGE, f"expected a list of {HASH_SIZE}-byte chunk hashes, got {len(body)} bytes")
     missing = b"".join(name for name in hashes_of(body) if not store.has(name, fetched=ahead))
     store.settle()
     return missing

@@ -1,8 +1,8 @@
-"""Writes a node's metrics in the Prometheus text format (version 0.0.4), without the client library.
+"""Renders a node's metrics in the Prometheus text format (version 0.0.4), without the client library.
 
 The format is simple, and the client library would cost the daemon 3 MB of memory. A test parses this module's output
-with the library's own parser. Names follow `zenmesh_<machine>_<noun>_<unit|total>`, and `render` adds the `_total` of
-counters. A peer id is never a label, because strangers could then create any number of time series.
+with the library's own parser. Names follow `zenmesh_<machine>_<noun>_<unit|total>`, and `render` adds `_total` to
+counters. Peer IDs are never used as labels, because non-members could then create unlimited time series.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def render(metrics: Metrics) -> str:
         lines += _family(f"{PREFIX}{_legal(name)}", "gauge", _words(name), metrics.gauges[name])
     if metrics.info:
         labels = ",".join(f'{_legal(name)}="{_escaped(value)}"' for name, value in sorted(metrics.info.items()))
-        lines += _family(f"{PREFIX}info", "gauge", "what this node is", 1, f"{{{labels}}}")
+        lines += _family(f"{PREFIX}info", "gauge", "Information about this node.", 1, f"{{{labels}}}")
     for name, kind, text, value in _process():
         lines += _family(name, kind, text, value)
     return "\n".join(lines) + "\n"

@@ -36,14 +36,14 @@ STATUS_CODES: Mapping[FailureKind, int] = {
     FailureKind.BUSY: 503,
 }
 
-MAX_TEXT = 4096  # characters of a text field whose type has no other limit; a ticket needs about 700
+MAX_TEXT = 4096  # default limit for text fields, in characters; a ticket needs about 700
 MAX_VALUE_DEPTH = 64  # nested arrays and objects of a memory value
 
 _BY_GET = ("status", "peers", "members", "proposals", "takeover/request", "task/list", "agents", "leases")
 
 
 class BadRequest(UsageError):
-    """The request cannot be understood; the message is for its sender."""
+    """The request is invalid. The message is returned to the client."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,8 +73,10 @@ _FIELDS: Mapping[type[Operation], tuple[_Field, ...]] = {kind: _fields_of(kind) 
 
 
 def parse(name: str, body: bytes) -> Operation:
-    """Parse the operation `name` with the fields in `body` (empty counts as `{}`). Raises BadRequest for an unknown
-    operation, a body that is no JSON object, or a field that is unknown, missing or out of range.
+    """Parse the operation `name` from the JSON fields in `body`. An empty body is treated as `{}`.
+
+    Raises BadRequest for an unknown operation, a body that is not a JSON object, or an unknown, missing or invalid
+    field.
     """
     kind = OPERATIONS.get(name)
     if kind is None:
@@ -86,7 +88,7 @@ def parse(name: str, body: bytes) -> Operation:
         if raw is not None:
             values[expected.name] = _value(expected, bytes(raw))
         elif expected.required:
-            raise BadRequest(f"{name} needs the field {expected.name!r}")
+            raise BadRequest(f"{name} requires the field {expected.name!r}")
     if given:
         known = ", ".join(repr(expected.name) for expected in _FIELDS[kind]) or "none"
         raise BadRequest(Coded(Code.UNKNOWN_FIELD, f"{name} has no field {next(iter(given))!r}; its fields: {known}"))
@@ -102,7 +104,7 @@ def no_operation(name: str) -> Coded:
 
 
 def by_get(name: str) -> bool:
-    """Return True if the operation also takes GET: it needs no fields, and changes nothing."""
+    """Return True if the operation also accepts GET, because it is read-only and requires no fields."""
     return name in _BY_GET
 
 
@@ -147,7 +149,7 @@ def _value(field: _Field, raw: bytes) -> object:
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise BadRequest(_explain(field, raw, error)) from error
     if isinstance(value, str) and len(value) > MAX_TEXT and not any(one.max_length for one in field.constraints):
-        raise BadRequest(f"{field.name} has {len(value)} characters, and the limit is {MAX_TEXT}")
+        raise BadRequest(f"{field.name} is {len(value)} characters long, which exceeds the limit of {MAX_TEXT}")
     return value
 
 

@@ -1,4 +1,4 @@
-"""JSON schemas of each operation's request and result, made from their types. The node does not import this."""
+"""JSON schemas for each operation's request and result, generated from their types. The node does not import this."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def request_schema(operation: str) -> Schema:
     kind = OPERATIONS[operation]
     schema = schema_of(kind)
     for name, hint in typing.get_type_hints(kind, include_extras=True).items():
-        if hint is bytes:  # `routes` hands these over as the JSON text that was sent
+        if hint is bytes:  # `routes` passes these through as raw JSON text
             schema["properties"][name] = {}
     return schema | {"additionalProperties": False}
 

@@ -4,8 +4,8 @@
         await nursery.start(serve, control, lambda: home / "control.sock", "127.0.0.1:9464")
 
 Every connection is its own task and every limit is a field of `Limits`. Whatever a client does (garbage, silence, a
-slow body, vanishing midway) ends its own connection and nothing else. Only this user, or root, may speak to the
-Unix socket. The TCP port answers `/metrics` and `/healthz` alone, so that no web page can reach an operation.
+slow body, vanishing midway) ends its own connection and nothing else. Only this user, or root, may connect to the
+Unix socket. The TCP port only serves `/metrics` and `/healthz`, so that no web page can reach an operation.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ _TO_READ = ("GET", "HEAD")
 _JSON = "application/json"
 _BYTES = "application/octet-stream"
 _END = h11.EndOfMessage()
-_HEADER_CHUNK = 4 * 1024  # h11 checks its bound between chunks
-_BODY_CHUNK = 256 * 1024  # all that a Unix socket buffers, since each read of an upload is costly
+_HEADER_CHUNK = 4 * 1024  # h11 only checks its size limit between chunks
+_BODY_CHUNK = 256 * 1024  # a Unix socket's whole buffer, since each read during an upload is costly
 _SCRAPERS = 64  # connections to one metrics port
 _TASK_CONNECTIONS = 32  # to one task's socket
 _LOGGER = logging.getLogger("zenmesh.api")
 _OUT_OF_RESOURCES = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS}
-_FEATURES = (*FEATURES, "made-from")  # the last one concerns only clients, so no link names it
+_FEATURES = (*FEATURES, "made-from")  # the last one only concerns clients, so it is not announced to peers
 
 
 class TaskStatus(Protocol):
@@ -66,13 +66,13 @@ class Control(Protocol):
 class Limits:
     """The resource limits of one client, and of all clients together."""
 
-    connections: int = 512  # open at once on the control socket; further clients are told to retry
+    connections: int = 512  # concurrent connections to the control socket; further clients are told to retry
     header_bytes: int = 16 * 1024
     body_bytes: int = 1024 * 1024
-    idle_s: float = 30.0  # for a whole request to arrive, and for an answer to be taken
-    answer_s: float = 60.0  # for the node to answer
-    linger_s: float = 1.0  # for a refused client to stop sending
-    look_s: float = 5.0  # between two checks that the Unix socket still exists
+    idle_s: float = 30.0  # timeout for receiving a whole request, and for sending a response
+    answer_s: float = 60.0  # timeout for the node's response
+    linger_s: float = 1.0  # how long to wait for a rejected client to stop sending
+    look_s: float = 5.0  # interval for checking that the Unix socket still exists
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,12 +95,14 @@ async def serve(
     chunks: ChunkStore | None = None,
     task_status: TaskStatus = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve the control API until cancelled. `task_status` gets the metrics addresses (`host:port`). `place` returns
-    the path of the Unix socket, and is called again if the socket disappears. `chunks` stores the users' directories.
+    """Serve the control API until cancelled. `task_status` receives the metrics addresses (`host:port`).
+
+    `place` returns the path of the Unix socket, and is called again if the socket disappears. `chunks` stores
+    uploaded directories.
 
     Raises:
         ConfigError: the metrics address cannot be bound.
-        Busy: the metrics address is unavailable for now, or the socket is in use.
+        Busy: the metrics address is temporarily unavailable, or the socket is in use.
     """
     limits = limits or Limits()
     listeners = await _tcp_listeners(metrics_tcp) if metrics_tcp else []
@@ -126,7 +128,7 @@ async def serve_metrics(read: Callable[[], Metrics], address: str, task_status: 
     async def answer(method: str, target: str, body: bytes) -> Answer:
         path = target.partition("?")[0]
         if path not in (_METRICS, _HEALTH):
-            return refusal(404, f"nothing is served at {path}: see {_METRICS}, {_HEALTH}")
+            return refusal(404, f"{path} not found: try {_METRICS} or {_HEALTH}")
         if method not in _TO_READ:
             return _wrong_method(method, path, _TO_READ)
         if path == _HEALTH:
@@ -145,12 +147,12 @@ async def serve_metrics(read: Callable[[], Metrics], address: str, task_status: 
 
 
 async def serve_calls(listener: trio.SocketListener, call: Callable[[str, bytes], Awaitable[Outcome]]) -> None:
-    """Serve a task's socket until cancelled. `call` gets the name of each operation and its unchecked body."""
+    """Serve a task's socket until cancelled. `call` receives each operation's name and unvalidated body."""
 
     async def answer(method: str, target: str, body: bytes) -> Answer:
         path = target.partition("?")[0]
         if not path.startswith(routes.PREFIX):
-            return refusal(404, f"nothing is served at {path}: operations are below {routes.PREFIX}")
+            return refusal(404, f"{path} not found: operations are under {routes.PREFIX}")
         if method != "POST":
             return _wrong_method(method, path, ("POST",))
         return _encoded(*routes.answer(await call(path.removeprefix(routes.PREFIX), body)))
@@ -159,8 +161,10 @@ async def serve_calls(listener: trio.SocketListener, call: Callable[[str, bytes]
 
 
 class _ControlSocket:
-    """The Unix socket, which is reopened if its file disappears. Cleaners of temporary files may remove it or its
-    directory, and so does a logout. Connections to the old socket may finish.
+    """The control socket, which is recreated if its file disappears.
+
+    A temporary file cleaner or a logout may remove the file or its directory. Connections to the old socket are
+    allowed to finish.
     """
 
     def __init__(self, place: Callable[[], Path]) -> None:
@@ -179,9 +183,9 @@ class _ControlSocket:
                 try:
                     self._open()
                 except (OSError, ZenmeshError) as error:
-                    _LOGGER.debug("the control socket is gone and cannot be reopened: %s", error)
+                    _LOGGER.debug("the control socket was removed and cannot be recreated: %s", error)
                     continue
-                _LOGGER.warning("the control socket had been removed: it is at %s again", self._path)
+                _LOGGER.warning("the control socket was removed; recreated it at %s", self._path)
                 nursery.start_soon(_accept, self._opened[-1], listener)
 
     def close(self) -> None:
@@ -222,7 +226,7 @@ class Api:
         if self._operations and path.startswith(routes.PREFIX):
             return await self._operation(method, path.removeprefix(routes.PREFIX), body)
         served = [f"{routes.PREFIX}status"] if self._operations else []
-        return refusal(404, f"nothing is served at {path}: see {', '.join([*served, _METRICS, _HEALTH])}")
+        return refusal(404, f"{path} not found: try {', '.join([*served, _METRICS, _HEALTH])}")
 
     async def _operation(self, method: str, name: str, body: bytes) -> Answer:
         if name in files.LOCAL_OPERATIONS and self._chunks is not None:
@@ -249,14 +253,15 @@ class Api:
     async def _execute(self, operation: Operation) -> Outcome:
         patience_s = self._limits.answer_s + routes.patience_s(operation)
         outcome: Outcome = Failure(
-            kind=FailureKind.FAILED, message=f"the node did not answer within {patience_s:.0f} s"
+            kind=FailureKind.FAILED, message=f"the node did not respond within {patience_s:.0f} s"
         )
         with trio.move_on_after(patience_s):
             outcome = await self._control.execute(operation)
         if isinstance(operation, GetStatus) and isinstance(outcome, Success):
             own = {"rss_bytes": process.resident_bytes(), "cpu_s": process.cpu_seconds(), "features": list(_FEATURES)}
             return Success(result={**outcome.result, **own, "version": VERSION})
-        if isinstance(operation, ShowConversation) and isinstance(outcome, Success):  # a next turn asks nothing else
+        # Saves a status call before the next turn.
+        if isinstance(operation, ShowConversation) and isinstance(outcome, Success):
             return Success(result={**outcome.result, "features": list(_FEATURES)})
         return outcome
 
@@ -288,7 +293,8 @@ def _full() -> Answer:
 def _wrong_method(method: str, what: str, methods: Sequence[str]) -> Answer:
     given = " with a JSON object" if "POST" in methods else ""
     return replace(
-        refusal(405, f"{what} is asked for by {' or '.join(methods)}{given}, not {method}"), allow=", ".join(methods)
+        refusal(405, f"{method} is not allowed for {what}: use {' or '.join(methods)}{given}"),
+        allow=", ".join(methods),
     )
 
 
@@ -334,7 +340,7 @@ class _Listener:
                     elif self._is_allowed(stream):
                         await self._converse(stream, client)
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError):
-            return  # the client is gone, or broke HTTP so badly that no answer is possible
+            return  # the client disconnected, or its HTTP is too malformed to answer
         finally:
             self._inside.pop(client, None)
 
@@ -383,7 +389,9 @@ class _Listener:
                         case h11.Data(data=data):
                             body += data
                             if len(body) > self._limits.body_bytes:
-                                return refusal(413, f"a request has at most {self._limits.body_bytes} bytes")
+                                return refusal(
+                                    413, f"the request body exceeds the limit of {self._limits.body_bytes} bytes"
+                                )
                         case h11.EndOfMessage():
                             break
                         case _:
@@ -391,8 +399,12 @@ class _Listener:
             except h11.RemoteProtocolError as error:
                 return refusal(error.error_status_hint, f"invalid HTTP: {error}")
         if patience.cancelled_caught:
-            return None if request is None else refusal(408, f"the request took over {self._limits.idle_s:.0f} s")
-        assert request is not None, "h11 gives the request before its end"
+            return (
+                None
+                if request is None
+                else refusal(408, f"timed out after {self._limits.idle_s:.0f} s reading the request")
+            )
+        assert request is not None, "h11 emits Request before EndOfMessage"
         client.idle_since = None
         return await self._answered(request.method.decode("ascii"), request.target.decode("ascii"), bytes(body))
 
@@ -402,8 +414,8 @@ class _Listener:
             answer = await self._answer(method, target, body)
             return replace(answer, bodiless=True) if method == "HEAD" else answer
         except Exception as error:
-            _LOGGER.exception("%s %s could not be answered", method, target)
-            message = f"an unexpected error ({type(error).__name__}: {error}); see the node's log"
+            _LOGGER.exception("failed to handle %s %s", method, target)
+            message = f"unexpected error ({type(error).__name__}: {error}); see the node's log"
             return _encoded(500, routes.answer(Failure(kind=FailureKind.FAILED, message=message))[1])
 
     async def _next_event(self, stream: trio.SocketStream, connection: h11.Connection) -> h11.Event | type:
@@ -434,7 +446,10 @@ class _Listener:
             await stream.send_all(raw)
 
     async def _linger(self, stream: trio.SocketStream) -> None:
-        """Discard input for a moment. A close with unread input would reset and lose the answer (RFC 9112 §9.6)."""
+        """Briefly drain input.
+
+        Closing with unread input resets the connection and loses the response (RFC 9112 §9.6).
+        """
         with trio.move_on_after(self._limits.linger_s):
             await stream.send_eof()
             while await stream.receive_some(_BODY_CHUNK):
@@ -462,11 +477,13 @@ def _listening(sock: object) -> trio.socket.SocketType:
 async def _tcp_listeners(host_port: str) -> list[trio.SocketListener]:
     host, _, port = host_port.rpartition(":")
     if not host or not port.isdecimal() or int(port) > 65535:
-        raise ConfigError("metrics", host_port, "is not HOST:PORT, for example 127.0.0.1:9464")
+        raise ConfigError("metrics", host_port, "expected HOST:PORT, such as 127.0.0.1:9464")
     try:
         return list(await trio.open_tcp_listeners(int(port), host=host.strip("[]"), backlog=sockets.BACKLOG))
     except OSError as error:
-        raise no_listening("metrics", host_port, error, "stop what uses it, or name another") from error
+        raise no_listening(
+            "metrics", host_port, error, "stop the process that is using it, or specify a different address"
+        ) from error
 
 
 def _host_port(listener: trio.SocketListener) -> str:

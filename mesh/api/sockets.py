@@ -1,7 +1,7 @@
-"""Listening on a Unix socket that only this user can reach.
+"""Creates a listening Unix socket that only this user can connect to.
 
-The mode is set before the file exists (Linux creates it with the mode of the socket's inode), so that there is no
-moment in which others may connect.
+The mode is set before the file exists (Linux creates it with the mode of the socket's inode), so there is no window
+in which other users can connect.
 """
 
 from __future__ import annotations
@@ -26,8 +26,9 @@ _SOL_LOCAL, _LOCAL_PEERCRED = 0, 1
 
 
 def listen(path: Path) -> socket.socket:
-    """Return a non-blocking listener at `path`, mode 0600. It replaces the socket of a dead process. Raises
-    ConfigError if another kind of file is there, and Busy if another process answers.
+    """Return a non-blocking listener at `path` with mode 0600, replacing a stale socket.
+
+    Raises ConfigError if `path` exists and is not a socket, and Busy if another process is listening on it.
     """
     _clear(path)
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -50,7 +51,7 @@ def remove(path: Path) -> None:
 
 
 def peer_uid(sock: socket.socket) -> int:
-    """Return the user id of the process at the other end of `sock`, as the kernel reports it."""
+    """Return the user ID of the process at the other end of `sock`, as reported by the kernel."""
     if hasattr(socket, "SO_PEERCRED"):
         raw, layout = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED.size), UCRED
     else:
@@ -65,10 +66,10 @@ def _clear(path: Path) -> None:
     except FileNotFoundError:
         return
     if not stat.S_ISSOCK(mode):
-        raise ConfigError("socket", str(path), "is another kind of file: move it out of the way")
+        raise ConfigError("socket", str(path), "the path exists but is not a socket: move or remove it")
     try:
         connect(path, timeout_s=1.0).close()
     except OSError:
         path.unlink(missing_ok=True)
     else:
-        raise Busy(f"another process answers at {path}: one process per home")
+        raise Busy(f"another process is listening on {path}: only one node can run per home")

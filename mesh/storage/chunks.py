@@ -1,4 +1,4 @@
-"""The chunk store: pieces of files by their SHA-256. Directories share equal chunks.
+"""The chunk store: file contents in pieces, addressed by SHA-256. Identical chunks are stored once.
 
     store = ChunkStore(home / "chunks")
     name = store.put(data)
@@ -10,9 +10,9 @@ A chunk is a file named by its hash. It is written under a temporary name, fsync
 absent. `settle` fsyncs many chunks together. Each read checks the hash. A corrupt chunk is removed and can be fetched
 again.
 
-The chunks that nothing needs are a cache, which `drop` limits. A file's modification time is the chunk's last use, so
-its age survives a restart. To put a chunk or to ask whether it is there is a use. To read it is none.
-`delete` removes chunks at once, when their owner takes them back.
+Unreferenced chunks form a cache, which `drop` keeps in bounds. A file's modification time is the chunk's last use, so
+its age survives a restart. `put` and `has` count as a use, but `get` does not.
+`delete` removes chunks immediately, when their owner asks for their deletion.
 
 One store serves one directory; all its methods may be called from any thread.
 """
@@ -35,22 +35,22 @@ from wire.manifest import CHUNK, HASH_SIZE, MAX_SIZE, chunks_of_page, hashes_of,
 from wire.types import MIB
 from zenmesh.files.trees.errors import DirectoryError
 
-UNSETTLED = 32  # the most chunks that wait for one fsync
-FREE_SHARE = 10  # the cache takes at most 1/10 of the disk that is free without it
-# A chunk stays this long after its use even if the cache is full, since its task may not be known yet. The
-# monotonic clock measures this time, so a laptop's sleep or a jump of the date does not end it.
-OWN_GRACE_S = 3600.0  # a command or an agent stores all chunks before it names their directory
-FETCHED_GRACE_S = 60.0  # a transfer names its directory first
-QUIET_S = 1.0  # `delete` takes a writer as finished after a pause of this length
-WRITING_S = 60.0  # and else waits until a chunk is unused for this long
-KNOWN_BYTES, _PAGE_BYTES = 2 * MIB, 250  # the memory for the chunk names of manifest pages, and what each page adds
+UNSETTLED = 32  # maximum number of chunks waiting for one fsync
+FREE_SHARE = 10  # the cache uses at most 1/10 of the space that would be free without it
+# A chunk is kept this long after its last use even if the cache is full, since its task may not be known yet. This
+# uses the monotonic clock, so a suspend or a clock change does not end the grace period.
+OWN_GRACE_S = 3600.0  # a command or agent stores all chunks before it references their directory
+FETCHED_GRACE_S = 60.0  # a transfer references its directory first
+QUIET_S = 1.0  # `delete` considers a writer finished after a pause this long
+WRITING_S = 60.0  # otherwise it waits until a chunk has been unused for this long
+KNOWN_BYTES, _PAGE_BYTES = 2 * MIB, 250  # cache size for the chunk names of manifest pages, and the overhead per page
 
 
 class MissingChunk(DirectoryError):
     """A chunk is not in the store, or was damaged and removed."""
 
     def __init__(self, name: bytes) -> None:
-        super().__init__(f"a part of it is missing here (chunk {name.hex()[:16]})")
+        super().__init__(f"some of its data is missing on this node (chunk {name.hex()[:16]})")
         self.name = name
 
     def __reduce__(self) -> tuple[object, ...]:
@@ -62,7 +62,7 @@ class WrongChunk(ZenmeshError):
 
 
 class ChunkStore:
-    """The chunks in one directory."""
+    """A content-addressed store of chunks in one directory."""
 
     def __init__(
         self,
@@ -84,8 +84,8 @@ class ChunkStore:
         self._handles: dict[bytes, int] = {}  # of chunks that are not fsynced yet
         self._pages: dict[bytes, tuple[int, bytes]] = {}
         self._known_bytes = 0
-        self._used: dict[bytes, float] = {}  # each chunk, and when it was last asked for
-        self._fetched: set[bytes] = set()  # the chunks that other nodes have put here, and only transfers used
+        self._used: dict[bytes, float] = {}  # chunk name -> time of last use
+        self._fetched: set[bytes] = set()  # chunks received from other nodes that only transfers have used
         self._opened = clock()
         self._written = -math.inf  # the last use by a command or an agent
         self._read_only = read_only
@@ -109,28 +109,28 @@ class ChunkStore:
         return len(self._used)
 
     def has(self, name: bytes, *, fetched: bool = False) -> bool:
-        """Return True if the store has the chunk, and mark it as used now. A transfer asks if `fetched`."""
+        """Return True if the store has the chunk, and mark it as used. Transfers pass `fetched`."""
         with self._lock:
             return self._touch(name, fetched)
 
     def put(self, chunk: bytes, name: bytes | None = None, *, fetched: bool = False) -> bytes:
-        """Keep `chunk`, and return its name. It is durable once `settle` has returned. A peer sent it if `fetched`.
+        """Store `chunk` and return its name. It is durable once `settle` returns. Set `fetched` if a peer sent it.
 
         Raises:
             WrongChunk: the chunk's hash is not `name`. It is not stored.
-            StoreError: the disk refused it.
+            StoreError: the write failed.
         """
         assert not self._read_only, "another store owns the directory"
-        assert len(chunk) <= CHUNK, f"a chunk has {CHUNK} bytes at most"
+        assert len(chunk) <= CHUNK, f"a chunk must be at most {CHUNK} bytes"
         found = sha256(chunk).digest()
         if name is not None and found != name:
-            raise WrongChunk(f"chunk {name.hex()[:16]} came with other contents")
+            raise WrongChunk(f"the data received for chunk {name.hex()[:16]} does not match its hash")
         name = found
         with self._lock:
             if self._touch(name, fetched):
                 return name
             if self._spare and shutil.disk_usage(self._directory).free < self._spare + len(chunk):
-                raise DiskFull(self._directory, f"less than {self._spare >> 20} MiB are free on the disk")
+                raise DiskFull(self._directory, f"less than {self._spare >> 20} MiB of disk space is free")
             path = self._temporary(name)
             with disk_errors(path):
                 handle = self._fs.open_new(path)
@@ -155,7 +155,7 @@ class ChunkStore:
 
     def get(self, name: bytes) -> bytes:
         """Return the chunk, checked by its hash. Raises MissingChunk and StoreError."""
-        was_whole = name in self._used  # else this may read it while it is written
+        was_whole = name in self._used  # otherwise this may read a partially written chunk
         chunk = self._read(name)
         if chunk is None:
             raise MissingChunk(name)
@@ -183,10 +183,10 @@ class ChunkStore:
         return known[0], hashes_of(known[1])
 
     def drop(self, keep: Container[bytes], idle_s: float, room: float = math.inf) -> int:
-        """Limit the chunks that are not in `keep`, and return how many were removed. Raises StoreError.
+        """Evict cached chunks that are not in `keep`, and return how many were removed. Raises StoreError.
 
-        Those unused for `idle_s` go, and the least recently used until the others fit into `room` bytes. Opening the
-        store starts the grace of every chunk.
+        Chunks unused for `idle_s` are removed, then the least recently used ones until the rest fit in `room` bytes.
+        Opening the store restarts every chunk's grace period.
         """
         now, wall, cached, dropped = self._clock(), self._wall(), [], 0
         with disk_errors(self._directory):
@@ -194,7 +194,8 @@ class ChunkStore:
                 if name not in keep:
                     with suppress(FileNotFoundError):  # not settled yet, or removed meanwhile
                         size, modified = self._fs.status(self._path(name))
-                        cached.append((max(now - used, abs(wall - modified)), name, size, used))  # dates may go back
+                        # The clock may go back.
+                        cached.append((max(now - used, abs(wall - modified)), name, size, used))
             if self._spare:
                 free = shutil.disk_usage(self._directory).free - self._spare
                 room = min(room, (free + sum(size for _, _, size, _ in cached)) // FREE_SHARE)
@@ -208,10 +209,10 @@ class ChunkStore:
         return dropped
 
     def delete(self, names: Container[bytes], keep: Container[bytes]) -> bool:
-        """Durably remove `names`, and all chunks that have no known owner, but none in `keep`. Raises StoreError.
+        """Durably remove `names` and all chunks with no known owner, except those in `keep`. Raises StoreError.
 
-        Other chunks within `OWN_GRACE_S` stay. Return False if a writer may be about to name a directory with one of
-        the chunks: then call it again, with a new `keep`.
+        Other chunks used within `OWN_GRACE_S` are kept. Return False if a writer may be about to reference one of the
+        chunks. In that case, call this again with a new `keep`.
         """
         self.settle()
         with self._lock:
@@ -296,26 +297,29 @@ class ChunkStore:
 
 
 def missing(root: bytes, store: ChunkStore, most: int = 1024, limit: int = MAX_SIZE) -> list[bytes]:
-    """Return up to `most` missing chunks of the directory `root`. Missing manifest pages are returned first.
-    Raises StoreError, and DecodeError if `root` is no directory or its files exceed `limit` bytes."""
+    """Return up to `most` missing chunks of the directory `root`, starting with missing manifest pages.
+
+    Raises StoreError, or DecodeError if `root` is not a directory or its files exceed `limit` bytes.
+    """
     has = partial(store.has, fetched=True)
     try:
         if not has(root):
             return [root]
         top = read_root(store.get(root))
         if (size := top.size + top.git.size) > limit:
-            raise DecodeError(f"it has {size / MIB:,.1f} MiB; at most {limit / MIB:,.0f} MiB are allowed")
+            raise DecodeError(f"its size, {size / MIB:,.1f} MiB, exceeds the limit of {limit / MIB:,.0f} MiB")
         pages = top.page_hashes()
         lacking = [page for page in pages if not has(page)]
         if lacking:
             return lacking[:most]
         found: dict[bytes, None] = {}
-        left = sum(2 * part.entries + part.size // CHUNK for part in top.all_listings)  # two partial chunks a file
+        # Up to two partial chunks per file.
+        left = sum(2 * part.entries + part.size // CHUNK for part in top.all_listings)
         for page in pages:
             count, names = store.named_by(page)
             left -= count
             if left < 0:
-                raise DecodeError("it lists more contents than it has")
+                raise DecodeError("its manifest references more chunks than its size allows")
             found |= dict.fromkeys(name for name in names if not has(name))
             if len(found) >= most:
                 break
@@ -342,7 +346,7 @@ def chunks_of_all(roots: Iterable[bytes], store: ChunkStore) -> set[bytes]:
 
 
 def _name_of(file: str) -> bytes | None:
-    """Return the chunk name that the file name `file` spells in hex; None for other files."""
+    """Parse a hex file name into a chunk name. Return None for other files."""
     try:
         name = bytes.fromhex(file)
     except ValueError:

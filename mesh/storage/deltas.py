@@ -1,7 +1,7 @@
-"""Packs a directory as a delta against directories that its receiver has, and unpacks one into a chunk store.
+"""Encodes a directory as a delta against directories that the receiver has, and unpacks deltas into a chunk store.
 
-A delta is only a short cut. The receiver afterwards asks for each chunk that it still lacks, so the sender may leave
-out what does not pay, and may be wrong about what the receiver has.
+A delta is only an optimization. The receiver afterwards requests any chunks that are still missing, so the sender may
+omit parts that are not worth sending, and may be wrong about what the receiver has.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ from wire.types import KIB
 from zenmesh.common.manifest import FILES, order
 
 MAX_PLAIN = 128 * KIB  # bytes of chunks that replace nothing. The receiver may have them from elsewhere
-MAX_LEFT_OUT = 8  # after so many chunks that do not fit, the directory counts as new
-ORIGINS = 3  # a result does not say which directory it changes, so the latest few are searched
-_PAGES = 48  # decoded pages in memory: more than one search reads
-_UNSORTED_PAGES = 2  # of git's data are searched in each base
+MAX_LEFT_OUT = 8  # after this many chunks that do not fit, the directory is treated as new
+ORIGINS = 3  # a result does not identify the directory that it changes, so the latest few are searched
+_PAGES = 48  # decoded pages to cache: more than one search reads
+_UNSORTED_PAGES = 2  # pages of git data to search in each base
 
 
 def pack_delta(root: bytes, bases: Sequence[bytes], store: ChunkStore) -> Delta | None:
@@ -60,13 +60,13 @@ def pack_delta(root: bytes, bases: Sequence[bytes], store: ChunkStore) -> Delta 
 
 
 def unpack_delta(delta: Delta, allowed: Collection[bytes], store: ChunkStore, limit: int) -> int:
-    """Store the parts whose slices are in the directories `allowed`, and return their bytes.
+    """Store the parts whose slices are in the `allowed` directories, and return their total size in bytes.
 
-    Of a directory whose files exceed `limit` bytes, only the root is stored.
+    If the directory's files exceed `limit` bytes, only its root is stored.
 
     Raises:
-        DecodeError: the delta breaks a limit, or a part is no chunk of the directory.
-        StoreError: the disk failed.
+        DecodeError: the delta exceeds a limit, or a part is not a chunk of the directory.
+        StoreError: a disk operation failed.
     """
     if sum(len(part.slices) for part in delta.parts) > MAX_SLICES:
         raise DecodeError(f"a delta has more than {MAX_SLICES} slices")
@@ -99,7 +99,7 @@ def unpack_delta(delta: Delta, allowed: Collection[bytes], store: ChunkStore, li
                 named |= (pages := set(top.page_hashes()))
             elif name in pages:
                 named.update(store.named_by(name)[1])
-        except (DecodeError, MissingChunk):  # the search for missing chunks says what is wrong with the directory
+        except (DecodeError, MissingChunk):  # the search for missing chunks reports the error
             break
     return size
 
@@ -117,8 +117,9 @@ class _Earlier:
         self.used: dict[bytes, None] = {}  # the bases in which something was found
         self._store = store
         self._bases: dict[bytes, Root] = {}
-        self._known: set[bytes] = set()  # chunks that the receiver has, or gets
-        self._by_size: dict[int, Entry] = {}  # a renamed file, or a version in git's data, has only its size left
+        self._known: set[bytes] = set()  # chunks that the receiver has or will receive
+        # A renamed file, or a version in git's data, can only be matched by size.
+        self._by_size: dict[int, Entry] = {}
         self._page = lru_cache(_PAGES)(lambda name: {one.path: one for one in read_page(store.get(name))})
         self._start = cache(lambda name: start_of_page(store.get(name)))
         self._hashes = cache(hashes_of)
@@ -144,7 +145,7 @@ class _Earlier:
                         yield name, _joined(slices), False
 
     def _choose(self, origin: bytes, bases: Sequence[bytes]) -> None:
-        """Take the bases without an origin, and the newest of `origin` or else of the latest origins."""
+        """Select the bases without an origin, plus the newest base for `origin` or else for the latest origins."""
         roots, newest = {}, dict[bytes, bytes]()
         for name in bases:
             with suppress(MissingChunk, DecodeError):
@@ -199,7 +200,7 @@ def _whole(names: Iterable[bytes]) -> tuple[Slice, ...]:
 
 
 def _joined(slices: Iterable[Slice]) -> tuple[Slice, ...]:
-    """Join the slices that follow each other, and return as many as one part may have."""
+    """Merge adjacent slices, and return as many as fit in one part."""
     joined, room = list[Slice](), MAX_DICTIONARY
     for one in dict.fromkeys(slices):
         if (room := room - (one.end - one.start)) < 0:

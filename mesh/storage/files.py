@@ -38,9 +38,9 @@ from wire.errors import DiskFull, StoreError
 
 FILE_MODE = 0o600
 DIRECTORY_MODE = 0o700
-MAX_FILE_NAME = 200  # bytes, escaped; file systems end at 255
+MAX_FILE_NAME = 200  # bytes after escaping; file systems allow 255
 
-SILENCE_S = 60.0  # between two warnings of a slow disk
+SILENCE_S = 60.0  # minimum interval between slow disk warnings
 
 _LOGGER = logging.getLogger("zenmesh.storage")
 _MAGIC = b"zenmesh\n"
@@ -69,7 +69,7 @@ class FileSystem(Protocol):
         ...
 
     def status(self, path: Path) -> tuple[int, float]:
-        """Return the bytes that the file takes on the disk, and its modification time."""
+        """Return the file's disk usage in bytes, and its modification time."""
         ...
 
     def touch(self, path: Path, when: float) -> None:
@@ -93,11 +93,11 @@ class FileSystem(Protocol):
         ...
 
     def start_sync(self, handle: int) -> None:
-        """Hint that `sync` will follow, so that the disk can work meanwhile. This promises nothing."""
+        """Hint that `sync` will follow, so that the disk can start writing. This guarantees nothing."""
         ...
 
     def sync(self, handle: int) -> None:
-        """Return once everything written to the file is on the disk itself."""
+        """Block until everything written to the file is durable."""
         ...
 
     def close(self, handle: int) -> None: ...
@@ -113,7 +113,7 @@ class FileSystem(Protocol):
         ...
 
     def sync_directory(self, path: Path) -> None:
-        """Return once the names in `path` are on the disk itself."""
+        """Block until the entries of the directory `path` are durable."""
         ...
 
 
@@ -178,7 +178,9 @@ class PosixFileSystem:
         self._slow.add(now, now - begun)
         if now >= self._silent_until:
             self._silent_until = now + SILENCE_S
-            _LOGGER.warning("the disk took %.1f s to write: other nodes wait for this one meanwhile", now - begun)
+            _LOGGER.warning(
+                "a disk write took %.1f s, during which this node could not respond to its peers", now - begun
+            )
 
     def _sync(self, handle: int) -> None:
         if hasattr(fcntl, "F_FULLFSYNC"):  # macOS: fsync leaves data in the drive's cache
@@ -212,7 +214,7 @@ POSIX = PosixFileSystem()
 
 @dataclass(frozen=True, slots=True)
 class Damage:
-    """Corrupt bytes: their location, and a sentence about what is lost."""
+    """A corrupt region of a file: its location and a description of what was lost."""
 
     path: str
     offset: int
@@ -226,7 +228,7 @@ def disk_errors(path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
-            raise DiskFull(path, "no space left on the disk: free some and try again") from error
+            raise DiskFull(path, "no space left on the disk: free some space and try again") from error
         raise StoreError(path, error.strerror or str(error)) from error
 
 
@@ -271,7 +273,9 @@ def file_name(name: str, suffix: str) -> str:
     """
     escaped = quote(name, safe="") + suffix
     if not name or len(escaped) > MAX_FILE_NAME:
-        raise ValueError(f"{name!r} cannot name a file: 1 to {MAX_FILE_NAME - len(suffix)} escaped bytes")
+        raise ValueError(
+            f"{name!r} is not a valid file name: it must be 1 to {MAX_FILE_NAME - len(suffix)} bytes after escaping"
+        )
     return escaped
 
 
@@ -301,9 +305,9 @@ def unseal(name: str, raw: bytes) -> bytes:
     end = len(raw) - _TRAILER.size
     start = len(sealed_header(name, 0))
     if end < start:
-        raise ValueError(f"{len(raw)} bytes are too few")
+        raise ValueError(f"the file is too short ({len(raw)} bytes)")
     if zlib.crc32(memoryview(raw)[:end]) != _TRAILER.unpack_from(raw, end)[0]:
         raise ValueError("the checksum does not match")
     if not raw.startswith(sealed_header(name, end - start)):
-        raise ValueError("it is intact, but has another version or name")
+        raise ValueError("the file is intact, but its version or name does not match")
     return raw[start:end]

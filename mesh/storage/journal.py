@@ -76,7 +76,7 @@ def encode_records(salt: bytes, sequence: int, records: Iterable[Record]) -> byt
     seed = zlib.crc32(salt)
     parts = []
     for number, record in enumerate(records, sequence):
-        assert len(record.body) <= MAX_BODY, f"a record of {len(record.body)} bytes; at most {MAX_BODY}"
+        assert len(record.body) <= MAX_BODY, f"a record of {len(record.body)} bytes exceeds the limit of {MAX_BODY}"
         checked = _CHECKED.pack(number, len(record.body), record.kind)
         header_crc = zlib.crc32(checked, seed)
         header = (number, len(record.body), record.kind, header_crc, zlib.crc32(record.body, header_crc))
@@ -85,7 +85,7 @@ def encode_records(salt: bytes, sequence: int, records: Iterable[Record]) -> byt
 
 
 def scan(raw: bytes, path: str) -> Scan:
-    """Read a segment. No input makes it raise."""
+    """Parse a segment. This never raises, whatever the input."""
     found = Scan()
     salt = _read_salt(raw, path, found.damage)
     if salt is None:
@@ -110,7 +110,7 @@ def _lost(path: str, offset: int, start: int, expected: int, found: int) -> Dama
     """Describe the damage from `offset` to the good record at `start`, by sequence numbers."""
     count = found - expected
     what = f"{count} record{'' if count == 1 else 's'} lost" if count >= 0 else "records out of order"
-    return Damage(path, offset, f"{start - offset} bad bytes: {what}, from number {expected}")
+    return Damage(path, offset, f"{start - offset} corrupt bytes: {what}, starting at number {expected}")
 
 
 def _read_salt(raw: bytes, path: str, damage: list[Damage]) -> bytes | None:
@@ -122,9 +122,11 @@ def _read_salt(raw: bytes, path: str, damage: list[Damage]) -> bytes | None:
             if zlib.crc32(checked) == crc and magic == _FILE_MAGIC and version == _VERSION:
                 salts.append(salt)
                 continue
-        damage.append(Damage(path, offset, "this copy of the journal's header is bad"))
+        damage.append(Damage(path, offset, "one copy of the journal header is corrupt"))
     if not salts:
-        damage.append(Damage(path, 0, "both copies of the journal's header are bad: none of its records can be read"))
+        damage.append(
+            Damage(path, 0, "both copies of the journal header are corrupt, so none of its records can be read")
+        )
         return None
     return bytes(salts[0])
 

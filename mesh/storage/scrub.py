@@ -1,11 +1,11 @@
-"""The scrub: slowly reads all files again, while memory still holds a good copy.
+"""The scrub: slowly rereads all files while a good copy is still in memory.
 
-Bit rot goes unnoticed until a file is needed, and then it is the only copy. So a running node reads its files
-periodically. It repairs damage at once, from its peers or by compaction, which rewrites everything from memory. The
-scrub checks only checksums, and does not interpret the files.
+Bit rot goes unnoticed until a file is needed, and by then it is the only copy. So a running node rereads its files
+periodically. It repairs damage immediately, from its peers or by compaction, which rewrites everything from memory.
+The scrub only verifies checksums and does not interpret the files.
 
-It is a generator. It yields `None` after each piece, so that the caller can pause, and a `Damage` for each bad file.
-A file that is replaced or removed meanwhile is not damage.
+It is a generator that yields `None` after each piece, so that the caller can pause, and a `Damage` for each corrupt
+file. A file that is replaced or removed during the scrub does not count as damaged.
 """
 
 from __future__ import annotations
@@ -84,4 +84,6 @@ def _scrub_segment(target: SegmentTarget, fs: FileSystem) -> Iterator[Damage | N
     found = scan(fs.read(target.path)[: target.length], str(target.path))
     yield from found.damage
     if found.end < target.length:
-        yield Damage(str(target.path), found.end, f"{target.length - found.end} bytes at the end are bad or missing")
+        yield Damage(
+            str(target.path), found.end, f"the last {target.length - found.end} bytes are corrupt or missing"
+        )

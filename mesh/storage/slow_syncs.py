@@ -1,4 +1,4 @@
-"""Remembers when the disk was slow. The node waits for each sync, so a slow disk looks like a bad network."""
+"""Tracks slow disk syncs. The node blocks on each sync, so a slow disk looks like a network problem."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections import deque
 
 SLOW_S = 1.0  # a sync that takes this long is slow
 WINDOW_S = 300.0  # how long a slow sync is remembered
-NOTICED_S = 3.0  # the disk is slow once such syncs add up to this; any disk stalls for a second now and then
-SLOW_DISK_ADVICE = "move the home to a faster disk, or stop what else keeps this disk busy"
+NOTICED_S = 3.0  # the disk counts as slow once slow syncs add up to this; any disk stalls for a second occasionally
+SLOW_DISK_ADVICE = "move the home to a faster disk, or reduce other load on this disk"
 
 _REMEMBERED = 16
 
@@ -30,6 +30,6 @@ class SlowSyncs:
 def slow_disk_warning(longest_s: float) -> str:
     """Return the warning of a node whose disk is slow."""
     return (
-        f"this node's disk took up to {longest_s} s for one write in the last {WINDOW_S / 60:.0f} minutes. The node"
-        f" answers nobody meanwhile, so members can look offline: {SLOW_DISK_ADVICE}"
+        f"a write to this node's disk took up to {longest_s} s in the last {WINDOW_S / 60:.0f} minutes. The node"
+        f" cannot respond during a write, so members may appear offline: {SLOW_DISK_ADVICE}"
     )

@@ -3,12 +3,12 @@
     journal-00000007.log   the segment in use (see `journal`); records become durable in order
     <name>.snap            a sealed file (see `files`): state that the journal no longer holds
     <name>.cache           a sealed file that can be lost without harm to safety (the peer book)
-    *.damaged              what was found bad, kept for a person to look at
+    *.damaged              corrupt files, kept for inspection
     in-use                 empty: a process has written here, and has not closed cleanly with all data synced
 
     store, recovered = Store.open(directory)
     store.append([Record(1, b"...")])          # durable on return: one write, one fsync
-    store.compact({"owner": b"..."})           # snapshots that cover every record so far; the journal starts anew
+    store.compact({"owner": b"..."})           # snapshots that cover every record so far; starts a new journal
     store.close(b"what I signed last")         # the clean-shutdown marker
 
 A kill or a power cut may come at any time. `compact` writes the snapshots, then the new segment, then removes the old
@@ -58,7 +58,7 @@ SNAPSHOT = ".snap"
 CACHE = ".cache"
 DAMAGED = ".damaged"
 IN_USE = "in-use"
-FIRST_OWN_KIND = 0xF0  # kinds from here on are the store's own
+FIRST_OWN_KIND = 0xF0  # kinds from this value up are reserved for the store
 
 
 class Doubt(IntEnum):
@@ -175,7 +175,9 @@ class Store:
         Raises:
             StoreError: the store is poisoned. `DiskFull` when that is the cause.
         """
-        assert all(0 <= record.kind < FIRST_OWN_KIND for record in records), "this kind is the store's own"
+        assert all(0 <= record.kind < FIRST_OWN_KIND for record in records), (
+            "this record kind is reserved for the store"
+        )
         with self._guarded():
             self._segment.append(records)
 

@@ -1,8 +1,8 @@
-"""The archive of ended tasks, stored in SQLite. Its interface is `mesh.protocol.archive_io`.
+"""The SQLite archive of finished tasks. Its interface is `mesh.protocol.archive_io`.
 
-One connection reads for the node, and another writes in a thread. With a write-ahead log neither waits for the other.
-Triggers keep the totals, so no start and no write has to count the rows. SQLite does not notice a flipped bit in a
-value, so each value has a checksum.
+One connection reads for the node, and another writes from a thread. With a write-ahead log, neither blocks the other.
+Triggers maintain the totals, so rows never need to be counted. SQLite does not detect a flipped bit in a value, so
+each value has a checksum.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from mesh.storage.files import FILE_MODE, POSIX, disk_errors
 from wire.errors import CorruptLog, StoreError
 
 VERSION = 1
-ROW_BYTES = 400  # what the columns and indexes of one task take
+ROW_BYTES = 400  # approximate size of one task's columns and indexes
 ROOT_BYTES = 32
 REWRITE_BYTES = 256 << 20  # a larger file is not rewritten to erase tasks
 
@@ -85,7 +85,7 @@ INSERT INTO tasks VALUES (
 """
 
 _CONDITIONS = {
-    "prefix": "id >= :prefix AND id < :prefix || 'g'",  # ids are hexadecimal
+    "prefix": "id >= :prefix AND id < :prefix || 'g'",  # IDs are hexadecimal
     "key": "key = :key",
     "type": "type = :type",
     "state": "state = :state",
@@ -107,7 +107,7 @@ class SqliteArchive:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self.damage = ""  # what `open` found, as a sentence for the operator
+        self.damage = ""  # a warning for the operator if `open` found damage
 
     @classmethod
     def open(cls, path: Path) -> SqliteArchive:
@@ -121,7 +121,7 @@ class SqliteArchive:
                 for part in (path.with_name(path.name + ending) for ending in ("-wal", "-shm", "")):
                     if part.exists():
                         part.replace(f"{part}.damaged")
-            archive.damage = f"earlier tasks are missing: {error}. The file is now {path.name}.damaged"
+            archive.damage = f"earlier tasks are missing: {error}. The file was renamed to {path.name}.damaged"
             archive.totals()
         return archive
 
@@ -148,7 +148,9 @@ class SqliteArchive:
         database = sqlite3.connect(self._path, check_same_thread=False)
         (version,) = database.execute("PRAGMA user_version").fetchone()
         if version > VERSION:
-            raise StoreError(self._path, "a newer zenmesh wrote this file: install that version")
+            raise StoreError(
+                self._path, "this file was written by a newer version of zenmesh: upgrade to that version"
+            )
         database.executescript(
             "PRAGMA synchronous = FULL; PRAGMA fullfsync = ON; PRAGMA secure_delete = ON;"
             "PRAGMA cache_size = -1024; PRAGMA journal_size_limit = 4194304;"
@@ -242,7 +244,7 @@ class SqliteArchive:
         return written
 
     def _erase(self) -> None:
-        """`secure_delete` overwrites deleted rows, but not the copies that earlier moves between pages have left."""
+        """Purge deleted data. `secure_delete` overwrites rows, but not stale copies left by moves between pages."""
         database = self._writer
         with self._errors():
             (size,) = database.execute(
@@ -252,7 +254,9 @@ class SqliteArchive:
                 with suppress(sqlite3.DatabaseError):  # the disk has no room for the copy, or other tasks are damaged
                     database.execute("VACUUM")
             if database.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]:
-                raise StoreError(self._path, "another program reads it, so its log cannot be emptied")
+                raise StoreError(
+                    self._path, "another program is reading it, so its write-ahead log cannot be truncated"
+                )
 
 
 class MemoryArchive(SqliteArchive):
