@@ -160,7 +160,7 @@ def _run_once(home: Home, config: Config, reporting: Reporting, between: Between
 
 
 @dataclass(frozen=True, slots=True)
-class _Birth:
+class _NewMachine:
     """A new state machine (a node or a joiner), and the effects of its start."""
 
     machine: Machine
@@ -237,10 +237,10 @@ class Daemon:
                     self._found_on_lan,
                     rng,
                     interfaces=self._mdns_interfaces,
-                    cloned=self._clone_heard,
+                    cloned=self._on_clone,
                 )
                 self._mdns = await stack.enter_async_context(mdns)
-            signals = stack.enter_context(trio.open_signal_receiver(*_ending()))
+            signals = stack.enter_context(trio.open_signal_receiver(*_stop_signals()))
             async with trio.open_nursery() as nursery:
                 self._life = nursery.cancel_scope
                 nursery.start_soon(self._stop_on_signal, signals)
@@ -342,21 +342,21 @@ class Daemon:
 
     # the state machine
 
-    def _birth(self) -> _Birth:
+    def _birth(self) -> _NewMachine:
         now = clock.now()
         membership = load_membership(self._home, clock.wall_ms)
         if isinstance(membership, Member):
             return self._member(membership)
         return self._outsider(membership, now)
 
-    def _outsider(self, membership: Outsider, now: int) -> _Birth:
+    def _outsider(self, membership: Outsider, now: int) -> _NewMachine:
         wall = WallReading(clock.wall_ms(), now)
         if self._config.secret_file and uses_secret(membership, wall.ms):
             return self._newcomer(membership.applicant, wall, now)
         joiner = Joiner(self._node_config(), membership.applicant, membership.intent, wall, now)
-        return _Birth(joiner, joiner.begin(now))
+        return _NewMachine(joiner, joiner.begin(now))
 
-    def _newcomer(self, applicant: Applicant, wall: WallReading, now: int) -> _Birth:
+    def _newcomer(self, applicant: Applicant, wall: WallReading, now: int) -> _NewMachine:
         config = self._config
         if self._secret_file.secret is None:
             raise UsageError(self._secret_file.problem)
@@ -370,9 +370,9 @@ class Daemon:
             now,
             has_seeds=bool(config.seed_hosts or config.bootstrap),
         )
-        return _Birth(newcomer, newcomer.begin(now))
+        return _NewMachine(newcomer, newcomer.begin(now))
 
-    def _member(self, member: Member) -> _Birth:
+    def _member(self, member: Member) -> _NewMachine:
         now = clock.now()
         self._names, self._warnings = names_of(member, self._config)
         if self._archive.damage:
@@ -394,7 +394,7 @@ class Daemon:
             archive=self._archive,
         )
         self._recovered = Recovered()
-        return _Birth(node, node.begin(now))
+        return _NewMachine(node, node.begin(now))
 
     def _upgrade(self, joined: Joined) -> tuple[Machine, list[Effect]]:
         """Save the membership in the home after admission, and replace the joiner with the node."""
@@ -435,7 +435,7 @@ class Daemon:
 
     # discovery
 
-    def _clone_heard(self, address: str) -> None:
+    def _on_clone(self, address: str) -> None:
         self._notice(CloneHeard(address=address))
 
     def _mdns_interfaces(self) -> tuple[InterfaceAddress, ...]:
@@ -564,7 +564,7 @@ async def _watch_own_files() -> None:
     LOGGER.warning("%s", own_files.RESTART)
 
 
-def _ending() -> list[signal.Signals]:
+def _stop_signals() -> list[signal.Signals]:
     ignored = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
     return [signal.SIGINT, signal.SIGTERM, *([] if ignored else [signal.SIGHUP])]
 

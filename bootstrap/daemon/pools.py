@@ -139,7 +139,7 @@ class Pools:
         failures += self.agents.project_problems()
         lent = (pool.type for pool in self.agents.pools if pool.type != CHECKER)
         failures += (request_text(type_, lack) for type_ in lent for lack in self.agents.requests(type_))
-        troubles = (Coded(Code.POOL_TROUBLE, text) for text in (*_lost_tools(self.agents.pools), *failures))
+        troubles = (Coded(Code.POOL_TROUBLE, text) for text in (*_missing_tools(self.agents.pools), *failures))
         return [*_warnings(self.agents.pools, self.agents.sandbox), *troubles]
 
     def _row(self, pool: Pool) -> PoolStatus:
@@ -177,7 +177,7 @@ def _warnings(pools: Sequence[Pool], sandbox: Sandbox) -> list[str]:
     ]
 
 
-def _lost_tools(pools: Sequence[Pool]) -> Iterator[str]:
+def _missing_tools(pools: Sequence[Pool]) -> Iterator[str]:
     """Yield a warning for each pool with a missing tool, for example one that a version manager removed."""
     for pool in pools:
         if pool.engine is Engine.LOCAL and (lost := [tool for tool in pool.tools if not os.path.exists(tool)]):

@@ -88,7 +88,7 @@ def check_format(home: Path) -> int:
     if not (home / FILE).exists():
         rule = f"not a zenmesh home yet; create one with `zenmesh up --home {home}`"
         rule += ", and add `--join -` if a teammate has invited you"
-        callers = _home_below_sudo()
+        callers = _sudo_user_home()
         if (home / "keys").exists():
             rule = f"its `{FILE}` file is missing; {RESTORE}"
         elif callers is not None:
@@ -125,7 +125,7 @@ def holder_of(home: Path) -> int | None:
     return int(holder) if holder.isdecimal() and mine else None
 
 
-def _home_below_sudo() -> Path | None:
+def _sudo_user_home() -> Path | None:
     """Return the zenmesh home of the user who ran sudo, if it exists. Under sudo, `~` is root's directory."""
     user = os.environ.get("SUDO_USER", "")
     try:

@@ -122,8 +122,8 @@ def read_key_file(path: Path, name: KeyName) -> SigningKey:
 def _read(path: Path, name: KeyName, *, private: bool) -> SigningKey:
     remedy = _REMEDIES[name.role]
     fields = checksummed_file.read(path, _kind(name.role), remedy)
-    if path.stat().st_mode & 0o077 and (private or _keeps_rights(path)):
-        advice = _how_to_close(path) if private else f"make it private: chmod 600 {shlex.quote(str(path))}"
+    if path.stat().st_mode & 0o077 and (private or _supports_chmod(path)):
+        advice = _permissions_advice(path) if private else f"make it private: chmod 600 {shlex.quote(str(path))}"
         raise ConfigError(str(path), "readable by others", advice)
     if fields.get("term") != (None if name.term is None else str(name.term)):
         raise ConfigError(str(path), f"term {fields.get('term')}", f"expected the key for term {name.term}; {remedy}")
@@ -136,17 +136,17 @@ def _read(path: Path, name: KeyName, *, private: bool) -> SigningKey:
     return key
 
 
-def _how_to_close(path: Path) -> str:
+def _permissions_advice(path: Path) -> str:
     """Return instructions for fixing the permissions of a key file that other users can read."""
     directory, owner = shlex.quote(str(path.parent)), path.stat().st_uid
     if os.geteuid() not in (0, owner):
         return f"it is owned by user {owner}, and only the owner can make it private: run zenmesh as that user"
-    if not _keeps_rights(path):
+    if not _supports_chmod(path):
         return f"chmod has no effect in {directory}. To make it private, mount that disk with mode 0700"
     return f"make it private: chmod -R go= {directory}"
 
 
-def _keeps_rights(path: Path) -> bool:
+def _supports_chmod(path: Path) -> bool:
     """Return True if `chmod 600` would make the file private. Tries it, then undoes it."""
     found = path.stat()
     if os.geteuid() not in (0, found.st_uid):

@@ -291,4 +291,4 @@ def _refuse_member(home: Home) -> None:
 def check_name(field: str, name: str) -> None:
     """Raise ConfigError unless `name` is a valid name of a swarm or a federation."""
     if not is_name(name):
-        raise ConfigError(field, name, f"a name has {NAME_RULE}")
+        raise ConfigError(field, name, f"a name must be {NAME_RULE}")

@@ -228,7 +228,7 @@ def _pip_install(scratch: Path, failure: str, *arguments: str) -> Path:
     pip = [uv, "pip", "install", "--python", sys.executable] if uv else [sys.executable, "-I", "-m", "pip", "install"]
     options = ["--quiet", "--no-cache-dir", "--only-binary", ":all:", "--target", str(scratch / "python")]
     variables = _index_for("uv", "UV_DEFAULT_INDEX", "pypi") if uv else _index_for("pip", "PIP_INDEX_URL", "pypi")
-    _run([*pip, *options, *arguments], scratch, failure, variables | _way_out(PYPI, scratch))
+    _run([*pip, *options, *arguments], scratch, failure, variables | _proxy_variables(PYPI, scratch))
     return scratch / "python"
 
 
@@ -237,7 +237,7 @@ def _fetch_node(place: Path, scratch: Path) -> None:
     _pip_install(scratch, failure, RATTLER)
     channel = "".join(f"{alias.rstrip('/')}/" for alias in values_of("index", "conda")[:1]) + "conda-forge"
     command = [sys.executable, "-I", "-c", _FETCH_NODE, str(scratch), f"nodejs={NODE}", str(place)]
-    _run(command, scratch, failure, {"CHANNEL": channel, **_way_out(PYPI, scratch)})
+    _run(command, scratch, failure, {"CHANNEL": channel, **_proxy_variables(PYPI, scratch)})
     _run([str(place / "bin" / "node"), "--version"], scratch, failure)
 
 
@@ -259,7 +259,7 @@ def _npm_variables(node: Path, cache: Path) -> dict[str, str]:
         "npm_config_cache": str(cache),
         "npm_config_update_notifier": "false",
         **_index_for("npm", "npm_config_registry", "npm"),
-        **_way_out(NPM, cache),
+        **_proxy_variables(NPM, cache),
     }
 
 
@@ -269,7 +269,7 @@ def _index_for(program: str, variable: str, kind: str) -> dict[str, str]:
     return {variable: others[0]} if others and not values_of("index", program) else {}
 
 
-def _way_out(host: str, scratch: Path) -> dict[str, str]:
+def _proxy_variables(host: str, scratch: Path) -> dict[str, str]:
     """Return environment variables for the proxy and CA certificates, which may only be set for another tool."""
     variables: dict[str, str] = {}
     proxy, exempt = own_proxy(host)

@@ -19,8 +19,8 @@ FILE = "service.env"
 _PROXIES = ("HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY")
 _NETWORK = ("SSL_CERT_FILE", "SSL_CERT_DIR", *_PROXIES, *map(str.lower, _PROXIES))
 _IMAGES = ("REGISTRY_AUTH_FILE", "DOCKER_CONFIG", "CONTAINERS_REGISTRIES_CONF")  # skopeo's logins and mirrors
-_WAY_OUT = (*_NETWORK, *own_settings.VARIABLES, *_IMAGES)
-_ALWAYS = ("PATH", "LANG", *_WAY_OUT)
+_EGRESS = (*_NETWORK, *own_settings.VARIABLES, *_IMAGES)
+_ALWAYS = ("PATH", "LANG", *_EGRESS)
 _HEAD = (
     "# Environment for the service, as NAME='value'. `zenmesh service install` updates the variables set in your"
     " shell."
@@ -49,14 +49,14 @@ def variables_of_service(home: Path) -> dict[str, str]:
     saved = {_name(line): _unquoted(line.partition("=")[2]) for line in _lines(home)}
     if not saved:
         return dict(os.environ)
-    own = {name: value for name, value in os.environ.items() if name not in _WAY_OUT}
-    return own | {name: saved[name] for name in _WAY_OUT if name in saved}
+    own = {name: value for name, value in os.environ.items() if name not in _EGRESS}
+    return own | {name: saved[name] for name in _EGRESS if name in saved}
 
 
 def for_any_directory() -> dict[str, str]:
     """Return this process's environment with certificate and settings paths made absolute, as nodes run in /."""
     variables = dict(os.environ)
-    for name in _WAY_OUT:
+    for name in _EGRESS:
         if not name.upper().endswith("PROXY") and os.path.exists(variables.get(name, "")):
             variables[name] = os.path.abspath(variables[name])
     return variables

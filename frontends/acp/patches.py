@@ -117,11 +117,11 @@ async def offer(
     try:
         await asyncio.wait([applying])
     finally:  # the apply continues after a cancel, so always report its outcome
-        await _tell_outcome(editor, call, applying)
+        await _report_outcome(editor, call, applying)
     return True
 
 
-async def _tell_outcome(editor: Editor, call: str, applying: Awaitable[list[Change]]) -> None:
+async def _report_outcome(editor: Editor, call: str, applying: Awaitable[list[Change]]) -> None:
     try:
         done = await applying
     except ZenmeshError:

@@ -153,7 +153,7 @@ class Agent:
         match request.field_meta:
             case {"steering": {"idleBehavior": "promptRequired"}}:
                 return {"outcome": "promptRequired"}
-        self._start(_prompt_unasked(session, [*request.prompt]))
+        self._start(_prompt_in_background(session, [*request.prompt]))
         return {"outcome": "startedNewTurn"}
 
     async def _open(self, id_: str, cwd: str, note: notes.Note) -> dict[str, Any]:
@@ -179,7 +179,7 @@ class Agent:
         return self._sessions[id_]
 
 
-async def _prompt_unasked(session: Session, blocks: list[object]) -> None:
+async def _prompt_in_background(session: Session, blocks: list[object]) -> None:
     """Run a prompt in the background. No request is waiting for it, so errors are shown as notes."""
     try:
         await session.prompt(blocks)

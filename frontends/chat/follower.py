@@ -141,7 +141,7 @@ class Follower:
             return
         if self.turn is not None and self.transcript is not None:
             await self._read(self.turn["id"], self.transcript)
-        while turns := await self._news_of_turns():
+        while turns := await self._poll_turns():
             for turn in turns:
                 self._note_cost(turn)
             if self._resumes:
@@ -154,7 +154,7 @@ class Follower:
                 self.turn, self.transcript, self._seq = turn, Transcript(), 0
                 await self._read(turn["id"], self.transcript)
 
-    async def _news_of_turns(self) -> list[Turn]:
+    async def _poll_turns(self) -> list[Turn]:
         """Return the new turns. First show a review's decision, since it may have started one of them."""
         turns = await self._later_turns()
         if (asked := self._in_review) is not None:

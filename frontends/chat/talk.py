@@ -151,14 +151,14 @@ class Talk:
         if self.follower.runs or not (switch := await in_thread(self.conversation.switch)):
             return await self._send(words)
         await self.follower.look_at_changes()
-        ways = await self._ways_on(switch)
+        ways = await self._switch_choices(switch)
         title = f"This conversation is on {branch_text(switch.was)}, but you are on {branch_text(switch.now)}."
         # The chat accepts commands meanwhile: the user may want to view the changes, or switch back and apply them.
         question = Choice(title, list(ways), of_agent=True)
         self._held = _Held(question, asyncio.create_task(self._send_as_chosen(question, list(ways.values()), words)))
         return None
 
-    async def _ways_on(self, switch: Switch) -> dict[Option, Way]:
+    async def _switch_choices(self, switch: Switch) -> dict[Option, Way]:
         """Return the choices for continuing after a branch switch, each with the function that opens it."""
         work = f" with {counted(len(self.follower.changes), 'file')} to apply" * bool(self.follower.changes)
         stays, here = f"the current one stays on {branch_text(switch.was)}{work}", self.wishes.directory
