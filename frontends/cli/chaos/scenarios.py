@@ -183,7 +183,7 @@ def _show_run(result: Result) -> None:
             "injected bug": result["canary"],
             **summary_facts(result["happened"]),
             "took": f"{result['virtual_s']:.1f} s of simulated time, {result['events']} events",
-            "converged": None if settled is None else f"{settled:.1f} s after the core was repaired",
+            "converged": None if settled is None else f"{settled:.1f} s after the core hosts were repaired",
             "digest": result["trace_digest"],
             "recorded": _compared(result),
             "timeline": result["page"],

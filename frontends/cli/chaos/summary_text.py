@@ -13,8 +13,8 @@ def summary_facts(happened: Mapping[str, Any]) -> dict[str, object]:
     """Return the names and values to print for a result's `happened` field."""
     return {
         "tasks": _counts(happened["tasks"]),
-        "moves": _counts(happened["moves"]),
-        "decided": _counts(happened["decisions"]),
+        "migrations": _counts(happened["moves"]),
+        "decisions": _counts(happened["decisions"]),
         "leader": _leaders(happened["leaders"]),
         "skipped": _skipped(happened["did_nothing"]) or None,
     }

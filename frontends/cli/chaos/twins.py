@@ -30,7 +30,12 @@ def twins(
         int, typer.Option("--views", min=1, max=4, metavar="N", help="The number of consensus views to explore.")
     ] = 1,
     grain: Annotated[
-        Ways, typer.Option("--grain", help="How often the network may change.", case_sensitive=False)
+        Ways,
+        typer.Option(
+            "--grain",
+            help="How often the network partition may change: once per view, phase or message exchange.",
+            case_sensitive=False,
+        ),
     ] = Ways.PHASE,
     late: Annotated[
         bool, typer.Option("--late", help="Delay messages that cross a partition instead of dropping them.")

@@ -215,7 +215,7 @@ def _show_files(node: Client, wishes: Wishes, id_: str | None) -> None:
 
     conversation = wishes.new(node, wishes.type or "") if id_ is None else wishes.resumed(node, id_)
     if not wishes.only_words:
-        _name_what_stays(conversation, wishes, "")
+        _warn_of_unsent_files(conversation, wishes, "")
     continues = None if conversation.task is None else conversation.task.id
     show_preview(node.preview(continues=continues, **conversation.options), as_json=False)
 
@@ -244,7 +244,7 @@ def _send(node: Client, wishes: Wishes, id_: str | None, typed: str) -> str:
     else:
         conversation = begin(node, wishes)
     if text and not wishes.only_words:
-        _name_what_stays(conversation, wishes, typed)
+        _warn_of_unsent_files(conversation, wishes, typed)
     task = conversation.send(text, attach=wishes.attach, plan=wishes.plan) if text else conversation.task
     assert task is not None
     return task.id
@@ -260,7 +260,7 @@ def begin(node: Client, wishes: Wishes) -> Conversation:
     return wishes.new(node, types[0])
 
 
-def _name_what_stays(conversation: Conversation, wishes: Wishes, typed: str) -> None:
+def _warn_of_unsent_files(conversation: Conversation, wishes: Wishes, typed: str) -> None:
     """Without prompting, apply the user's earlier answers and warn about files that a chat would offer to send."""
     from zenmesh.conversation.mentions import include_instructions, missing_files
 

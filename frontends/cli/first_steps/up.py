@@ -160,7 +160,7 @@ def up(
             status = follow(lambda: client_of(found).call("status"), tell, until_ready=joining)
         show_running(found, status, f"{status['swarm']} is already running (PID {status['pid']}).", as_json)
         if not (relays or joining):  # `follow` has already printed it
-            _tell_how_to_join(status, tell)
+            _print_join_command(status, tell)
         for warning in other_version(status):
             warn(warning)
         has_options = listen or mdns is not None or map_port is not None or (members and not joining)
@@ -173,7 +173,7 @@ def up(
             )
         return
     if background:
-        _tell_how_to_join(up_in_background(found, options, as_json), tell)
+        _print_join_command(up_in_background(found, options, as_json), tell)
         return
     if line is not None:
         run = RunOptions(listen=tuple(listen or ()), bootstrap=tuple(members), mdns=mdns, map_port=map_port)
@@ -239,7 +239,7 @@ def _can_ask(as_json: bool) -> bool:
     return not as_json and pairing.can_ask_user()
 
 
-def _tell_how_to_join(status: Result, tell: Tell) -> None:
+def _print_join_command(status: Result, tell: Tell) -> None:
     from frontends.cli.node.start_screen import join_command
 
     if command := join_command(status):

@@ -36,8 +36,10 @@ def decision_facts(result: Result, names: Names) -> dict[str, object]:
     return {
         "proposal": result["proposal"],
         "status": f"{result['status']} at height {result['height']}, {decided}",
-        "weight": f"{tally['approve']} approve, {tally['reject']} reject, {tally['abstain']} abstain, "
-        f"of {tally['total']}",
+        "weight": (
+            f"{tally['approve']} approve, {tally['reject']} reject, {tally['abstain']} abstain, out of"
+            f" {tally['total']}"
+        ),
         "void": result["void"] and f"the decision had no effect: {result['void']}",
         "subject": f"{result['subject']}, {result['action']}",
         "details": details_of_row(result, names, short=False),

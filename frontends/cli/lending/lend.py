@@ -389,4 +389,4 @@ def _show_reloaded(result: Result) -> None:
     if changes := {name: ", ".join(result[name]) for name in ("added", "changed", "removed") if result[name]}:
         console.facts(changes)
     else:
-        console.say("no agents have changed")
+        console.say("no changes to the agents")

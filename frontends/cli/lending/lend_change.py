@@ -157,7 +157,10 @@ def change_pool(
         trial = _trial(home, config, pool) if with_trial else None
         running = save_and_reload(home, file)
     lost = losing(old, pool, members)
-    warnings += [*access_warnings(type_, lost, pool, members), *(_strangers(home, pool) if running else ())]
+    warnings += [
+        *access_warnings(type_, lost, pool, members),
+        *(_unknown_borrower_warnings(home, pool) if running else ()),
+    ]
     if pool.model_headers:  # a proxy header may contain a second key
         table["model_headers"] = [f"{header.partition(':')[0]}: ***" for header in pool.model_headers]
     return pool, Lent(type=type_, pool=table, running=running, warnings=warnings, trial=trial, lost=lost)
@@ -271,11 +274,11 @@ def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
     for host in filter(is_loopback, pool.allow_hosts):
         if not is_bridged(host):
             ports = f"a port of {FIRST_FREE_PORT} or higher, other than {GATEWAY_PORT}"
-            yield f"agents can reach your {host} only through their proxy: most programs need {ports}"
+            yield f"agents can reach your {host} only through their proxy: for most programs, use {ports}"
     yield from price_warnings(pool)
     yield from index_hints(pool)
     if pool.vendor_tools:
-        yield "the vendor's tools can reach the internet, and their fees are not counted"
+        yield "the vendor's tools can reach the internet, and their fees do not count towards quotas"
 
 
 def _key_warnings(home: Home, pools: Sequence[Pool]) -> Iterator[str]:
@@ -317,7 +320,7 @@ def save_and_reload(home: Home, file: ConfigFile) -> bool:
     return True
 
 
-def _strangers(home: Home, pool: Pool) -> list[str]:
+def _unknown_borrower_warnings(home: Home, pool: Pool) -> list[str]:
     """Warn about borrower names that match no member. A typo would lend to nobody, or to whoever takes that name."""
     status = ask(str(home.path), "status")
     of_all_pools = (warning for warning in warnings_in(status) if warning.code == Code.POOL_NAMES_NOBODY)

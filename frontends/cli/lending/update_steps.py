@@ -105,7 +105,7 @@ def _update_agent(home: Home, pool: Pool, wanted: str) -> Update:
     old = agents.installation_of(preset, pool.command)
     with _step(pool.type, preset.package, old.version if old else "") as row:
         if pool.engine is Engine.RAY:
-            raise UsageError("it runs on Ray: update it on the workers")
+            raise UsageError("this agent runs on Ray: update it on the Ray workers")
         if old is None:
             remedy = (
                 f"run `zenmesh lend {pool.type} --preset {pool.preset} --install` to switch to a copy managed by"

@@ -106,12 +106,12 @@ def examine(path: Path, *, models: bool = False) -> list[Check]:
         subject = _Subject(home, None, str(error))
     checks: dict[str, Check] = {}
     for examination in (*EXAMINATIONS, *([_models] if models else [])):
-        for check in _carefully(examination, subject):
+        for check in _run_check(examination, subject):
             checks.setdefault(check.found, check)  # report a cause only once, even if it fails several checks
     return list(checks.values())
 
 
-def _carefully(examination: Callable[[_Subject], Iterator[Check]], subject: _Subject) -> Iterator[Check]:
+def _run_check(examination: Callable[[_Subject], Iterator[Check]], subject: _Subject) -> Iterator[Check]:
     name = examination.__name__.removeprefix("_")
     try:
         yield from examination(subject)
@@ -145,7 +145,7 @@ def _keys(subject: _Subject) -> Iterator[Check]:
             name="federation",
             state=State.WARNING,
             found="this home does not belong to a federation yet",
-            advice=_way_in(subject),
+            advice=_join_advice(subject),
         )
         return
     identity = membership.identity
@@ -162,7 +162,7 @@ def _keys(subject: _Subject) -> Iterator[Check]:
         )
 
 
-def _way_in(subject: _Subject) -> str:
+def _join_advice(subject: _Subject) -> str:
     if subject.home.pending_join():
         return "a join request is pending: see `zenmesh status`. To use a different ticket, run `zenmesh join -`"
     if subject.home.config().secret_file or (subject.status or {}).get("pending_join"):

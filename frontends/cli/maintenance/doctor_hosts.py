@@ -23,7 +23,7 @@ _RESTART = (
     "it is reachable from this shell, so the node is missing your proxy or CA certificate settings: run `zenmesh"
     " down` and `zenmesh up` in this shell, or `zenmesh service install` for a service"
 )
-_MEND = (
+_EGRESS_ADVICE = (
     "start the node from a shell where curl can reach it: the node uses HTTPS_PROXY, NO_PROXY and SSL_CERT_FILE. A"
     " private address requires its own --add-host. If your proxy refuses the connection, contact its operator. If the"
     " proxy accepts only host names, the server must use HTTPS"
@@ -43,7 +43,7 @@ def host_findings(home: Path, pools: Sequence[Pool], pid: int | None) -> Iterato
             yield Finding(f"{pool.type} can reach {', '.join(reached)}")
         for one in found:
             if one.problem:
-                advice = _RESTART if Tried(one.name, "") in here else _MEND
+                advice = _RESTART if Tried(one.name, "") in here else _EGRESS_ADVICE
                 yield Finding(f"{pool.type} cannot reach {one.name}: {one.problem}", advice)
 
 

@@ -52,7 +52,10 @@ def relay(
         ),
     ] = 1024,
     per_second: Annotated[
-        int, typer.Option("--mib-per-second", metavar="N", min=1, max=10**6, help="The total bandwidth limit.")
+        int,
+        typer.Option(
+            "--mib-per-second", metavar="N", min=1, max=10**6, help="The total bandwidth limit, in MiB per second."
+        ),
     ] = 100,
     per_day: Annotated[
         int,

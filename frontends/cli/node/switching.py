@@ -52,7 +52,7 @@ def standing_of(home: Home, *, abandon: bool = False, with_all: bool = False) ->
         why = "run `zenmesh recover --new-term` first"
         raise Rejected(f"{home.path} already belongs to a federation and cannot join another: {why}")
     try:
-        standing = _running_standing(home, genesis, abandon=abandon and not with_all)
+        standing = _status_from_node(home, genesis, abandon=abandon and not with_all)
     except NotRunning:
         with home.lock():
             finish_switch(home)
@@ -64,7 +64,7 @@ def standing_of(home: Home, *, abandon: bool = False, with_all: bool = False) ->
     return replace(standing, abandons=abandon)
 
 
-def _running_standing(home: Home, genesis: Genesis, *, abandon: bool) -> Standing:
+def _status_from_node(home: Home, genesis: Genesis, *, abandon: bool) -> Standing:
     node = client_of(home)
     status, rows = node.status(), node.members()
     own = next((row for row in rows if row["swarm_id"] == status["swarm_id"]), None)

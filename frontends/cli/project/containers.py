@@ -59,7 +59,7 @@ def container_in(here: Directory) -> Container:
         if _CANNOT_RUN.search(command) or not command.replace("\n", "").isprintable():
             found.missing.append(f"a command that a sandbox cannot run: {command}")
         else:
-            found.commands.append(_on_its_own(command))
+            found.commands.append(_in_subshell(command))
     for variable, value in (_table(settings, "containerEnv") | _table(settings, "remoteEnv")).items():
         if are_variables({variable: value}) and "${" not in value and value.isprintable():
             found.env[variable] = value
@@ -79,7 +79,7 @@ def _commands(value: object) -> Iterator[str]:
             yield one if isinstance(one, str) else shlex.join(map(str, one))
 
 
-def _on_its_own(command: str) -> str:
+def _in_subshell(command: str) -> str:
     """Use a subshell if a command could alter or exit the setup shell.
 
     A dev container starts one shell per command.

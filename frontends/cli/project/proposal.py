@@ -132,7 +132,7 @@ def _hosts(here: Directory, part: _Part) -> Iterator[str]:
 
 def _needs(hosts: list[str], tools: list[str]) -> str:
     lines = [f"{name} = {json.dumps(names)}" for name, names in {"hosts": hosts, "tools": tools}.items() if names]
-    return "\n".join(["# A lender must allow these.", *lines]) if lines else ""
+    return "\n".join(["# The lender must allow these hosts and tools.", *lines]) if lines else ""
 
 
 def _variables(env: dict[str, str]) -> str:

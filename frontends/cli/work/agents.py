@@ -61,7 +61,7 @@ def request(
     credentials: CredentialsOption = None,
     at: Annotated[
         str | None,
-        typer.Option("--at", metavar="TIME", help="Book them for this time, such as 15:00 or 'fri 9am UTC'."),
+        typer.Option("--at", metavar="TIME", help="Book the agents for this time, such as 15:00 or 'fri 9am UTC'."),
     ] = None,
     within: Annotated[
         str | None,

@@ -81,7 +81,7 @@ def run(
 ) -> int:
     """Run the steps of a plan. Running it again executes only the steps that are unfinished or have changed."""
     publisher = pulls.Publisher.of(pr, None, pr_base, pr_allow, pr_draft)
-    with _each_fault_on_a_line(as_json), Bar() as bar:
+    with _one_error_per_line(as_json), Bar() as bar:
         read = PlanFile(file)
         if publisher:
             publisher.check_plan(read)
@@ -149,7 +149,7 @@ def draft(
         raise UsageError(f"{out} already exists, or its directory is missing: specify another file with --out")
     node = node_of(home, credentials, restricted=True)
     type_ = type_ or coding_offers(node, to=to or several(restrictions().get("to")))[0].type
-    with _each_fault_on_a_line(as_json), Bar() as bar:
+    with _one_error_per_line(as_json), Bar() as bar:
         bar.show("an agent is writing the plan", 0, None)
         text = written(node, typed_text(goal), type_, out, tuple(to or ()))
     with out.open("x", encoding="utf-8") as file:
@@ -159,7 +159,7 @@ def draft(
 
 
 @contextmanager
-def _each_fault_on_a_line(as_json: bool) -> Iterator[None]:
+def _one_error_per_line(as_json: bool) -> Iterator[None]:
     try:
         yield
     except (zenmesh.UsageError, zenmesh.OperationFailed) as error:
@@ -248,7 +248,7 @@ def _follow(plan: Plan, file: PlanFile, as_json: bool, publisher: pulls.Publishe
         branches = [{**made, "pull_request": saved.get(made["directory"])} for made in branches]
         plan.refresh()  # drafting the pull requests has added to its cost
     elif publisher:
-        warn("nothing is pushed until all steps are done")
+        warn("nothing was pushed, because not all steps are done")
     if as_json:
         print_json({**plan.info, "branches": branches})
     else:
@@ -323,8 +323,8 @@ def _show_list(result: Result) -> None:
 def _most_usd(file: PlanFile, plan: Result) -> float | None:
     """Return the maximum cost of this run in dollars, or None if only the lenders' quotas limit it."""
     limits = {step.name: step.fields.get("max_usd") for step in file.steps}
-    dearest = None if None in limits.values() else max(filter(None, limits.values()))  # assumed for merge steps
-    open_ = [limits.get(step["name"], dearest) for step in plan["steps"] if step["state"] != "DONE"]
+    highest_limit = None if None in limits.values() else max(filter(None, limits.values()))  # assumed for merge steps
+    open_ = [limits.get(step["name"], highest_limit) for step in plan["steps"] if step["state"] != "DONE"]
     left = None if plan["max_usd"] is None else max(0.0, plan["max_usd"] - plan["usd"])
     steps = None if None in open_ else float(sum(filter(None, open_)))
     return min((one for one in (left, steps) if one is not None), default=None)

@@ -42,7 +42,7 @@ def say(
     turn = last.say(typed_text(text), attach or ())
     if wait:
         return deliver_turns(node, turn, as_json)
-    hand_over(turn.info, as_json, lambda _: console.say(_where_words_go(node, turn, is_new=turn is not last)))
+    hand_over(turn.info, as_json, lambda _: console.say(_delivery_text(node, turn, is_new=turn is not last)))
     return 0
 
 
@@ -133,7 +133,7 @@ def _answers(question: TaskEvent | None, given: list[str]) -> dict[str, list[str
     return answers
 
 
-def _where_words_go(node: Client, turn: Task, *, is_new: bool) -> str:
+def _delivery_text(node: Client, turn: Task, *, is_new: bool) -> str:
     info, short = turn.info, turn.id[:8]
     if info.get("comparison"):
         return (

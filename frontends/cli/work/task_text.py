@@ -37,14 +37,14 @@ def show_result(task: Task) -> None:
         print_json(value)
         shown, same = "", True
     plain_program = task.info.get("exit_status") is not None
-    if not same or (plain_program and not _says_the_same(task.output(), shown, value)):
+    if not same or (plain_program and not _matches_output(task.output(), shown, value)):
         warn(
             f"this differs from the agent's exact output: use `zenmesh task wait {task.id[:8]} --raw` for the raw"
             " bytes"
         )
 
 
-def _says_the_same(output: bytes, shown: str, value: object) -> bool:
+def _matches_output(output: bytes, shown: str, value: object) -> bool:
     """Return True if the displayed result equals `output`, ignoring a final newline and JSON formatting."""
     literally = partial(json.loads, parse_float=str, object_pairs_hook=list)
     with suppress(ValueError, RecursionError):

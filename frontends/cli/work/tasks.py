@@ -535,7 +535,9 @@ def _facts(task: Result) -> list[str]:
 def _show_review(task: Result, hints: bool) -> None:
     short, review = task["id"][:8], task["review"]
     warn(
-        "; ".join([f"task {short} is done", *_facts(task), *([] if review else ["there is no new change to review"])])
+        "; ".join(
+            [f"task {short} is done", *_facts(task), *([] if review else ["there are no new changes to review"])]
+        )
     )
     tell_review(task)
     if not hints:
@@ -561,7 +563,7 @@ def _show_next_steps(done: Task, applied: object, branch: object, pull: Any) -> 
             show_branch({"branch": branch})
             pulls.show_pull_request(pull)
     elif task.get("repo") and not has_changes(done):
-        steps.append("it changed no files")
+        steps.append("no files were changed")
     elif task.get("repo"):
         steps.append(
             f"run `zenmesh task diff {short}` to see its changes, or `zenmesh task apply {short}` to apply them"
