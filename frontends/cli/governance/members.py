@@ -134,14 +134,14 @@ def _show_members(result: Result) -> None:
     table(
         [
             "swarm",
-            "id",
+            "ID",
             "state",
             "weight",
             "term",
             "reachable",
             "health",
             "invited by",
-            "until",
+            "expires",
             "version",
             "project",
         ],
