@@ -1,7 +1,7 @@
-"""Remembers the directories that lately went to each peer or came from it. Only these are bases of a delta.
+"""Tracks the directories recently exchanged with each peer. Only these may be the bases of a delta.
 
-The size of a delta, and whether it can be unpacked, tell something about its bases. So sender and receiver both use
-only what the other one has had anyway.
+A delta's size, and whether it can be unpacked, leak information about its bases. Sender and receiver therefore use
+only directories that the other side has already seen.
 """
 
 from __future__ import annotations
@@ -15,18 +15,21 @@ from wire import cbor
 from wire.ids import PeerId
 
 KEPT = 24  # roots of each kind, for one peer
-USED = 16  # of them by a sender: the receiver's list has a slightly different order
+USED = 16  # how many of them a sender uses; fewer, because the receiver's list has a slightly different order
 
 
 class _Shared(Struct, frozen=True, array_like=True):
-    """The body of a BASES record, which is written in snapshots and at a clean stop. A crash costs whole chunks."""
+    """The body of a BASES record, written in snapshots and on clean shutdown.
+
+    After a crash, whole chunks are sent.
+    """
 
     peer: PeerId
     roots: tuple[tuple[Bytes32, bool], ...]
 
 
 class Bases:
-    """The roots for each peer. A person's directories are counted apart, or checkpoints would soon replace them."""
+    """The delta bases for each peer. A user's directories have their own quota, so checkpoints cannot evict them."""
 
     def __init__(self) -> None:
         self._roots: dict[PeerId, dict[bytes, bool]] = {}  # the newest first, and whether each has an origin

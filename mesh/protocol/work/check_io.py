@@ -15,13 +15,13 @@ class StartChecker(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CheckerStarted(msgspec.Struct, frozen=True, kw_only=True):
-    """The built-in pool has started, unless `problem` says why this machine has no closed sandbox."""
+    """The built-in pool has started, or `problem` explains why this machine has no closed sandbox."""
 
     problem: str = ""
 
 
 class Size(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
-    """How much a result changes."""
+    """The size of a result's changes."""
 
     files: int = 0
     added: int = 0  # lines
@@ -29,9 +29,9 @@ class Size(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     added_to_tests: int = 0  # a part of `added`
     test_files: int = 0  # tests and their settings: a part of `files`
     deleted_tests: int = 0  # a part of `test_files`
-    tests: tuple[str, ...] = ()  # the first of their paths
+    tests: tuple[str, ...] = ()  # the first few of their paths
     unreadable_files: int = 0  # a part of `files`: a reader cannot judge them by their diff
-    unreadable: tuple[str, ...] = ()  # a sentence for each of the first ones
+    unreadable: tuple[str, ...] = ()  # a description of each of the first few
 
 
 class MeasureResult(msgspec.Struct, frozen=True, kw_only=True):

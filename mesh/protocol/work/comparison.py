@@ -1,4 +1,4 @@
-"""The table of a task that compares the results of other tasks, and the rule that chooses among them."""
+"""The state of a task that compares other tasks' results, and the rule that picks the winner."""
 
 from __future__ import annotations
 
@@ -19,26 +19,26 @@ class Verdict(StrEnum):
     WORKING = "working"
     CHECKING = "checking"
     PASSED = "passed"
-    OWN_TESTS = "own_tests"  # it passes only with its changes of tests
+    OWN_TESTS = "own_tests"  # it passes only with its own changes to the tests
     FAILED = "failed"
-    NOT_RUN = "not_run"  # the set-up failed, or the check could not run
+    NOT_RUN = "not_run"  # the setup failed, or the check could not run
     UNCHANGED = "unchanged"
     NO_RESULT = "no_result"
 
 
 class Candidate(Struct, array_like=True, kw_only=True):
-    """One result in a comparison. The record stays after the tasks that it names are removed."""
+    """One result in a comparison. The record outlives the tasks that it refers to."""
 
     task: str
     type: str
     swarm: str = ""
     usage: Usage = NO_USAGE
-    claimed: bool | None = None  # whether its lender says that the check has passed
+    claimed: bool | None = None  # whether its lender reported that the check passed
     size: Size | None = None
-    checks: tuple[str, ...] = ()  # the ids of the tasks that check it
+    checks: tuple[str, ...] = ()  # the IDs of the tasks that check it
     verdict: Verdict = Verdict.WORKING
     why: str = ""
-    check: Check | None = None  # of all its changes, in this node's sandbox
+    check: Check | None = None  # the check of all its changes, run in this node's sandbox
 
     @property
     def is_open(self) -> bool:
@@ -81,10 +81,10 @@ class Comparison(Struct, array_like=True, kw_only=True):
     @property
     def progress(self) -> str:
         if not self.candidates:
-            return "your own sandbox tries the set-up first"
+            return "testing the setup in your local sandbox first"
         verdicts = [one.verdict for one in self.candidates]
         working, checking = verdicts.count(Verdict.WORKING), verdicts.count(Verdict.CHECKING)
-        counts = {"at work": working, "in the check": checking, "judged": len(verdicts) - working - checking}
+        counts = {"running": working, "being checked": checking, "judged": len(verdicts) - working - checking}
         return "attempts: " + ", ".join(f"{count} {what}" for what, count in counts.items() if count)
 
     def again(self) -> Comparison:

@@ -11,7 +11,8 @@ from wire.ids import PeerId
 from wire.manifest import MAX_SIZE
 from wire.time import Instant
 
-Arrived = Callable[[str, Instant, Outbox], None]  # the error; empty when all of it is here and durable
+# Receives the error, which is empty once the whole directory is stored durably.
+Arrived = Callable[[str, Instant, Outbox], None]
 
 
 class Files(Protocol):
@@ -20,7 +21,7 @@ class Files(Protocol):
     def fetch(
         self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox, limit: int = MAX_SIZE
     ) -> None:
-        """Bring a directory here from `peer`, unless its files exceed `limit` bytes. Call `done` once, later."""
+        """Fetch a directory from `peer`, unless its files exceed `limit` bytes. Calls `done` once, asynchronously."""
         ...
 
     def offer(self, root: bytes, peer: PeerId) -> None:
@@ -28,7 +29,7 @@ class Files(Protocol):
         ...
 
     def withdraw(self, root: bytes, peer: PeerId, *, arrived: bool = True) -> None:
-        """Take back one `offer`. Unless the directory has `arrived`, no later delta may build on it."""
+        """Withdraw one `offer`. Unless the directory has `arrived`, no later delta may be based on it."""
         ...
 
     def size(self, root: bytes) -> int:
@@ -40,7 +41,7 @@ class Files(Protocol):
         ...
 
     def served(self, root: bytes, peer: PeerId) -> int:
-        """Bytes of the directory that went to `peer` since it was offered."""
+        """Return how many bytes of the directory were sent to `peer` since it was offered."""
         ...
 
     def keep(self, owner: str, roots: Sequence[bytes]) -> None:
@@ -52,9 +53,9 @@ class Files(Protocol):
         ...
 
     def cache_found(self, find: Callable[[], Iterable[bytes]]) -> None:
-        """Register `find`, which lists directories that are worth caching. `delete` leaves them."""
+        """Register `find`, which lists directories that are worth caching. `delete` skips them."""
         ...
 
     def delete(self, roots: Iterable[bytes], done: Call | None, now: Instant, out: Outbox) -> None:
-        """Delete these directories and all chunks without an owner, as far as nothing else has them."""
+        """Delete these directories and all chunks without an owner, except for data that is still referenced."""
         ...

@@ -7,17 +7,17 @@
       │ STANDBY_REQUEST ─────────────────────► │  a chat has opened
       │ LEASE_REQUEST ───────────────────────► │
       │ ◄──────── LEASE_GRANT or LEASE_REFUSAL │
-      │ TASK ────────────────────────────────► │  on a lease; again after each new link, until there is an answer
+      │ TASK ────────────────────────────────► │  on a lease; resent on each new connection until answered
       │ ◄─ TASK_PROGRESS, EFFECT, TASK_RESULT  │  the result is kept until TASK_ACK
       │ ◄────────────── TASK_OUTPUT, TASK_CALL │  repeated until OUTPUT_ACK, CALL_ANSWER
-      │ TASK_STEER ──────────────────────────► │  words and answers; repeated until the agent has them
+      │ TASK_STEER ──────────────────────────► │  steering messages and answers; repeated until the agent has them
       │ TASK_ACK ────────────────────────────► │
       │ ◄───────────────────── REVIEW_DECISION │  on a change to the lender's project; repeated until REVIEW_ACK
       │ LEASE_RENEW, LEASE_RELEASE ──────────► │
       │ ◄────────────────────────  LEASE_STATE │
 
-A party is a node, not a swarm: a backup queen does not inherit tasks and leases. JSON values travel as their text.
-`EARLIER_FIELDS` says how many fields of a struct go to earlier versions (`mesh.protocol.core.sendable`).
+A party is a node, not a swarm: a backup queen does not inherit tasks and leases. JSON values are sent as text.
+`EARLIER_FIELDS` is the number of a struct's fields sent to earlier versions (`mesh.protocol.core.sendable`).
 """
 
 from __future__ import annotations
@@ -39,51 +39,52 @@ from mesh.protocol.work.packed_options import Packed, features_for, unpack
 from wire.time import seconds
 from zenmesh.common.project_names import LETTERS, MAX_NAME
 
-MAX_VALUE = 1024 * 1024  # bytes of a task's input, and of its result
-MAX_LOG = 32 * 1024  # characters of an agent's log that come with its result
+MAX_VALUE = 1024 * 1024  # the maximum size of a task's input or result, in bytes
+MAX_LOG = 32 * 1024  # the characters of an agent's log that are sent with its result
 MAX_LEASES = 1000  # agents in one request
 MAX_PERMIT = 2048  # bytes
 MAX_LINE = MAX_EVENT  # characters in one line of live output; a longer line is split
 MAX_LINES = 10_000  # in one TASK_OUTPUT
-MAX_AHEAD = 32  # tasks that wait on one lease
-MAX_AHEAD_INPUT = 16 * 1024  # bytes of each
-MAX_REMARKS = 100  # of one task
-MAX_REMARKS_BYTES = 256 * 1024  # of all of them
-MAX_ATTACHMENTS = 10  # of one prompt or remark
-MAX_ATTACHED = 25  # to one task, in all
-MAX_ATTACHMENT = 20 * 1024 * 1024  # bytes of one
+MAX_AHEAD = 32  # tasks queued on one lease
+MAX_AHEAD_INPUT = 16 * 1024  # the input bytes of each queued task
+MAX_REMARKS = 100  # steering messages per task
+MAX_REMARKS_BYTES = 256 * 1024  # their combined size
+MAX_ATTACHMENTS = 10  # per prompt or steering message
+MAX_ATTACHED = 25  # per task, in total
+MAX_ATTACHMENT = 20 * 1024 * 1024  # bytes per attachment
 MAX_WAITING_S = 30 * 60  # the total wait for answers on one lease; it does not count against a time limit
 LEASE_TTL = seconds(30)  # a lease ends this long after its last renewal
 CONVERSATION_S = 7 * 24 * 3600  # a lender keeps a conversation this long after its last turn
-RESULT_S = 30 * 24 * 3600  # and a result that was not fetched this long: a laptop may be closed for a holiday
+# A lender keeps an unfetched result this long, because a laptop may be closed for a holiday.
+RESULT_S = 30 * 24 * 3600
 MAX_ABOUT = 200  # characters
 MAX_CONTEXT = 512  # bytes of UTF-8, so that a request stays within the size that all versions accept
 MAX_BUILDS_ON = 1000  # conversations that one task builds on
-MAX_WARNINGS = 10  # of one proposal
-MAX_DELETED = 2000  # tasks of one DELETE_COPIES
-MAX_FORWARDS = 64  # nodes that one COPIES_DELETED names
-MAX_BOOKINGS = 16  # of one swarm at one lender
+MAX_WARNINGS = 10  # per proposal
+MAX_DELETED = 2000  # tasks per DELETE_COPIES
+MAX_FORWARDS = 64  # nodes per COPIES_DELETED
+MAX_BOOKINGS = 16  # per swarm and lender
 BOOKING_AHEAD_MS = 30 * 24 * 3600 * 1000  # a booking starts within this time
 BOOKING_SLACK_MS = 2000  # a window may start this much later or end this much earlier, since messages take time
-UNUSED_MS = 10 * 60 * 1000  # after its start, a booking that nobody has used expires
-ONLY_WORDS = "works on its lender's own project, and takes only words: no files, attachments, set-up or check"
+UNUSED_MS = 10 * 60 * 1000  # a booking that is still unused this long after its start expires
+ONLY_WORDS = "works on its lender's own project and accepts only text: no files, attachments, setup or check"
 
 Seconds = Annotated[int, Meta(ge=1, le=366 * 24 * 3600)]
 Value = Annotated[bytes, Meta(max_length=MAX_VALUE)]
-Purpose = Annotated[bytes, Meta(max_length=MAX_CONTEXT)]  # UTF-8: what agents are wanted for, for their lender
+Purpose = Annotated[bytes, Meta(max_length=MAX_CONTEXT)]  # UTF-8 text that tells the lender what the agents are for
 Sentence = Annotated[str, Meta(max_length=512)]
-ErrorCode = Annotated[str, Meta(max_length=32)]  # of `zenmesh.codes`, or of a later version
-Listing = Annotated[tuple[Sentence, ...], Meta(max_length=65)]  # for people; it ends with "..." if it is cut
+ErrorCode = Annotated[str, Meta(max_length=32)]  # a code from `zenmesh.codes`, or from a later version
+Listing = Annotated[tuple[Sentence, ...], Meta(max_length=65)]  # for display; it ends with "..." if it is truncated
 Run = Annotated[str, Meta(min_length=1, max_length=64)]
 EffectKey = Annotated[str, Meta(min_length=1, max_length=256)]
-Conversation = Annotated[str, Meta(max_length=64)]  # the id of its first task; empty: none
+Conversation = Annotated[str, Meta(max_length=64)]  # the ID of its first task; empty if there is none
 Peer = Annotated[str, Meta(max_length=128)]
 Delay = Annotated[int, Meta(ge=0, le=366 * 24 * 3600)]  # seconds
 RunToken = Annotated[bytes, Meta(max_length=32)]  # the secret whose hash is in the permit
 Attachments = Annotated[tuple[Bytes32, ...], Meta(max_length=MAX_ATTACHMENTS)]  # each a directory with one file
 Choice = Annotated[str, Meta(max_length=128, pattern=r"^(?:[A-Za-z0-9][!-~]*)?\Z")]  # a model or an effort
 Presence = Annotated[int, Meta(ge=0, le=300)]  # seconds for which a client stays attached, and can answer
-Comment = Annotated[str, Meta(max_length=16_000)]  # of a project's owner
+Comment = Annotated[str, Meta(max_length=16_000)]  # from a project's owner
 BranchName = Annotated[str, Meta(max_length=255)]
 ProjectName = Annotated[str, Meta(max_length=MAX_NAME, pattern=rf"^[{LETTERS}]*\Z")]
 Commit = Annotated[str, Meta(max_length=70, pattern=r"^(?:[0-9a-f]+(?:-dirty)?)?\Z")]  # empty: not known
@@ -99,22 +100,23 @@ class Offer(Struct, frozen=True, array_like=True):
     type: Name
     total: Natural
     free: Natural
-    cost_milli: Natural  # thousandths of a resource unit for an hour
+    cost_milli: Natural  # thousandths of a resource unit per hour
     max_duration_s: Natural
     tags: Annotated[tuple[Name, ...], Meta(max_length=16)] = ()
-    paused: Sentence = ""  # why the receiver gets none for now: the pool's hours, its quota, trouble with the model
+    paused: Sentence = ""  # why the receiver cannot borrow now: the pool's schedule, its quota or an upstream error
     resumes_ms: Natural = 0  # when that ends, by the lender's wall clock
-    hosts: Listing | None = None  # that its agents may reach; "*": all. None: an earlier version does not say
+    # The hosts that its agents may reach; "*" allows all. None if an earlier version sent the offer.
+    hosts: Listing | None = None
     tools: Listing = ()  # the names of the programs that its lender has added
     coding_agent: Annotated[str, Meta(max_length=64)] = ""  # its preset, or "acp". Empty: another kind of agent
     abilities: Annotated[tuple[Name, ...], Meta(max_length=32)] = ()  # see `mesh.protocol.agent_io.Ability`
-    models: Listing = ()  # that a task may choose, the default first. Empty: any
+    models: Listing = ()  # the models that a task may choose, the default first. Empty: any
     efforts: Listing = ()  # the efforts that a task may choose, the default first. Empty: any
     about: Annotated[str, Meta(max_length=MAX_ABOUT)] = ""  # what its agents are for
-    works_on: bool = False  # they work on the lender's project, and she reviews each change
+    works_on: bool = False  # they work on the lender's project, and the owner reviews each change
     images: Listing = ()  # the registries, repositories and digests that a project may take its image from
     project: ProjectName = ""  # the lender's project that they know or work on. `about` describes it
-    commit: Commit = ""  # of that project
+    commit: Commit = ""  # that project's commit
 
     EARLIER_FIELDS = 8
 
@@ -126,7 +128,7 @@ class AgentOffers(Struct, frozen=True, array_like=True):
 
 
 class MoveOffer(Struct, frozen=True, array_like=True):
-    """A pool that is lent to these swarms alone."""
+    """A pool that is lent only to these swarms."""
 
     type: Name
     cost_milli: Natural
@@ -134,7 +136,10 @@ class MoveOffer(Struct, frozen=True, array_like=True):
 
 
 class MoveOffers(Struct, frozen=True, array_like=True):
-    """The swarms whose work may move to the sender, and those to which its own may move. Replaces its last one."""
+    """The swarms whose work may move to the sender, and those to which its own may move.
+
+    Replaces the last message.
+    """
 
     EARLIER_FIELDS = 1
 
@@ -151,8 +156,8 @@ class LeaseRequest(Struct, frozen=True, array_like=True):
     type: Name
     count: Annotated[int, Meta(ge=1, le=MAX_LEASES)]
     duration_s: Seconds
-    budget_milli: Natural | None = None  # what an agent may cost at most
-    decision: Bytes16 | None = None  # the proposal by which the queens gave them to the sender
+    budget_milli: Natural | None = None  # the maximum cost of an agent
+    decision: Bytes16 | None = None  # the proposal with which the queens allocated the agents to the sender
     priority: Annotated[int, Meta(ge=0, le=255)] = 1  # of the task, as an index into PRIORITIES
     conversation: Conversation = ""  # the agent is for the next turn of this conversation
     context: Purpose = b""
@@ -180,11 +185,11 @@ class LeaseGrant(Struct, frozen=True, array_like=True):
 
     correlation: Bytes16
     leases: Annotated[tuple[Lease, ...], Meta(min_length=1, max_length=MAX_LEASES)]
-    yielding: Annotated[tuple[Bytes16, ...], Meta(max_length=MAX_LEASES)] = ()  # ids of leases that a booking may end
+    yielding: Annotated[tuple[Bytes16, ...], Meta(max_length=MAX_LEASES)] = ()  # IDs of leases that a booking may end
 
 
 class Window(Struct, frozen=True, array_like=True):
-    """Agents for a time, at a cost. The start counts from the sending, so the two clocks need not agree."""
+    """A number of agents for a period, at a cost. The start is relative to sending, so clocks need not agree."""
 
     starts_in_ms: Annotated[int, Meta(ge=-2 * BOOKING_AHEAD_MS, le=2 * BOOKING_AHEAD_MS)]  # negative: it has begun
     duration_ms: Annotated[int, Meta(ge=1, le=366 * 24 * 3600 * 1000)]
@@ -199,7 +204,7 @@ class LeaseRefusal(Struct, frozen=True, array_like=True):
     busy: bool
     reason: Sentence
     resumes_ms: Natural = 0  # as in `Offer`: the next window, or the next day's quota
-    cost_milli: Natural = 0  # of an agent then
+    cost_milli: Natural = 0  # the cost of an agent at that time
     moved_to: Peer = ""  # the conversation is at this node now
     gone: bool = False  # the conversation has expired, or was never here
     window: Window | None = None  # the offer: the first time at which the receiver can have an agent
@@ -208,14 +213,14 @@ class LeaseRefusal(Struct, frozen=True, array_like=True):
 
 
 class LeaseRenew(Struct, frozen=True, array_like=True):
-    """Renews a lease. `run` is the run that the borrower expects on it; a lender that does not know it says so."""
+    """Renews a lease. `run` is the run that the borrower expects on it; the lender reports it if it is unknown."""
 
     lease: Bytes16
     run: Annotated[str, Meta(max_length=64)] = ""
 
 
 class LeaseState(Struct, frozen=True, array_like=True):
-    """Says whether a lease is valid. Sent as the answer to LEASE_RENEW, and when a lease ends."""
+    """Reports whether a lease is valid. Sent in reply to LEASE_RENEW, and when a lease ends."""
 
     lease: Bytes16
     alive: bool
@@ -224,7 +229,7 @@ class LeaseState(Struct, frozen=True, array_like=True):
 
 
 class LeaseRelease(Struct, frozen=True, array_like=True):
-    """Gives a lease back."""
+    """Releases a lease."""
 
     lease: Bytes16
 
@@ -251,7 +256,7 @@ class BookingRequest(Struct, frozen=True, array_like=True):
     context: Purpose = b""
 
     def allows(self, window: Window) -> bool:
-        """Return True if a window is not earlier, larger or dearer than this request says."""
+        """Return True if a window is not earlier, larger or more expensive than this request allows."""
         return (
             window.starts_in_ms >= self.earliest_ms - BOOKING_SLACK_MS
             and window.count <= self.count
@@ -265,7 +270,7 @@ class BookingRequest(Struct, frozen=True, array_like=True):
 
 
 class BookingAnswer(Struct, frozen=True, array_like=True):
-    """Accepts a request (`booked`), makes an offer (`window`), or rejects it (`reason`). An offer holds nothing."""
+    """Accepts a request (`booked`), makes an offer (`window`) or rejects it (`reason`). An offer reserves nothing."""
 
     id: Bytes16
     window: Window | None
@@ -274,7 +279,7 @@ class BookingAnswer(Struct, frozen=True, array_like=True):
 
 
 class BookingState(Struct, frozen=True, array_like=True):
-    """One booking, as its lender has it."""
+    """One booking, as recorded by its lender."""
 
     id: Bytes16
     window: Window
@@ -288,7 +293,7 @@ class Bookings(Struct, frozen=True, array_like=True):
 
 
 class BookingRelease(Struct, frozen=True, array_like=True):
-    """Gives bookings back. BOOKINGS is the answer, also if this names none."""
+    """Releases bookings. The reply is BOOKINGS, even if the list is empty."""
 
     bookings: Annotated[tuple[Bytes16, ...], Meta(max_length=MAX_BOOKINGS)]
 
@@ -296,10 +301,11 @@ class BookingRelease(Struct, frozen=True, array_like=True):
 class Checkpoint(Struct, frozen=True, array_like=True):
     """The work of a coding agent so far. An attempt ends with one, and the next attempt or turn starts from it."""
 
-    coding_agent: Annotated[str, Meta(min_length=1, max_length=64)]  # as in `Offer`: no other can read the history
-    changes: Bytes32 | None = None  # root of all that differs from the task's `files`, with the commits
+    # As in `Offer`: no other coding agent can read the history.
+    coding_agent: Annotated[str, Meta(min_length=1, max_length=64)]
+    changes: Bytes32 | None = None  # root of everything that differs from the task's `files`, including commits
     state: Bytes32 | None = None  # root of the history. None: there is none, or it stays at its lender
-    number: Natural = 0  # rises while a run stays at one lender
+    number: Natural = 0  # increases while a run stays at one lender
 
     @property
     def roots(self) -> list[bytes]:
@@ -307,7 +313,7 @@ class Checkpoint(Struct, frozen=True, array_like=True):
 
 
 class Remark(Struct, frozen=True, array_like=True):
-    """A borrower's message to a working coding agent. With `reply`, it answers the question or plan `id`."""
+    """A borrower's steering message to a running coding agent. With `reply`, it answers the question or plan `id`."""
 
     id: RemarkId
     text: str
@@ -320,7 +326,7 @@ class Remark(Struct, frozen=True, array_like=True):
 
 
 class Choices(Struct, frozen=True, array_like=True):
-    """The settings that a task chooses for its coding agent, beside the prompt."""
+    """The settings that a task chooses for its coding agent, in addition to the prompt."""
 
     model: Choice = ""  # empty: as in the last turn
     effort: Choice = ""
@@ -333,17 +339,17 @@ class Choices(Struct, frozen=True, array_like=True):
             unpack(self.options)  # a message with malformed options is malformed
 
     def unmet(self, abilities: Collection[str], models: Sequence[str], efforts: Sequence[str]) -> str:
-        """Say what an agent with these abilities, models and efforts lacks. Empty if it can take the task."""
+        """Describe the choices that an agent with these capabilities cannot satisfy. Empty if there are none."""
         needs = (
-            (self.model, Ability.MODEL, "has no choice of models"),
-            (self.effort, Ability.EFFORT, "has no choice of efforts"),
-            (self.plan, Ability.PLAN, "has no plan mode"),
-            (self.attachments, Ability.DOCUMENTS, "takes no attachments"),
+            (self.model, Ability.MODEL, "does not support choosing a model"),
+            (self.effort, Ability.EFFORT, "does not support choosing an effort level"),
+            (self.plan, Ability.PLAN, "does not support plan mode"),
+            (self.attachments, Ability.DOCUMENTS, "does not accept attachments"),
         )
         why = [text for chosen, ability, text in needs if chosen and ability not in abilities]
         for what, chosen, offered in (("model", self.model, models), ("effort", self.effort, efforts)):
             if chosen and offered and chosen not in offered and "..." not in offered:
-                why.append(f"has no {what} {chosen!r}, but {', '.join(offered)}")
+                why.append(f"does not offer the {what} {chosen!r} (available: {', '.join(offered)})")
         return ", and ".join(why)
 
 
@@ -356,14 +362,14 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     key: Annotated[str, Meta(min_length=1, max_length=128)]
     input: Value
     duration_s: Seconds
-    files: Bytes32 | None = None  # root of the directory that goes with it
+    files: Bytes32 | None = None  # root of the task's directory
     want_files: bool = False
     permit: SealedPermit = b""
     raw: bool = False  # `input` is exact bytes, not JSON
     input_files: Bytes32 | None = None  # root of a directory whose file `input` replaces `input`
     repo: bool = False  # `files` is a repository
     conversation: Conversation = ""  # keep the agent's state under this name
-    resumes: bool = False  # start from the state of the conversation's last turn, or not at all
+    resumes: bool = False  # start from the state of the conversation's last turn, or refuse the task
     max_tokens: Tokens | None = None  # for this run
     calls: bool = False  # the agent gets a task socket
     token: RunToken = b""
@@ -374,12 +380,13 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     checkpoint: Checkpoint | None = None  # start from this. Its state replaces the one that the lender has
     project: Project | None = None
     choices: Choices | None = None
-    remarks: Annotated[tuple[Remark, ...], Meta(max_length=MAX_REMARKS)] = ()  # all so far
+    remarks: Annotated[tuple[Remark, ...], Meta(max_length=MAX_REMARKS)] = ()  # all steering messages so far
     attached_s: Presence = 0
     after: After | None = None
     works_on: bool = False  # the borrower expects the agent to work on the lender's project
-    builds_on: Annotated[tuple[Conversation, ...], Meta(max_length=MAX_BUILDS_ON)] = ()  # their accepted changes
-    allowance: Allowance | None = None  # of the whole run, until TASK_STEER raises it
+    # Start from their accepted changes.
+    builds_on: Annotated[tuple[Conversation, ...], Meta(max_length=MAX_BUILDS_ON)] = ()
+    allowance: Allowance | None = None  # for the whole run, until TASK_STEER raises it
     personal: Bytes32 | None = None  # root of the borrower's personal files
     memory_prefix: MemoryPrefix | None = None  # for a coding agent's tools
     chat: Chat | None = None
@@ -389,14 +396,14 @@ class TaskOrder(Struct, frozen=True, array_like=True):
 
     @property
     def options(self) -> AgentOptions:
-        """The options for its coding agent. In the lender's own project, the borrower chooses no directory."""
+        """The options for its coding agent. In the lender's own project, the borrower cannot choose the directory."""
         packed = self.choices.options if self.choices else b""
         start_in = self.chat.start_in if self.chat and not self.works_on else ""
         return unpack(packed, memory_prefix=self.memory_prefix, start_in=start_in or None)
 
     @property
     def attachments(self) -> list[bytes]:
-        """The roots of all files that go with its prompt and its remarks."""
+        """The roots of all files attached to its prompt and steering messages."""
         with_prompt = () if self.choices is None else self.choices.attachments
         earlier = () if self.chat is None else self.chat.attachments
         return [*earlier, *with_prompt, *(root for remark in self.remarks for root in remark.attachments)]
@@ -424,7 +431,7 @@ class TaskOrder(Struct, frozen=True, array_like=True):
         )
 
     def needs(self) -> list[Feature]:
-        """The features without which a lender would do something else than this order says."""
+        """Return the features that a lender must support to execute this order correctly."""
         start = self.checkpoint or Checkpoint("")
         used = {
             Feature.BYTES: self.raw or self.input_files is not None,
@@ -475,7 +482,7 @@ class Proposal(Struct, frozen=True, array_like=True):
     added: Natural  # lines
     removed: Natural
     diff: Annotated[str, Meta(max_length=MAX_DIFF)]
-    cut: bool = False  # only the beginning of the diff is here
+    cut: bool = False  # the diff is truncated
     check: Command = ""  # the lender's check command
     warnings: Annotated[tuple[Sentence, ...], Meta(max_length=MAX_WARNINGS)] = ()  # such as what was not checked
 
@@ -489,25 +496,28 @@ class TaskResult(Struct, frozen=True, array_like=True):
     lost: bool = False
     files: Bytes32 | None = None
     log: Annotated[str, Meta(max_length=MAX_LOG)] = ""
-    others_wait: bool = False  # others want this agent, so a lease that was made for one task ends now
-    usage: Usage = NO_USAGE  # of the whole run
+    others_wait: bool = False  # other borrowers want this agent, so a single-task lease ends now
+    usage: Usage = NO_USAGE  # for the whole run
     exit_status: Annotated[int, Meta(ge=-255, le=255)] | None = None
     output: Value | None = None  # the exact output, if it cannot be derived from `value`
     output_files: Bytes32 | None = None  # root of a directory with the single file `output`
     retry_after_s: Delay = 0
-    trouble: bool = False  # with `lost`: the cause is the lender's, and does not count against the task
+    trouble: bool = False  # with `lost`: a lender-side error, which does not count against the task
     conversation_s: Delay = 0  # how long the lender keeps the conversation; 0: the agent left no state
-    room: Annotated[int, Meta(ge=0, le=255)] = 0  # how many tasks may wait on this lease, beside the one that runs
+    # How many tasks may be queued on this lease, in addition to the running one.
+    room: Annotated[int, Meta(ge=0, le=255)] = 0
     unstarted: bool = False  # with `lost`: it was sent ahead, and no agent has seen it
-    warning: Sentence = ""  # of the lender's node, such as the hosts that it refused
+    warning: Sentence = ""  # from the lender's node, for example the hosts that it refused
     checkpoint: Checkpoint | None = None  # may be set even if the run is `lost`
     check: Check | None = None
-    heard: Annotated[tuple[RemarkId, ...], Meta(max_length=MAX_REMARKS)] = ()  # the remarks that the model has got
+    # The steering messages that reached the model.
+    heard: Annotated[tuple[RemarkId, ...], Meta(max_length=MAX_REMARKS)] = ()
     proposal: Proposal | None = None
-    uncounted: bool = False  # the run may have spent more than `usage`: its lender has crashed, or forgotten it
+    # The run may have spent more than `usage`, because its lender crashed or has no record of it.
+    uncounted: bool = False
     unfit: bool = False  # with `error`: the pool lacks what the project needs, so nothing has run
-    ended_ms: Natural = 0  # by the lender's wall clock; 0: it does not say
-    commit: Commit = ""  # of the lender's project, as the agent had it
+    ended_ms: Natural = 0  # by the lender's wall clock; 0 if not reported
+    commit: Commit = ""  # the commit of the lender's project that the agent saw
     error_code: ErrorCode = ""
 
     EARLIER_FIELDS = 16
@@ -524,17 +534,17 @@ class TaskAck(Struct, frozen=True, array_like=True):
 
 
 class TaskCancel(Struct, frozen=True, array_like=True):
-    """Stop this run. Its result, if one comes, is acknowledged all the same."""
+    """Stops a run. If a result still arrives, it is acknowledged as usual."""
 
     run: Run
 
 
 class TaskSteer(Struct, frozen=True, array_like=True):
-    """Carries all remarks of the task so far, in order, or a higher allowance. A repetition changes nothing."""
+    """Carries all of the task's steering messages so far, in order, or a higher allowance. It is idempotent."""
 
     run: Run
     remarks: Annotated[tuple[Remark, ...], Meta(max_length=MAX_REMARKS)] = ()
-    attached_s: Presence = 0  # it never shortens the time that an earlier message named
+    attached_s: Presence = 0  # it never shortens the time set by an earlier message
     allowance: Allowance | None = None  # it never lowers an earlier one
 
 
@@ -574,18 +584,20 @@ class ReviewAck(Struct, frozen=True, array_like=True):
 
 
 class DeleteCopies(Struct, frozen=True, array_like=True):
-    """Asks a lender to delete all that she has of these tasks and conversations of the sender."""
+    """Asks a lender to delete everything it stores for these tasks and conversations of the sender."""
 
     request: Bytes16
     tasks: Annotated[tuple[Run, ...], Meta(max_length=MAX_DELETED)]
-    conversations: Annotated[tuple[Run, ...], Meta(max_length=MAX_DELETED)]  # a task outside of one counts as one
+    # A task outside any conversation counts as its own.
+    conversations: Annotated[tuple[Run, ...], Meta(max_length=MAX_DELETED)]
 
 
 class CopiesDeleted(Struct, frozen=True, array_like=True):
     """Confirms a DELETE_COPIES: the copies are gone from the sender's disk."""
 
     request: Bytes16
-    moved_to: Annotated[tuple[Peer, ...], Meta(max_length=MAX_FORWARDS)] = ()  # she had handed work to these nodes
+    # The lender had moved work to these nodes.
+    moved_to: Annotated[tuple[Peer, ...], Meta(max_length=MAX_FORWARDS)] = ()
 
 
 class EffectRequest(Struct, frozen=True, array_like=True):
@@ -644,7 +656,7 @@ class TaskCall(Struct, frozen=True, array_like=True):
 
 
 class CallAnswer(Struct, frozen=True, array_like=True):
-    """The result of a call (JSON text), or the name of a `FailureKind` and a sentence."""
+    """The result of a call as JSON text, or the name of a `FailureKind` and an error message."""
 
     run: Run
     number: Natural
@@ -657,8 +669,10 @@ class CallAnswer(Struct, frozen=True, array_like=True):
 
 
 class TaskMoved(Struct, frozen=True, array_like=True):
-    """Tells the borrower that a run, or the conversation whose last turn it was, has moved to the sender. The highest
-    `epoch` for a run counts. The new lender sends it, since the old one may be off when the borrower returns.
+    """Tells the borrower that a run, or the conversation whose last turn it was, has moved to the sender.
+
+    The highest `epoch` for a run wins. The new lender sends it, because the old one may be offline when the borrower
+    returns.
     """
 
     permit: SealedPermit
@@ -668,5 +682,5 @@ class TaskMoved(Struct, frozen=True, array_like=True):
 
 
 def news_tag(task: str) -> str:
-    """Return the tag of the news that a borrower may add to a task's input, as its last paragraph."""
+    """Return the tag for the change request updates that a borrower may append to a task's input."""
     return f"data-{task[:12]}"

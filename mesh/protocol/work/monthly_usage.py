@@ -15,9 +15,9 @@ from mesh.protocol.spending import NO_USAGE, Usage
 from wire import cbor
 from zenmesh import results
 
-KEEP_MONTHS = 25  # two years, and the month that runs
-MAX_MODELS = 32  # of one account, since a borrower may choose their names
-UNKNOWN = ""  # the model of tokens that nobody has told apart
+KEEP_MONTHS = 25  # two years plus the current month
+MAX_MODELS = 32  # per account, because a borrower may choose model names
+UNKNOWN = ""  # the model name for tokens that were not attributed to a model
 
 ByModel = tuple[tuple[str, Usage], ...]
 
@@ -47,7 +47,7 @@ class _Line(NamedTuple):
 
 
 class MonthlyUsage:
-    """Keeps the newest months that have any usage. It counts months, so a clock that jumps ahead deletes no year."""
+    """Stores the newest months that have usage. It keeps a fixed number, so a clock jump cannot delete a year."""
 
     def __init__(self) -> None:
         self._months: dict[int, dict[MonthAccount, MonthTotal]] = {}
@@ -63,7 +63,7 @@ class MonthlyUsage:
         return sum(self._models(account).values(), NO_USAGE)
 
     def add(self, account: MonthAccount, name: str, more: Usage, by_model: ByModel, out: Outbox) -> None:
-        """Book `more`. Its models count as unknown unless `by_model` adds up to it."""
+        """Record the usage `more`. It is attributed to an unknown model unless `by_model` adds up to it."""
         models, adds_up = self._models(account), sum((part for _, part in by_model), NO_USAGE) == more
         for model, part in by_model if adds_up else ((UNKNOWN, more),):
             key = model if model in models or len(models) < MAX_MODELS else UNKNOWN
@@ -101,7 +101,7 @@ def month_of(day: int) -> int:
 
 
 def month_named(text: str, today: int) -> int:
-    """Return the month that "this", "last" or a text such as "2026-03" means."""
+    """Parse "this", "last" or a string such as "2026-03" into a month number."""
     if text in ("this", "last"):
         return month_of(today) - (text == "last")
     return 12 * int(text[:4]) + int(text[5:]) - 1
@@ -122,7 +122,7 @@ def _side(lines: list[_Line]) -> results.MonthTotals:
 
 
 def _grouped(lines: Iterable[_Line], *fields: str) -> list[results.MonthAmount]:
-    """Add up the lines that agree in `fields`. The most expensive group comes first."""
+    """Sum the lines grouped by `fields`, most expensive group first."""
     sums = defaultdict[tuple[str, ...], Usage](Usage)
     for line in lines:
         sums[tuple(getattr(line, field) for field in fields)] += line.usage

@@ -1,4 +1,4 @@
-"""A node's orders to run its owner's notify command, and the report that the owner has set one."""
+"""Orders to run the owner's notify command, and the notice that one is configured."""
 
 from __future__ import annotations
 
@@ -15,24 +15,27 @@ PLACEHOLDERS = ("{title}", "{message}")
 
 
 class Notify(msgspec.Struct, frozen=True, kw_only=True):
-    """Tell the owner that something has ended or waits. This order has no answer.
+    """Notify the owner that something has ended or needs attention. This order has no reply.
 
-    `title` and `message` become arguments of a program, and a desktop may read them as markup. So they begin with
-    zenmesh's own words, and hold no text of another swarm or of an agent, apart from checked names.
+    `title` and `message` become a program's arguments, and a desktop may interpret them as markup. They therefore
+    begin with text written by zenmesh, and contain no text from another swarm or an agent, except validated names.
     """
 
     title: str
     message: str
-    document: bytes  # JSON text, for the program's input
+    document: bytes  # JSON text for the program's standard input
 
     def arguments(self, command: Sequence[str]) -> list[str]:
-        """Fill in the words that are placeholders. Parts of words stay, since a word may be a shell's script."""
+        """Substitute arguments that are exactly a placeholder.
+
+        Substrings are left alone: they may be in a shell script.
+        """
         texts = dict(zip(PLACEHOLDERS, (self.title, self.message), strict=True))
         return [texts.get(word, word) for word in command]
 
 
 class NotifyConfigured(msgspec.Struct, frozen=True):
-    """The node now has a notify command, or has none."""
+    """Reports whether the node now has a notify command."""
 
     notifies: bool
 

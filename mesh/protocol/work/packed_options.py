@@ -1,4 +1,4 @@
-"""An agent's options in records and messages: a map of those that are set. So a new option changes no layout."""
+"""Encodes an agent's options as a map of those that are set, so that a new option changes no record layout."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ def pack(options: AgentOptions) -> bytes:
 
 
 def unpack(packed: bytes, *, memory_prefix: str | None = None, start_in: str | None = None) -> AgentOptions:
-    """Return the whole value. Options of later versions are left out. Raises DecodeError."""
+    """Decode packed options, ignoring those of later versions. Raises DecodeError."""
     named = _decoded(packed) | {"memory_prefix": memory_prefix, "start_in": start_in}
     try:
         return msgspec.convert(named, AgentOptions, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
-        raise DecodeError(f"not the options of an agent: {error}") from error
+        raise DecodeError(f"invalid agent options: {error}") from error
 
 
 def features_for(packed: bytes) -> list[Feature]:
@@ -47,5 +47,5 @@ def _decoded(packed: bytes) -> dict[str, Any]:
         return {}
     named = cbor.decode(packed, MAX_PACKED, items=MAX_PACKED)
     if not isinstance(named, dict):
-        raise DecodeError("the options of an agent are not a map")
+        raise DecodeError("agent options must be a map")
     return named

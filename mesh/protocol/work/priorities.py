@@ -5,11 +5,11 @@ from __future__ import annotations
 from consensus.chain import Chain
 from consensus.governance.actions import Priority
 
-SHOWN = 8  # characters of an id in `zenmesh leases`
+SHOWN = 8  # the characters of a lease ID that `zenmesh leases` shows
 
 
 def lease_priority(chain: Chain, lease: bytes) -> Priority | None:
-    """Return the decided priority of a lease. The decision has its whole id, or the part that people see."""
+    """Return a lease's decided priority. The decision may specify the full ID or the displayed prefix."""
     decided = chain.standing.priorities
     keys = (("lease", target) for target in (lease.hex(), lease.hex()[:SHOWN]))
     return next((Priority(decided[key]) for key in keys if key in decided), None)

@@ -1,4 +1,4 @@
-"""A lender's orders to its runtime for reviews: notify the owner, look at her base, and make a branch."""
+"""A lender's runtime orders for reviews: notify the owner, inspect the project's base, and create a branch."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from mesh.protocol.agent_io import Start
 
 
 class NotifyReview(msgspec.Struct, frozen=True, kw_only=True):
-    """Tell the owner that a change waits for review. This order has no answer."""
+    """Notify the owner that a change is awaiting review. This order has no reply."""
 
-    type: str  # of its pool
+    type: str  # the pool's type
     review: bytes  # JSON text of `zenmesh.results.Review`, without the diff
 
 
@@ -23,26 +23,27 @@ class Based(msgspec.Struct, frozen=True):
 
 
 class CompareBases(msgspec.Struct, frozen=True, kw_only=True):
-    """Find the changes whose base has moved on. Ends with `BasesCompared`."""
+    """Find the changes whose base has new commits. Ends with `BasesCompared`."""
 
     request: int
     changes: tuple[Based, ...]
 
 
-NO_ANSWER = "?"  # in place of a commit
+NO_ANSWER = "?"  # used instead of a commit if git timed out
 
 
 class BasesCompared(msgspec.Struct, frozen=True, kw_only=True):
-    """The commit of each base that has moved on, or `NO_ANSWER` if git was too slow."""
+    """The current commit of each base that has moved, or `NO_ANSWER` if git timed out."""
 
     request: int
     moved: dict[Based, str] = {}
 
 
 class MakeBranch(msgspec.Struct, frozen=True, kw_only=True):
-    """Make a new branch of an accepted change. Ends with `BranchMade`.
+    """Create a branch from an accepted change. Ends with `BranchMade`.
 
-    The order is repeated after a crash. A review that has a branch gets no second one, whatever `branch` says.
+    The order is repeated after a crash. It is idempotent: a review never gets a second branch, regardless of
+    `branch`.
     """
 
     review: str
@@ -55,7 +56,7 @@ class MakeBranch(msgspec.Struct, frozen=True, kw_only=True):
     task: str
     start: Start = Start()
     with_commits: bool = False  # False: the owner saw only a diff, so the branch has one commit
-    inert: bool = False  # no commit message makes a forge act
+    inert: bool = False  # prevent commit messages from triggering actions on a forge
 
 
 class BranchMade(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,5 +66,5 @@ class BranchMade(msgspec.Struct, frozen=True, kw_only=True):
     branch: str = ""
     commit: str = ""
     error: str = ""
-    start: str = ""  # the commit below the change
-    moved: str = ""  # the commit of the base, if that has moved on
+    start: str = ""  # the commit that the change is based on
+    moved: str = ""  # the base's current commit, if it has moved

@@ -1,15 +1,15 @@
-"""The checkpoint of a `lines` agent is its saved progress. It is only for attempts at the same task."""
+"""A `lines` agent's checkpoint is its saved progress, which is valid only for attempts at the same task."""
 
 from __future__ import annotations
 
 from mesh.protocol.work.messages import Checkpoint
 from wire.ids import sha256
 
-LINES_AGENT = "lines:"  # begins `Checkpoint.coding_agent`
+LINES_AGENT = "lines:"  # the prefix of `Checkpoint.coding_agent`
 
 
 def lines_agent(version: str) -> str:
-    """Name an agent in its checkpoints. Only one of the same version goes on from them, as in a move."""
+    """Return an agent's name for its checkpoints. As in a move, only the same version can resume from them."""
     return LINES_AGENT + sha256(version.encode()).hex()[:32]
 
 

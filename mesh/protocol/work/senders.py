@@ -1,10 +1,11 @@
-"""The allowed senders of each message about work.
+"""The allowed senders of each work message.
 
-The link authenticates the sender, and this table authorises it. A service registers its messages through `guarded`,
-so no handler sees a message from another sender. A refused message is not treated as a fault: it may just be late.
+The connection authenticates the sender, and this table authorises it. A service registers its messages through
+`guarded`, so no handler sees a message from another sender. A refused message is not treated as a fault: it may just
+be late.
 
-A queen is also the borrower of what the earlier queens of her swarm have borrowed. The handler then gets the earlier
-queen as the sender, since leases and runs keep their names. A replaced queen is no borrower at all.
+A queen also inherits whatever its swarm's earlier queens borrowed. The handler then receives the earlier queen as the
+sender, because leases and runs keep their names. A replaced queen is not a borrower at all.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ SENDERS: Mapping[MessageType, Sender] = {
 
 _BORROWERS = Sender.BORROWER, Sender.LEASE_BORROWER, Sender.RUN_BORROWER, Sender.REVIEW_BORROWER
 
-IsSender = Callable[[PeerId, Any], bool]  # gets the peer and the body of its message
+IsSender = Callable[[PeerId, Any], bool]  # receives the peer and the message body
 
 
 def guarded(
@@ -91,8 +92,8 @@ def guarded(
 ) -> dict[MessageType, Heard]:
     """Wrap each handler in a check of the message's sender.
 
-    `parties` says how the service recognises each kind of sender. `otherwise` answers messages that fail the check,
-    where an honest sender would repeat them for ever.
+    `parties` defines how the service recognises each kind of sender. `otherwise` answers messages that fail the
+    check, in cases where an honest sender would resend them forever.
     """
 
     def guard(kind: MessageType, handle: Handle) -> Handle:

@@ -105,7 +105,7 @@ def work_services(
         OwnAgents(context, parts),
     )
     reviews = parts.drafts, parts.reviews
-    known = _find(KnownPools, borrower)  # each node knows the others' pools for itself
+    known = _find(KnownPools, borrower)  # each node tracks the others' pools itself, so this is not replicated
     copied = [one for one in (parts.entitlement.blocks, borrowing, *borrower) if one is not known]
     work = BorrowedWork(copied, _find(TaskStore, borrower))
     copy = Copy(work.store, files)

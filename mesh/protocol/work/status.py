@@ -19,7 +19,7 @@ from zenmesh import results
 
 
 class WorkStatus(Service):
-    """Answers `agents` and `leases` from the state of the borrower and the lender. It changes nothing."""
+    """Handles the read-only operations `agents` and `leases`, using the borrower's and the lender's state."""
 
     def __init__(
         self,

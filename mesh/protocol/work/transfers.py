@@ -1,19 +1,20 @@
-"""Transfers directories between nodes. All task directories, results and checkpoints travel this way.
+"""Transfers directories between nodes: all task directories, results and checkpoints.
 
     receiver                                        sender
       │                                               │  offer(root, receiver)
       │ CHUNK_REQUEST(root, [root]) ────────────────► │  on MESH: an earlier version ignores it
-      │ ◄──────────────────────────────── CHUNK(root) │  on BULK, a lane of its own: probes and votes overtake it
-      │ CHUNK_REQUEST(root, [what lacks here]) ─────► │  again for each chunk that came
+      │ ◄──────────────────────────────── CHUNK(root) │  on BULK, a separate channel: probes and votes overtake it
+      │ CHUNK_REQUEST(root, [missing chunks]) ──────► │  again for each chunk that arrives
 
-The receiver decides: it asks for what its store lacks, and for no more at once than the path needs to stay busy. So a
-link that breaks costs few chunks twice, and after a break or a restart a transfer goes on where it was. Each chunk is
-checked against its hash before it is stored. Disks are read and written by orders (`mesh.protocol.chunk_io`).
+The receiver drives the transfer: it requests the chunks that its store is missing, and only as many at a time as keep
+the path busy. A lost connection therefore wastes few chunks, and a transfer resumes where it stopped after a
+reconnection or restart. Each chunk is checked against its hash before it is stored. Disk access uses orders
+(`mesh.protocol.chunk_io`).
 
-If the two nodes have exchanged directories before (`bases.py`), DELTA takes the place of the first CHUNK. It has the
-root and the other new chunks, compressed against those that they replace. After a few edits, nothing else is needed.
+If the two nodes have exchanged directories before (`bases.py`), DELTA replaces the first CHUNK. It contains the root
+and the other new chunks, compressed against those that they replace. After a few edits, nothing else is needed.
 
-A sender serves a peer what it offered to that peer, at `PACE` at most.
+A sender serves a peer only what it offered to that peer, no faster than `PACE`.
 """
 
 from __future__ import annotations
@@ -61,16 +62,18 @@ PATIENCE = seconds(60)  # a transfer without progress is given up after this
 SILENCE = seconds(20)  # a missing chunk is requested again after this, while the pace is unknown
 LATE = seconds(2)  # with a known pace: added to the time that all requested chunks should take
 CHECK = seconds(1)  # between two checks of a transfer
-MIN_WINDOW = 2  # chunks on their way: one that arrives, and the next
-PACE = seconds(1) // 400  # between two chunks for one peer. Each takes a request, and 500 a second are allowed
+MIN_WINDOW = 2  # chunks in flight: the one arriving, and the next
+# The minimum interval between chunks for one peer. Each needs a request, and 500 a second are allowed.
+PACE = seconds(1) // 400
 BURST = seconds(0.1)  # how far a sender may be ahead of its pace
-READS = 2  # chunks that are read for one peer at once
+READS = 2  # concurrent chunk reads per peer
 MAX_QUEUE = 4 * MAX_CHUNKS  # the most chunks that one peer may have requested
-OVERHEAD = 256 * CHUNK  # bytes that a directory may bring beyond its limit: pages, and unused parts of chunks
+OVERHEAD = 256 * CHUNK  # bytes that a directory may use beyond its limit: pages, and unused parts of chunks
 SWEEP = seconds(15 * 60)  # between two sweeps for unused chunks
 SWEEP_BYTES = 1024 * CHUNK  # a sweep comes sooner once this much has arrived, since a peer could fill the disk
-DELETE_AGAIN = seconds(0.5)  # after a deletion has met chunks in use
-DELETE_REST = seconds(3700)  # after a deletion, the store's grace for chunks without a directory is over
+DELETE_AGAIN = seconds(0.5)  # the retry delay after a deletion found chunks in use
+# This long after a deletion, the store's grace period for chunks without a directory has ended.
+DELETE_REST = seconds(3700)
 
 
 @dataclass(slots=True)
@@ -79,7 +82,7 @@ class _Fetch:
     sources: list[PeerId]  # the peers that offered it; the first is asked
     done: list[Arrived]
     progress: Instant  # when something last arrived
-    limit: int  # bytes of its files at most
+    limit: int  # the maximum size of its files, in bytes
     received: int = 0  # bytes of chunks
     wanted: deque[bytes] = field(default_factory=deque)
     asked: dict[bytes, Instant] = field(default_factory=dict)
@@ -94,10 +97,10 @@ class _Fetch:
 class _Source:
     """Measurements of the path from one peer."""
 
-    flying: int = 0  # chunks asked for that have not come
+    flying: int = 0  # requested chunks that have not arrived
     owed: int = 0  # like `flying`, plus the abandoned requests: their chunks may still come
-    shortest: Instant | None = None  # from a request to its answer
-    latest: Instant | None = None  # when the last chunk came, if more were on their way
+    shortest: Instant | None = None  # the shortest time from a request to its answer
+    latest: Instant | None = None  # when the last chunk arrived, if more were in flight
     interval: Instant | None = None  # between two large chunks, smoothed
 
     def window(self) -> int:
@@ -149,11 +152,11 @@ class Transfers(Service):
         self._bases = Bases()
         self._kept: dict[str, tuple[bytes, ...]] = {}
         self._finders: dict[str, Callable[[Instant], Iterable[bytes]]] = {}
-        self._arrived = MissingFound(root=b"")  # the last directory that became whole
-        self._storing = 0  # chunks that came and are not on disk yet
-        self._unswept = 0  # bytes that came since the last sweep
+        self._arrived = MissingFound(root=b"")  # the last directory that was completed
+        self._storing = 0  # chunks that arrived but are not on disk yet
+        self._unswept = 0  # bytes received since the last sweep
         self._cached: list[Callable[[], Iterable[bytes]]] = []
-        self._deletions: deque[_Deletion] = deque()  # the one under way, and the next
+        self._deletions: deque[_Deletion] = deque()  # the one in progress, and the next
 
     def fetch(
         self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox, limit: int = MAX_SIZE
@@ -243,7 +246,7 @@ class Transfers(Service):
         self._sweep_later(now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Resume the transfers with this peer. Its previous link may have broken unnoticed."""
+        """Resume the transfers with this peer. Its previous connection may have been lost unnoticed."""
         self._cut_off(link.peer)
         self._ask(link.peer, now, out)
 
@@ -255,7 +258,9 @@ class Transfers(Service):
         self._bases.forget(departed.peers)
         for fetch in list(self._fetches.values()):
             if all(peer in departed.peers for peer in fetch.sources) and self._fetches.get(fetch.root) is fetch:
-                self._finish(fetch, f"the membership that linked this node to {departed.name} has ended", now, out)
+                self._finish(
+                    fetch, f"this node and {departed.name} are no longer members of the same federation", now, out
+                )
 
     # receiving
 
@@ -276,7 +281,7 @@ class Transfers(Service):
             return
         fetch.wanted.extend(found.names)
         if fetch.sources == [self._context.me.peer]:
-            self._finish(fetch, "a part of the directory is missing on this node", now, out)
+            self._finish(fetch, "part of the directory is missing on this node", now, out)
         else:
             self._ask(fetch.sources[0], now, out)
 
@@ -323,7 +328,7 @@ class Transfers(Service):
             fetch.takes_delta = False
             order = StoreDelta(peer=link.peer, delta=delta, bases=self._bases.of(link.peer), limit=fetch.limit)
             self._store(fetch, order, delta.size, now, out)
-        else:  # it may answer a request that was repeated, but it is no progress
+        else:  # it may answer a repeated request, but does not count as progress
             fetch.refused = True
             fetch.wanted.appendleft(delta.root)
         self._ask(link.peer, now, out)
@@ -335,7 +340,7 @@ class Transfers(Service):
             if now < link.since + PATIENCE:  # may be a late answer to a request from before our restart
                 self._context.counters["late_chunks"] += 1
                 return None
-            raise ProtocolViolation("a chunk that nobody asked for")
+            raise ProtocolViolation("received a chunk that was not requested")
         source.owed -= 1
         fetch = self._fetches.get(root)
         if fetch is None or fetch.sources[0] != link.peer or name not in fetch.asked:
@@ -371,7 +376,7 @@ class Transfers(Service):
             elif stored.wrong:
                 self._drop_source(fetch, stored, now, out)
             elif fetch.received > fetch.limit + OVERHEAD:
-                self._finish(fetch, "its chunks are much larger than its files", now, out)
+                self._finish(fetch, "the directory's chunks are much larger than its files", now, out)
             elif not (fetch.wanted or fetch.asked or fetch.storing or fetch.listing):
                 self._find_missing(fetch, out)
         for peer in self._sources:
@@ -380,14 +385,19 @@ class Transfers(Service):
     def _drop_source(self, fetch: _Fetch, stored: ChunkStored, now: Instant, out: Outbox) -> None:
         """Stop asking a source that sent something other than the requested chunk."""
         liar = PeerId(stored.peer)
-        out.blame(liar, Offence.PROTOCOL, "a chunk that does not match its hash")
+        out.blame(liar, Offence.PROTOCOL, "received a chunk that does not match its hash")
         fetch.wanted.append(stored.name)
         if liar == fetch.sources[0]:
             self._requeue(fetch)
         if len(fetch.sources) > 1 and liar in fetch.sources:
             fetch.sources.remove(liar)
         elif liar in fetch.sources:
-            self._finish(fetch, f"{self._context.name_of_peer(liar)} sent something other than it offered", now, out)
+            self._finish(
+                fetch,
+                f"{self._context.name_of_peer(liar)} sent data that does not match the directory it offered",
+                now,
+                out,
+            )
 
     def _requeue(self, fetch: _Fetch) -> None:
         """Mark the outstanding chunks to be requested again."""
@@ -430,8 +440,8 @@ class Transfers(Service):
         if not self._context.links.stands(peer):
             return f"{self._context.name_of_peer(peer)} could not be reached for {seconds_} s"
         if fetch.refused:
-            return f"{self._context.name_of_peer(peer)} does not offer it any more"
-        return f"nothing came from {self._context.name_of_peer(peer)} for {seconds_} s"
+            return f"{self._context.name_of_peer(peer)} no longer offers the directory"
+        return f"received no data from {self._context.name_of_peer(peer)} for {seconds_} s"
 
     def _finish(self, fetch: _Fetch, error: str, now: Instant, out: Outbox) -> None:
         self._requeue(fetch)
@@ -448,7 +458,7 @@ class Transfers(Service):
         asked = [(request.root, name) for name in request.names]
         new = [one for one in asked if one not in client.queue and one not in client.reading]
         if len(client.queue) + len(new) > MAX_QUEUE:
-            raise ProtocolViolation(f"more than {MAX_QUEUE} chunks asked for at once")
+            raise ProtocolViolation(f"more than {MAX_QUEUE} chunks were requested concurrently")
         client.queue.extend(new)
         if request.takes_delta and (request.root, request.root) in new:
             client.takes_delta.add(request.root)
@@ -477,7 +487,7 @@ class Transfers(Service):
         return any(client is not None and root in client.offered for client in clients)
 
     def _drop_base(self, root: bytes) -> None:
-        """Keep deltas from telling the rest of a directory to a peer that began to fetch it, and no longer may."""
+        """Prevent deltas from leaking the rest of a directory to a peer that lost access partway through a fetch."""
         for peer, client in self._clients.items():
             if root in client.served and not self._is_offered(root, peer):
                 self._bases.discard(peer, root)
@@ -485,7 +495,7 @@ class Transfers(Service):
     def _on_read(self, read: ChunkRead, now: Instant, out: Outbox) -> None:
         client = self._clients[read.peer]
         if (read.root, read.name) not in client.reading:
-            return  # the requesting link has broken, and the peer may have restarted since
+            return  # the requesting connection was lost, and the peer may have restarted since
         del client.reading[read.root, read.name]
         data = read.data if self._is_offered(read.root, read.peer) else None
         delta = None if data is None else read.delta
@@ -513,7 +523,7 @@ class Transfers(Service):
         self._sweep_later(now)
 
     def _needed(self, now: Instant) -> set[bytes]:
-        """Return the directories that must stay. Raises StoreError."""
+        """Return the directories that must be kept. Raises StoreError."""
         needed = {root for roots in self._kept.values() for root in roots} | set(self._fetches)
         needed |= {root for client in self._clients.values() for root in client.offered}
         return needed | {root for find in self._finders.values() for root in find(now)}

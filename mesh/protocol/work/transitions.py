@@ -3,7 +3,7 @@
     LEASES = Transitions(TraceKind.LEASE, {None: (IDLE,), IDLE: (BUSY, ENDED), BUSY: (IDLE, ENDED)})
     lease.state = LEASES.step(lease.id, lease.state, BUSY, out, task=order.task)
 
-Each step leaves a trace record with `id`, `was` and `state`. Search the log for an id to see its history.
+Each step leaves a trace record with `id`, `was` and `state`. Search the log for an ID to see its history.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ State = TypeVar("State", bound=StrEnum)
 
 @dataclass(frozen=True)
 class Transitions(Generic[State]):
-    """The states that may follow each state. The row of None has the first states; a final state has no row."""
+    """A table of allowed state transitions. The key None lists the initial states; a final state has no entry."""
 
     kind: TraceKind
     allowed: Mapping[State | None, tuple[State, ...]]

@@ -1,8 +1,8 @@
 """The ledger of tokens and their cost: what others spent on this node's agents, and what this node spent on theirs.
 
-There is one row for each day (UTC), side, swarm and type of agent. A row is written whenever it grows, so a restart
-gives nobody a fresh quota. The lender counts at its gateway; the borrower trusts the lender's reports.
-Each amount also goes into the totals of its month, which outlive the rows.
+There is one row for each day (UTC), side, swarm and agent type. A row is written whenever it grows, so a restart
+never resets a quota. The lender counts at its gateway; the borrower trusts the lender's reports. Each amount is also
+added to its month's totals, which outlive the rows.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ KEEP_DAYS = 90
 @operation("usage")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetUsage(ServiceOperation):
-    """The spending of the last `days` days (UTC): by others here (`lent`), and by this node (`borrowed`)."""
+    """Return the spending of the last `days` days (UTC): by others here (`lent`), and by this node (`borrowed`)."""
 
     days: Annotated[int, Meta(ge=1, le=KEEP_DAYS)] = 30
 
@@ -44,7 +44,10 @@ class GetUsage(ServiceOperation):
 @operation("usage/month")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetMonthUsage(ServiceOperation):
-    """The totals of a month (UTC) by swarm, type and model. `month` is `this`, `last`, or such as `2026-03`."""
+    """Return a month's totals (UTC) by swarm, type and model.
+
+    `month` is `this`, `last` or, for example, `2026-03`.
+    """
 
     month: Annotated[str, Meta(pattern=r"^(this|last|[0-9]{4}-(0[1-9]|1[0-2]))\Z")] = "this"
 
@@ -98,7 +101,7 @@ class Ledger(Service):
         return [(RecordKind.USAGE, cbor.encode_struct(row)) for row in self._rows.values()] + self._months.records()
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """Add to the months what only the days have: an older version wrote it, or a crash came between both."""
+        """Add daily usage missing from the monthly totals, after an upgrade or a crash between the writes."""
         days = defaultdict[MonthAccount, list[Spent]](list)
         for account, row in self._rows.items():
             if not self._is_duplicate(account):
@@ -117,11 +120,11 @@ class Ledger(Service):
         out: Outbox,
         by_model: ByModel = (),
     ) -> None:
-        """Book tokens that `borrower` spent here."""
+        """Record tokens that `borrower` spent here."""
         self._book(self._account(True, borrower, type_, now), borrower, more, quota, out, by_model)
 
     def borrowed(self, lender: PeerId, type_: str, more: Usage, now: Instant, out: Outbox) -> None:
-        """Book tokens that this node spent at `lender`."""
+        """Record tokens that this node spent at `lender`."""
         self._book(self._account(False, lender, type_, now), lender, more, Limits(), out)
 
     def usage_today(self, borrower: PeerId, type_: str, now: Instant) -> Usage:
@@ -141,11 +144,11 @@ class Ledger(Service):
         return Account(self._context.wall_ms(now) // DAY_MS, lent, swarm or b"", type_)
 
     def _is_duplicate(self, account: Account) -> bool:
-        """Return True for what this swarm has borrowed from itself, which it has also booked as the lender."""
+        """Return True for usage that this swarm borrowed from itself, which it has also recorded as the lender."""
         return not account.lent and account.swarm == self._context.me.swarm
 
     def _name(self, swarm: bytes, name: str) -> str:
-        """Return a swarm's name, and its id too if others have had that name, as after a reinstallation."""
+        """Return a swarm's name, plus its ID if another swarm has had that name, as after a reinstallation."""
         return f"{name} ({swarm.hex()})" if ambiguity(self._context.chain, name) else name
 
     def _book(

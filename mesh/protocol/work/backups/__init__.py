@@ -1,1 +1,1 @@
-"""A queen copies her borrowed work to her backups, and the backup that replaces her goes on with it."""
+"""Replication of a queen's borrowed work to its backups, so that a backup can continue it after a failover."""

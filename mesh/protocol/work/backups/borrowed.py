@@ -1,4 +1,4 @@
-"""The borrower's services as one body of records. A new service with records travels without further code."""
+"""Exposes the records of all borrower services as one set, so a new service is replicated without extra code."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from wire.time import Instant
 
 
 class BorrowedWork:
-    """Reads the records of the borrower's services, and gives them those of another node."""
+    """Exports the records of the borrower's services, and imports those of another node."""
 
     def __init__(self, services: Sequence[Service], store: TaskStore) -> None:
         self.services = services
@@ -24,7 +24,7 @@ class BorrowedWork:
 
     @cached_property
     def kinds(self) -> dict[int, Service]:
-        """The service of each kind of record."""
+        """Map each record kind to the service that owns it."""
         return {kind: service for service in self.services for kind in RecordKind if _reads(service, kind)}
 
     def snapshot(self) -> list[Record]:
@@ -37,7 +37,7 @@ class BorrowedWork:
         return [(int(one.kind), one.body) for one in out.effects if type(one) is Persist and one.kind in self.kinds]
 
     def inherit(self, records: Iterable[Record], now: Instant, out: Outbox) -> None:
-        """Make these records this node's own. The services must then `begin`, as after a start."""
+        """Adopt another node's records. The caller must then call `begin` on the services, as at startup."""
         self.store.commit(now, out)
         for kind, body in records:
             with suppress(RemoteError):

@@ -1,9 +1,10 @@
-"""The queen's side: every record of the borrower's services goes to her backups, and to nobody else.
+"""The queen's side of replication: sends every record of the borrower's services to its backups only.
 
-    a step writes records ──► WORK_COPY ──► the backup has them, and their files ──► WORK_COPIED ──► messages leave
+    a step writes records ──► WORK_COPY ──► the backup stores them, with files ──► WORK_COPIED ──► messages are sent
 
-The queen goes on without a backup that has been behind or away for `PATIENCE`. But she waits on if it may have
-replaced her and has one of her open tasks: it must not find that she has spent its budget or granted an effect.
+The queen stops waiting for a backup that has been behind or disconnected for `PATIENCE`. The exception is a backup
+that may have taken over and has one of the queen's open tasks: the queen must not spend that task's budget or grant
+an effect without the backup's knowledge.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ from zenmesh import results
 from zenmesh.codes import Code, Coded
 
 PATIENCE = seconds(2)
-LOOK_AGAIN = seconds(0.1)  # while something is held
+LOOK_AGAIN = seconds(0.1)  # the polling interval while messages or replies are held back
 WARN_AFTER = seconds(60)
 
 MayBeReplaced = Callable[[Instant, Instant], bool]  # see `QuorumContact`
@@ -41,18 +42,18 @@ MayBeReplaced = Callable[[Instant, Instant], bool]  # see `QuorumContact`
 @dataclass(slots=True)
 class _Backup:
     not_after_ms: int
-    behind_since: Instant | None  # at most as late as the first record that it lacks
-    away_since: Instant | None  # it has had no link since then
+    behind_since: Instant | None  # no later than the time of the first record that it is missing
+    away_since: Instant | None  # when it disconnected
     newest_task: int  # it has no task of this node with a higher number
     confirmed: int | None = None  # the position of its last record; None until it has a snapshot
     stream: Stream | None = None
-    sent: tuple[int, Instant] = (0, 0)  # the position and the time of the parcel under way
-    missing: int = 0  # directories
+    sent: tuple[int, Instant] = (0, 0)  # the position and send time of the parcel in flight
+    missing: int = 0  # the number of directories that it failed to fetch
     too_old: bool = False
 
 
 class Copier(Service):
-    """Keeps a stream to each linked backup. It must come after the borrower's services."""
+    """Maintains a replication stream to each connected backup. Must be registered after the borrower's services."""
 
     def __init__(
         self,
@@ -70,7 +71,7 @@ class Copier(Service):
         self._may_be_replaced = may_be_replaced
         self._handover = handover
         self._backups: dict[PeerId, _Backup] = {}
-        self._position = 0  # counts the records since the start
+        self._position = 0  # the number of records written since startup
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         return {MessageType.WORK_COPIED: Inbound(WorkCopied, self._on_copied)}
@@ -79,7 +80,7 @@ class Copier(Service):
         return {TasksRemoved: self._on_removed}
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Follow the chain's list of backups."""
+        """Update the set of backups from the chain."""
         context = self._context
         named = {PeerId(backup.peer): backup.not_after_ms for backup in context.own_backups()}
         for peer in [peer for peer in self._backups if peer not in named]:
@@ -107,7 +108,7 @@ class Copier(Service):
             backup.away_since = now
 
     def stop(self, now: Instant, out: Outbox) -> None:
-        """Answer the clients that wait. The messages leave only if no backup could miss their records."""
+        """Answer the waiting clients. Send the held messages only if no backup could be missing their records."""
         self._held.hold_messages(self._position)
         self._held.release(-1 if self._backups else self._position, now + PATIENCE, out)
         self._held.holds = bool(self._backups)
@@ -117,7 +118,7 @@ class Copier(Service):
             return
         streams = [(one, one.stream) for one in self._backups.values() if one.stream and self._is_valid(one, now)]
         if self._held.has_new or self._work.written(out) or any(stream.has_news for _, stream in streams):
-            self._work.store.commit(now, out)  # a parcel has all changes so far
+            self._work.store.commit(now, out)  # a parcel must include all changes so far
         if records := self._work.written(out):
             self._position += len(records)
             for backup in self._backups.values():
@@ -165,7 +166,7 @@ class Copier(Service):
         return backup.not_after_ms > self._context.chain_ms(now)
 
     def _safe(self, now: Instant) -> int:
-        """Return the last position that no backup is awaited for."""
+        """Return the highest position that every awaited backup has confirmed."""
         awaited = (one.confirmed for one in self._backups.values() if self._is_awaited(one, now))
         return min((-1 if position is None else position for position in awaited), default=self._position)
 
@@ -206,12 +207,13 @@ class Copier(Service):
             if behind > PATIENCE and self._is_awaited(backup, now) and not self._held.is_empty:
                 yield Coded(
                     Code.BACKUP_NOT_READY,
-                    f"tasks wait until more members or the backup {peer} answer, since it may have taken over",
+                    f"tasks are paused until more members or the backup {peer} respond, because the backup may have"
+                    " taken over",
                 )
             elif self._position and (behind > WARN_AFTER or backup.missing):
                 yield Coded(
                     Code.BACKUP_NOT_READY,
-                    f"the backup {peer} lacks some of this node's work: see `zenmesh backup list`",
+                    f"the backup {peer} is missing some of this node's work: see `zenmesh backup list`",
                 )
 
 

@@ -1,10 +1,10 @@
 """A backup's copy of its queen's work.
 
-Ended tasks and effects go into the backup's own store, since they are many and nothing acts on them. All other
-records wait here, unread by any service, until the backup takes over.
+Ended tasks and effects are written to the backup's own store, because there are many and nothing acts on them. All
+other records are kept here, and no service reads them until the backup takes over.
 
-Each snapshot begins a new generation of COPIED records. It counts from its last record on, so a crash in the middle
-leaves the generation before it.
+Each snapshot starts a new generation of COPIED records. A generation takes effect only with its last record, so a
+crash while it is being written leaves the previous one intact.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from mesh.protocol.work.files import Files
 from wire import cbor
 from wire.time import Instant
 
-COMPLETE = 0  # as a kind: the snapshot ends here
-DROPPED = RecordKind.ARCHIVED  # as a kind: the task with this id has ended, or was removed
+COMPLETE = 0  # a pseudo record kind that marks the end of a snapshot
+DROPPED = RecordKind.ARCHIVED  # a pseudo record kind: the task with this ID has ended or was removed
 
 
 class Copied(Struct, frozen=True, array_like=True):
-    """The body of a COPIED record: a record of the queen."""
+    """The body of a COPIED record, which wraps one of the queen's records."""
 
     generation: Natural
     kind: Natural
@@ -70,7 +70,7 @@ class _Generation:
 
 
 class Copy(Service):
-    """Keeps the records of the queen."""
+    """Stores the records that the queen replicates to this backup."""
 
     name = "copy"
 
@@ -104,7 +104,7 @@ class Copy(Service):
         return {root for task in self._now.tasks.values() for root in task.roots}
 
     def add(self, records: Iterable[Record], without: Collection[str], now: Instant, out: Outbox) -> None:
-        """Store records of the queen, but none of the tasks `without`."""
+        """Store records from the queen, skipping those of the tasks in `without`."""
         self._write(self._now.number, self._open_work(records, without, now, out), out)
 
     def replace(self, records: Iterable[Record], without: Collection[str], now: Instant, out: Outbox) -> None:
@@ -112,7 +112,7 @@ class Copy(Service):
         self.keep(self._open_work(records, without, now, out), out)
 
     def keep(self, records: Iterable[Record], out: Outbox) -> None:
-        """Begin a generation with these records, as they are."""
+        """Start a new generation with these records, unfiltered."""
         self._write(self._next.number + 1, [*records, (COMPLETE, b"")], out)
 
     def drop(self, ids: Iterable[str], out: Outbox) -> list[bytes]:
@@ -124,7 +124,7 @@ class Copy(Service):
     def _open_work(
         self, records: Iterable[Record], without: Collection[str], now: Instant, out: Outbox
     ) -> list[Record]:
-        """Hand ended tasks and effects to the store. Return what is left to keep here."""
+        """Write ended tasks and effects to the store, and return the remaining records."""
         kept: list[Record] = []
         for kind, body in records:
             if kind == RecordKind.TASK:

@@ -1,12 +1,15 @@
-"""The successor's side: takes the extras of a replaced queen, the tasks whose end there she had not heard of.
+"""The successor's side of a task transfer after a failover.
 
-    here the task is            it was done there                         it has ended otherwise there
-    unknown                     it is kept                                it is kept
-    open, failed or cancelled   it is done, with that result              a cancel ends an open task
-    done                        its result stays, and both runs count     nothing changes
-    removed                     it stays removed                          it stays removed
+"Extras" are tasks that ended at the replaced queen without the successor's knowledge. They are merged as follows:
 
-The open deletion requests to the old queen say what was removed. She confirms none until she has handed over all.
+    state at the successor      done at the old queen                   otherwise ended at the old queen
+    unknown                     stored                                  stored
+    open, failed or cancelled   becomes done, with that result          a cancellation ends an open task
+    done                        keeps its result; both runs count       unchanged
+    removed                     stays removed                           stays removed
+
+The pending deletion requests to the old queen identify the removed tasks. The old queen confirms none of them until
+the transfer is complete.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ from wire.errors import StoreError
 from wire.time import Instant
 from zenmesh.codes import Code, Coded
 
-PASSED_OVER = "after a takeover, the conversation went on from an earlier turn than this one"
+PASSED_OVER = "after a takeover, the conversation continued from an earlier turn, so this turn was skipped"
 
 _OUTCOME = (  # the fields of a task that come with its result
     *("value", "value_only", "exit_status", "output", "output_files", "exact", "result_files", "log", "warning"),
@@ -45,7 +48,7 @@ _OUTCOME = (  # the fields of a task that come with its result
 
 
 class Extras:
-    """Merges the parcels of a replaced queen into this node's tasks. A parcel may come twice."""
+    """Merges a replaced queen's parcels into this node's tasks. Merging a parcel is idempotent."""
 
     def __init__(self, context: Context, store: TaskStore, tasks: Tasks) -> None:
         self._context = context
@@ -53,12 +56,16 @@ class Extras:
         self._tasks = tasks
 
     def take(self, parcel: Parcel, removed: Set[str], missing: Set[bytes], now: Instant, out: Outbox) -> None:
-        """Store a parcel. A task with a `missing` directory waits for the next link. Raises RemoteError."""
+        """Store a parcel.
+
+        A task with a `missing` directory is deferred to the next connection. Raises RemoteError.
+        """
         tasks = [cbor.decode_as(body, Task, len(body)) for kind, body in parcel.records if kind == RecordKind.TASK]
         effects = [cbor.decode_as(body, Effect) for kind, body in parcel.records if kind == RecordKind.EFFECT]
         tasks = [task for task in tasks if task.ended and task.id not in removed and self._is_recent(task, now)]
         keys = {task.key for task in tasks}
-        for effect in effects:  # first, since nobody asks again for a task that a crash has left here
+        # Effects come first, because a task that was stored before a crash is not requested again.
+        for effect in effects:
             with suppress(StoreError):
                 if effect.task_key in keys and self._store.effect(effect.task_key, effect.key) is None:
                     self._store.keep_effect(effect, now, out)
@@ -70,12 +77,12 @@ class Extras:
         out.notify(TasksHandedOver())
 
     def _is_recent(self, task: Task, now: Instant) -> bool:
-        """Return False if the task would have expired here, or the request that tells of its removal."""
+        """Return False if the task, or the request that records its removal, would already have expired here."""
         days = min(KEEP_DAYS, self._context.config.archive_days)
         return task.ended_ms >= self._context.wall_ms(now) - days * DAY_MS
 
     def _rank(self, extra: Task) -> tuple[bool, bool]:
-        """Open tasks end last, and running ones after them. So no end starts work that this parcel has done."""
+        """Sort open tasks last, and running ones last of all, so that ending one never starts work that is done."""
         own = self._store.active(extra.id)
         return own is not None, own is not None and own.state is TaskState.RUNNING
 
@@ -95,7 +102,7 @@ class Extras:
                 self._store.save(own, now)
 
     def _place(self, turn: Task) -> None:
-        """If the conversation has gone on here too, put the turn before those of this node, which stay the last."""
+        """If the conversation also continued here, order the turn before this node's own turns."""
         if (before := self._store.get(turn.continues)) is None:
             return
         turns = self._store.search(Search(conversation=turn.conversation), COUNTED_TURNS)
@@ -111,26 +118,26 @@ class Extras:
         return all(task.number != number for task in self._store.search(Search(before=number + 1), 1))
 
     def _finish(self, own: Task, extra: Task, now: Instant, out: Outbox) -> None:
-        """Give a task the result that it got at the old queen, and stop its run."""
+        """Complete a task with its result from the old queen, and stop its run."""
         if extra.roots and not self._store.has_files(extra, now):
             return
         if self._store.get(extra.next_turn) is not None:
             own.next_turn = own.next_turn or extra.next_turn
         if not own.attempts:
             own.attempt, own.run, own.lender = extra.attempt, extra.run, extra.lender
-        own.leave("an earlier attempt was done first", self._context.wall_ms(now))
+        own.leave("an earlier attempt finished first", self._context.wall_ms(now))
         _count_runs(own, extra)
         for name in _OUTCOME:
             setattr(own, name, getattr(extra, name))
         own.copied = True
         self._tasks.terminate(own, TaskState.DONE, "", now, out)
-        own.state, own.error, own.lines = TaskState.DONE, "", extra.lines  # also if it had ended before
+        own.state, own.error, own.lines = TaskState.DONE, "", extra.lines  # even if it had already ended
         self._store.save(own, now)
         self._tasks.changed(own, now, out)
 
 
 def _count_runs(own: Task, extra: Task) -> None:
-    """Add the runs of the same task at the old queen, with what they have spent. The last attempt stays the last."""
+    """Add the task's runs at the old queen, and their usage. The last attempt remains last."""
     known = {(one.run, one.lender) for one in own.attempts}
     others = [one for one in extra.attempts if (one.run, one.lender) not in known]
     spent = {one.run: one.usage for one in own.attempts}

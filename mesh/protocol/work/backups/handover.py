@@ -1,7 +1,8 @@
-"""A replaced queen's side: she offers her successor the tasks that have ended here. `extras.py` takes them.
+"""The replaced queen's side of a task transfer after a failover. `extras.py` is the successor's side.
 
-She stores nothing about it. Each new link begins a stream that lists them all, and the successor asks for what she
-lacks. So a crash on either side only repeats the list.
+The replaced queen offers the tasks that ended on this node, and persists nothing about the transfer. Each new
+connection starts a stream that lists them all, and the successor requests those that it is missing. A crash on either
+side therefore only repeats the list.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from zenmesh.codes import Code
 
 
 class Handover(Service):
-    """Keeps a stream to the queen while this node is her predecessor and her backup, until she wants no more."""
+    """Streams ended tasks to the new queen while this node is its predecessor and backup, until none is missing."""
 
     def __init__(self, context: Context, store: TaskStore, files: Files) -> None:
         self._context = context
@@ -38,8 +39,8 @@ class Handover(Service):
         self._files = files
         self._queen: PeerId | None = None
         self._parts: Parts | None = None
-        self._page: Search | None = None  # the next one to list
-        self._listed: dict[str, int] = {}  # by the parcel under way, with their checksums
+        self._page: Search | None = None  # the next page to list
+        self._listed: dict[str, int] = {}  # the tasks listed in the parcel in flight, with their checksums
         self._wanted: list[str] = []  # the newest first
 
     @property
@@ -74,7 +75,7 @@ class Handover(Service):
             self._send_next(self._parts, now, out)
 
     def _on_removed(self, notice: TasksRemoved, now: Instant, out: Outbox) -> None:
-        """Make the queen drop the parcel under way, which may have a removed task."""
+        """Make the queen discard the parcel in flight, which may contain a removed task."""
         if self.is_under_way:
             self._start_over(now, out)
 

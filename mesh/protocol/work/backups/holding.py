@@ -1,7 +1,7 @@
-"""Holds a queen's messages and replies back until her backups have the records that were written before them.
+"""Holds back a queen's messages and replies until its backups have stored the records written before them.
 
 This is "persist before send" with the backups as the disk. All of the borrower's messages wait in one queue, so to a
-lender the wait looks like a slower network.
+lender the delay looks like a slower network.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
 
-MAX_HELD = 10_000  # messages; more are lost, as on a full lane
+MAX_HELD = 10_000  # messages; any more are dropped, as on a full channel
 
 Message = tuple[PeerId, MessageType, msgspec.Struct]
 
@@ -32,15 +32,15 @@ class _HeldReply(NamedTuple):
 
 
 class ToLenders(Wrapped):
-    """A borrower's way to its lenders. Positions count the queen's records.
+    """The borrower's outgoing transport to its lenders. A position is an index into the queen's records.
 
-    A replaced queen sends only her deletions, and only to her successor.
+    A replaced queen sends only deletion requests, and only to its successor.
     """
 
     def __init__(self, context: Context, inner: Direct) -> None:
         super().__init__(context, inner)
         self.holds = False  # this node is a queen with backups
-        self._new: list[Message] = []  # of this step
+        self._new: list[Message] = []  # the messages of the current step
         self._messages: deque[tuple[int, Message]] = deque()
         self._replies: deque[_HeldReply] = deque()
 
@@ -69,21 +69,22 @@ class ToLenders(Wrapped):
         return True
 
     def hold_messages(self, position: int) -> None:
-        """Let the messages of this step wait for the record at `position`."""
+        """Hold this step's messages until the record at `position` is replicated."""
         self._messages += ((position, message) for message in self._new)
         self._new.clear()
 
     def hold_replies(self, position: int, until: Instant, out: Outbox) -> None:
-        """Take the replies out of this step. They wait for the record at `position`, but not beyond `until`."""
+        """Hold this step's replies until the record at `position` is replicated, or until the time `until`."""
         effects, out.effects = out.effects, []
         for effect in effects:
-            if type(effect) is Reply and effect.until is None:  # else it acknowledges a write of the shared memory
+            # A reply with `until` acknowledges a shared memory write.
+            if type(effect) is Reply and effect.until is None:
                 self._replies.append(_HeldReply(position, until, effect))
             else:
                 out.add(effect)
 
     def release(self, position: int, now: Instant, out: Outbox) -> None:
-        """Send all that waits for the records up to `position`."""
+        """Send everything that was waiting for the records up to `position`."""
         while self._messages and self._messages[0][0] <= position:
             peer, kind, body = self._messages.popleft()[1]
             if self._may_send(peer, kind):

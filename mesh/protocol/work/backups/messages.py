@@ -1,4 +1,4 @@
-"""The messages between a queen and her backups, and the parcels of records that they carry."""
+"""The messages between a queen and its backups, and the parcels of records that they carry."""
 
 from __future__ import annotations
 
@@ -10,16 +10,19 @@ from msgspec import Meta, Struct
 from mesh.protocol.messages import Bytes16, Natural
 from wire.types import KIB, MIB
 
-PART = 512 * KIB  # of a parcel in one message
-MAX_PARCEL = 512 * MIB  # a snapshot has all tasks that wait
+PART = 512 * KIB  # the maximum number of parcel bytes in one message
+MAX_PARCEL = 512 * MIB  # a snapshot includes all queued tasks
 MAX_LISTED = 500
 
-Record = tuple[Natural, bytes]  # kind and body. A newer queen may write kinds that her backup does not know
+Record = tuple[Natural, bytes]  # kind and body. A newer queen may write kinds that are unknown to its backup
 TaskId = Annotated[str, Meta(max_length=32)]
 
 
 class Parcel(Struct, frozen=True, array_like=True):
-    """What a backup stores at once. `snapshot` comes after `records`, and replaces all work that has not ended."""
+    """A batch of records that a backup stores together.
+
+    `snapshot` applies after `records` and replaces all open work.
+    """
 
     records: tuple[Record, ...] = ()
     snapshot: tuple[Record, ...] | None = None
@@ -36,7 +39,7 @@ class WorkCopy(Struct, frozen=True, array_like=True):
     number: Natural
     data: Annotated[bytes, Meta(max_length=PART)]
     last: bool
-    extras: bool = False  # the stream goes from a replaced queen to her successor
+    extras: bool = False  # the stream is from a replaced queen to its successor
 
 
 class WorkCopied(Struct, frozen=True, array_like=True):
@@ -44,6 +47,7 @@ class WorkCopied(Struct, frozen=True, array_like=True):
 
     stream: Bytes16
     number: Natural
-    wanted: Annotated[tuple[TaskId, ...], Meta(max_length=MAX_LISTED)] = ()  # the listed tasks that it lacks
-    missing: Natural = 0  # the directories of this stream that did not come
-    unknown: bool = False  # it has not seen the start of this stream
+    # The listed tasks that the receiver is missing.
+    wanted: Annotated[tuple[TaskId, ...], Meta(max_length=MAX_LISTED)] = ()
+    missing: Natural = 0  # the number of this stream's directories that failed to arrive
+    unknown: bool = False  # the receiver has not seen the start of this stream

@@ -1,7 +1,7 @@
-"""The backup's side: takes the parcels of its queen, and follows her deletions.
+"""The backup's side of replication: stores the queen's parcels and applies its deletions.
 
-A parcel is stored and confirmed only once its directories are here. So the copy is always a state that the queen once
-had, with all its files. A queen takes the extras of her predecessors in the same way.
+A parcel is stored and confirmed only after its directories have arrived, so the copy is always a past state of the
+queen, with all its files. A queen receives the extras of its predecessors in the same way.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import Channel, MessageType
 
-FETCHES = 8  # directories at once
+FETCHES = 8  # concurrent directory fetches
 AGAIN = seconds(5)
 LOOK_AGAIN = seconds(1)  # while extras are being removed
 
@@ -55,15 +55,15 @@ class _Incoming:
     sender: PeerId
     stream: bytes
     extras: bool
-    number: int = 0  # of the next part
-    answer: WorkCopied | None = None  # to the last part, in case it is repeated
+    number: int = 0  # the number of the next expected part
+    answer: WorkCopied | None = None  # the answer to the previous part, in case that is resent
     data: bytearray = field(default_factory=bytearray)
-    parcel: Parcel | None = None  # it waits for its directories
+    parcel: Parcel | None = None  # a complete parcel whose directories are still being fetched
     roots: list[bytes] = field(default_factory=list)
     unasked: list[bytes] = field(default_factory=list)
     fetching: int = 0
-    until: Instant = 0  # a directory that fails is fetched again until then
-    here: set[bytes] = field(default_factory=set)  # of the open tasks
+    until: Instant = 0  # the deadline for retrying failed fetches
+    here: set[bytes] = field(default_factory=set)  # the open tasks' directories that are already stored
     missing: set[bytes] = field(default_factory=set)
 
 
@@ -88,9 +88,9 @@ class Receiver(Service):
         self._extras = extras
         self._handover = handover
         self._incoming: dict[PeerId, _Incoming] = {}
-        self._removed: set[str] = set()  # the parcel under way may still have these tasks
+        self._removed: set[str] = set()  # the parcel in flight may still contain these tasks
         self._is_quoted = False  # records from before the next snapshot may quote a removed task
-        self._erased = b""  # the last request that is done
+        self._erased = b""  # the last completed deletion request
         files.keep_found("parcel", lambda now: [root for one in self._incoming.values() for root in one.roots])
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -100,7 +100,7 @@ class Receiver(Service):
         self.unlinked(link, now, out)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Drop the extras under way. Their sender may remove them before she is back."""
+        """Discard the extras in flight, because their sender may remove them before it reconnects."""
         if link.peer in self._incoming and self._incoming[link.peer].extras:
             del self._incoming[link.peer]
 
@@ -116,7 +116,7 @@ class Receiver(Service):
 
     def _on_part(self, link: Link, part: WorkCopy, now: Instant, out: Outbox) -> None:
         if not self._may_send(link.peer, part.extras):
-            return  # one of the two lacks a block, and the sender repeats the part
+            return  # one side is missing a block, and the sender will resend the part
         incoming = self._incoming.get(link.peer)
         if incoming is None or (incoming.stream, incoming.extras) != (part.stream, part.extras):
             if part.number:
@@ -134,7 +134,7 @@ class Receiver(Service):
 
     def _take(self, incoming: _Incoming, part: WorkCopy, now: Instant, out: Outbox) -> None:
         if len(incoming.data) + len(part.data) > MAX_PARCEL:
-            raise ProtocolViolation(f"a parcel of more than {MAX_PARCEL} bytes")
+            raise ProtocolViolation(f"parcel exceeds the limit of {MAX_PARCEL} bytes")
         incoming.data += part.data
         if not part.last:
             self._confirm(incoming, (), out)
@@ -161,7 +161,7 @@ class Receiver(Service):
         self._files.fetch(root, incoming.sender, partial(self._fetched, incoming, root), now, out)
 
     def _fetched(self, incoming: _Incoming, root: bytes, error: str, now: Instant, out: Outbox) -> None:
-        """In the end, go on without a directory that the queen lacks too, or that this disk has no room for."""
+        """Retry a failed fetch, then skip the directory: the queen may not have it, or this disk may be full."""
         if self._incoming.get(incoming.sender) is not incoming:
             return
         is_cut_off = error and not self._context.links.stands(incoming.sender)
@@ -183,7 +183,7 @@ class Receiver(Service):
 
     def _store_parcel(self, incoming: _Incoming, now: Instant, out: Outbox) -> None:
         parcel, roots, removed = incoming.parcel, incoming.roots, self._removed
-        assert parcel is not None, "its directories have come"
+        assert parcel is not None, "a parcel is pending while its directories are fetched"
         incoming.parcel, incoming.roots, self._removed = None, [], set()
         self._copy.add(parcel.records, removed, now, out)
         if parcel.snapshot is not None:
@@ -197,7 +197,7 @@ class Receiver(Service):
 
     def _store_extras(self, incoming: _Incoming, now: Instant, out: Outbox) -> None:
         parcel, removed = incoming.parcel, self._removals.unconfirmed(incoming.sender)
-        assert parcel is not None, "its directories have come"
+        assert parcel is not None, "a parcel is pending while its directories are fetched"
         self._extras.take(parcel, removed, incoming.missing, now, out)
         incoming.roots = []
         wanted = tuple(id_ for id_, sum_ in parcel.listed if id_ not in removed and self._lacks(id_, sum_))
@@ -225,10 +225,12 @@ class Receiver(Service):
 
     def has_erased(self, peer: PeerId, asked: DeleteCopies, then: Call, now: Instant, out: Outbox) -> bool:
         """Return True if no copy of the tasks is left here. Otherwise erase them, and call `then` afterwards."""
-        inherited = peer == self._context.me.peer and self._has_copy(asked)  # the last queen had asked this node
+        # The previous queen sent the request to this node.
+        inherited = peer == self._context.me.peer and self._has_copy(asked)
         if asked.request == self._erased or not (inherited or self._is_queen(peer)):
             return True
-        if self._handover.is_under_way:  # the queen needs her request to judge the extras, and repeats it
+        # The queen needs its pending request to filter the extras, and will resend it.
+        if self._handover.is_under_way:
             return False
 
         def done(later: Instant, late: Outbox) -> None:

@@ -1,8 +1,8 @@
-"""The queen's end of a stream of parcels to one backup. Each new link begins a new stream.
+"""The queen's end of a stream of parcels to one backup. Each new connection starts a new stream.
 
-The first parcel has a snapshot of the borrower's services. Later ones have the records that were written since, and a
-new snapshot whenever those outweigh the last. Meanwhile the parcels list the archive page by page, and carry the
-ended tasks that the backup asks for. One part is in flight at a time.
+The first parcel contains a snapshot of the borrower's services. Later ones contain the records written since, and a
+new snapshot whenever those exceed the size of the last one. The parcels also list the archive page by page, and carry
+the ended tasks that the backup requests. One part is in flight at a time.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import MIB, Channel, MessageType
 
-AGAIN = seconds(2)  # the first pause before a part is repeated; it doubles each time
+AGAIN = seconds(2)  # the initial delay before a part is resent; it doubles each time
 FIRST_AGAIN = seconds(0.1)  # for a stream's first part: a new backup may still lack the block that names it
 LONGEST_PAUSE = seconds(60)
-MAX_QUEUED = 16 * MIB  # of records. Beyond it, a snapshot and a new list replace them
-SNAPSHOT_AFTER = 4 * MIB  # of records, at least
-ENDED_AT_ONCE = 20  # requested tasks in one parcel: new records wait for their files
+MAX_QUEUED = 16 * MIB  # bytes of records. Beyond this, a snapshot and a new listing replace them
+SNAPSHOT_AFTER = 4 * MIB  # the minimum number of record bytes between snapshots
+ENDED_AT_ONCE = 20  # requested tasks per parcel; limited because new records wait for these tasks' files
 
 
 class Parts:
@@ -44,8 +44,8 @@ class Parts:
         self._files = files
         self._extras = extras
         self.id = context.rng.bytes(16)
-        self._number = 0  # of the part in flight, or of the next
-        self._unsent = memoryview(b"")  # the parcel under way, from the part in flight
+        self._number = 0  # the number of the part in flight, or of the next part
+        self._unsent = memoryview(b"")  # the rest of the current parcel, starting with the part in flight
         self._offered: list[bytes] = []
 
     @property
@@ -71,7 +71,7 @@ class Parts:
         return True
 
     def close(self) -> None:
-        """End the parcel under way."""
+        """Stop sending the current parcel, and withdraw its directories."""
         self._context.timers.cancel(("copy", self.id))
         for root in self._offered:
             self._files.withdraw(root, self._peer)
@@ -87,7 +87,7 @@ class Parts:
 
 
 class Stream:
-    """Cuts parcels for one backup, and sends them."""
+    """Batches records into parcels and sends them to one backup."""
 
     def __init__(
         self, context: Context, peer: PeerId, store: TaskStore, files: Files, snapshot: Callable[[], list[Record]]
@@ -101,7 +101,7 @@ class Stream:
         self._room = 0  # bytes of records until the next snapshot
         self._page: Search | None = Search()  # the next page of the archive
         self._wanted: list[str] = []
-        self._has_ended_tasks = False  # the parcel under way lists or carries some
+        self._has_ended_tasks = False  # the parcel in flight lists or carries ended tasks
 
     @property
     def is_copying(self) -> bool:
@@ -110,7 +110,7 @@ class Stream:
 
     @property
     def has_news(self) -> bool:
-        """True if a parcel is due, and none is under way."""
+        """True if a parcel is due and none is in flight."""
         return self._parts.is_idle and bool(self._queue or self._room <= 0 or self.is_copying)
 
     def add(self, records: Sequence[Record]) -> None:
@@ -121,8 +121,8 @@ class Stream:
             self.start_over()
 
     def start_over(self) -> None:
-        """Send a snapshot next, and none of the records that wait."""
-        if self._queue:  # they may have tasks that are in the archive by now
+        """Discard the queued records and send a snapshot next."""
+        if self._queue:  # they may include tasks that have since been archived
             self._page = Search()
         self._queue, self._queued, self._room = [], 0, 0
 
@@ -162,7 +162,7 @@ class Stream:
 
 
 def directories(store: TaskStore, parcel: Parcel, now: Instant) -> list[bytes]:
-    """Return the directories that the tasks of a parcel need, each in its last version. Raises RemoteError."""
+    """Return the directories needed by the latest version of each task in a parcel. Raises RemoteError."""
     bodies = (body for kind, body in parcel.all_records() if kind == RecordKind.TASK)
     tasks = {task.id: task for task in (cbor.decode_as(body, Task, len(body)) for body in bodies)}
     return list(dict.fromkeys(root for task in tasks.values() if store.has_files(task, now) for root in task.roots))

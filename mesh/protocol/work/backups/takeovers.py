@@ -1,11 +1,12 @@
-"""What each node does with borrowed work when a swarm gets another queen.
+"""How each node handles borrowed work when a swarm's queen is replaced.
 
-- The new queen makes her copy her own, and her services begin as after a start: they ask the lenders for their runs.
-- The old queen keeps a copy, and cancels her tasks without telling a lender.
-- A lender sends the new queen what the old one has not acknowledged.
+- The new queen adopts its copy, and its services begin as at startup: they query the lenders for their runs.
+- The old queen keeps a copy, and cancels its tasks without notifying any lender.
+- A lender resends to the new queen whatever the old one has not acknowledged.
 
-A lender that lacks the block would say that it knows no such run. A backup that lacks it would say that it knows no
-such task. So a link with a new queen carries no work until the other end has shown the block. Then it counts as new.
+A lender that is missing the takeover block would report the run as unknown, and a backup would report the task as
+unknown. A connection with a new queen therefore carries no work until the peer has that block. It is then treated as
+a new connection.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ ASK_AGAIN = seconds(0.5)
 
 
 class Takeovers(Service):
-    """Follows the queens of all swarms. It must come before the services that it tells of links."""
+    """Tracks queen changes in all swarms. Must be registered before the services that it notifies of connections."""
 
     def __init__(
         self,
@@ -91,7 +92,7 @@ class Takeovers(Service):
         return True
 
     def _repeat_departures(self, now: Instant, out: Outbox) -> None:
-        """Tell the services of former members again. The last queen may not have known of them."""
+        """Notify the services of all former members again, because the previous queen may have missed a departure."""
         chain = self._context.chain
         handlers = [handle for one in self._work.services if (handle := one.notices().get(Departed))]
         for swarm, member in sorted(chain.state.membership.everyone.items()):
@@ -104,7 +105,7 @@ class Takeovers(Service):
         store = self._work.store
         if not (tasks := store.all_active()):
             return
-        if self._copy.is_empty:  # she may have to take over again before her successor has sent one
+        if self._copy.is_empty:  # this node may have to take over again before its successor has sent a copy
             store.commit(now, out)
             self._copy.replace(self._work.snapshot(), [task.id for task in store.unarchived()], now, out)
         for task in tasks:
@@ -124,7 +125,8 @@ class Takeovers(Service):
 
     def _on_replaced(self, notice: QueenReplaced, now: Instant, out: Outbox) -> None:
         self._context.timers.set("unaware", now + 1, self._look)
-        if (me := self._context.me.peer) in self._successors.values():  # her own agents may work for the last queen
+        # This node's own agents may be working for the previous queen.
+        if (me := self._context.me.peer) in self._successors.values():
             self._context.timers.set("own work", now + 1, partial(self._renew, Link(me, "", False, now)))
 
     def _on_probed(self, probed: Probed, now: Instant, out: Outbox) -> None:
@@ -138,7 +140,7 @@ class Takeovers(Service):
                 self._context.timers.set("unaware", now + ASK_AGAIN, self._look)
 
     def _is_aware(self, peer: PeerId, now: Instant, out: Outbox) -> bool:
-        """Let the link carry work if the peer has shown the block."""
+        """Allow work on the connection if the peer has the takeover block."""
         link = self._context.links.get(peer)
         if link is not None and link.height < self._unaware[peer]:
             return False

@@ -1,4 +1,4 @@
-"""Builds the replies about tasks. No client is told of a change before that change is durable."""
+"""Builds API replies about tasks. A change is reported to clients only after it is durable."""
 
 from __future__ import annotations
 
@@ -63,18 +63,18 @@ def refusable(handle: OnCommand) -> OnCommand:
 
 
 class Answers:
-    """Finds tasks for operations, and describes them."""
+    """Looks up tasks for API operations and formats them as result rows."""
 
     def __init__(self, store: TaskStore, tasks: Tasks) -> None:
         self._store = store
         self._tasks = tasks
 
     def find(self, beginning: str) -> Task:
-        """Return the only task whose id has this prefix. Raises Refused."""
+        """Return the only task whose ID has this prefix. Raises Refused."""
         task = self._store.get(beginning)
         found = self._store.search(Search(prefix=beginning), 2) if task is None else [task]
         if len(found) > 1:
-            raise Refused(FailureKind.USAGE, f"several tasks begin with {beginning}: give more of the id")
+            raise Refused(FailureKind.USAGE, f"task ID {beginning} is ambiguous: specify more characters")
         if not found:
             raise _unknown(beginning)
         return found[0]
@@ -184,26 +184,32 @@ class Answers:
         return next(event_rows([Line(self._store.live(task).question_seq, *encode(asked))]))
 
     def reason(self, task: Task) -> str | None:
-        """Say why the task waits, and what ended its previous attempt."""
+        """Return why the task is waiting, and what ended its previous attempt."""
         if task.blocked:
             if open_ := next(filter(None, map(self._store.active, task.after)), None):
                 return Coded(Code.WAITS_FOR_TASK, f"it waits for {open_.label}")
-            return Coded(task.awaits_code, f"it waits for {task.awaits or 'the results of the tasks before it'}")
+            return Coded(task.awaits_code, f"it waits for {task.awaits or 'the results of earlier tasks'}")
         if task.comparison:
             return task.comparison.progress
         if task.state is TaskState.QUEUED and task.budget.is_all_reserved:
             return Coded(
                 Code.LIMIT_RESERVED,
-                f"the rest of its limit is reserved, until {task.at} reports what its attempt has spent",
+                f"the rest of its limit is reserved until {task.at} reports the usage of the last attempt",
             )
         group, running = self._tasks.queue.group_of(task), task.state is TaskState.RUNNING
-        pause = "it pauses before the next attempt" if task.attempts else "the turn before still saves its work"
+        pause = (
+            "it is backing off before the next attempt"
+            if task.attempts
+            else "the previous turn is still saving its work"
+        )
         waits = pause if task.not_before_ms else "" if group is None else group.reason
         earlier = [attempt for attempt in task.attempts if not (running and attempt.run == task.run)]
-        again = [f"again, since {last.agent} of {last.swarm}: {last.cause}" for last in earlier[-1:]]
+        again = [
+            f"retrying after the attempt by {last.agent} of {last.swarm} ended: {last.cause}" for last in earlier[-1:]
+        ]
         if not (reason := "; ".join(filter(None, (waits, *again)))):
             return None
-        return Coded(recognise("reason", reason), reason)  # it quotes lenders, whose offers have only sentences
+        return Coded(recognise("reason", reason), reason)  # it quotes lenders, whose offers carry no codes
 
 
 def output_of(task: Task) -> bytes:
@@ -286,7 +292,7 @@ def _review_row(review: Review) -> AskedReview:
 
 
 def _of_review(warning: str) -> Coded:
-    """The owner's node sends only the sentence."""
+    """Add a code to a review warning. The owner's node sends only the text."""
     is_of_check = recognise("warning", warning) == Code.UNCHECKED
     return Coded(Code.UNCHECKED if is_of_check else Code.REVIEW_NOTE, escaped(warning))
 
@@ -305,5 +311,8 @@ def _attempt_row(attempt: Attempt) -> AttemptRow:
 def _unknown(id_: str) -> Refused:
     return Refused(
         FailureKind.USAGE,
-        Coded(Code.UNKNOWN_TASK, f"no task {id_} was submitted here, or it was removed: see `zenmesh task list`"),
+        Coded(
+            Code.UNKNOWN_TASK,
+            f"task {id_} not found: it was not submitted on this node, or was removed. See `zenmesh task list`",
+        ),
     )

@@ -21,7 +21,7 @@ class Attempt(Struct, array_like=True, kw_only=True):
     started_ms: Natural
     ended_ms: Natural = 0
     cause: str = ""  # why the attempt ended
-    usage: Usage = NO_USAGE  # of the run, at earlier lenders too
+    usage: Usage = NO_USAGE  # the run's total, including at earlier lenders
     answered: bool = False  # its result has been processed
     failed: bool = False  # the agent reported an error, or died
     checkpoint: Natural = 0  # the number of this attempt's last checkpoint; LAST once its result is here
@@ -29,12 +29,12 @@ class Attempt(Struct, array_like=True, kw_only=True):
     cause_code: str = ""
 
     def answer(self, result: TaskResult) -> None:
-        """Note that its result is being processed. An upstream error is no failure of the agent."""
+        """Record that the result is being processed. An upstream error does not count as an agent failure."""
         self.answered = True
         self.failed = not (result.is_good or result.trouble)
         self.unfit = result.unfit and not result.is_good
 
 
 def task_of(run: str) -> str:
-    """The id of the task that a run belongs to."""
+    """Return the ID of the task that a run belongs to."""
     return run.partition(".")[0]

@@ -64,7 +64,7 @@ class Borrowing(Service):
     ) -> None:
         self._context = context
         self._direct = direct
-        self._own_problem = own_problem  # says why this node's agents of a type cannot work
+        self._own_problem = own_problem  # returns why this node's agents of a type cannot work
         self._offers = offers
         self.requests = requests
         self.bookings = HeldBookings(context, direct, requests.forecast)
@@ -92,7 +92,7 @@ class Borrowing(Service):
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
         for borrowed in [one for one in self._leases.values() if one.lender in departed.peers]:
-            self._lose(borrowed, "its borrower or its lender is no longer a member", now, out)
+            self._lose(borrowed, "the borrower or the lender is no longer a member of the federation", now, out)
 
     def _lends(self, peer: PeerId, state: LeaseState) -> bool:
         return state.lease in self._leases and self._leases[state.lease].lender == peer
@@ -119,7 +119,7 @@ class Borrowing(Service):
             self._renew(borrowed, now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Ask the lender about all runs, since the broken link may have lost messages."""
+        """Query the lender about all runs, because messages may have been lost while disconnected."""
         self._context.timers.cancel(("lender", link.peer))
         for borrowed in self.leases_of(link.peer):
             self._renew(borrowed, now, out)
@@ -138,7 +138,7 @@ class Borrowing(Service):
                 return
             for borrowed in self.leases_of(peer):
                 if borrowed.run and borrowed.lease.id in self._leases:
-                    self._lose(borrowed, "its node cannot be reached", then, out)
+                    self._lose(borrowed, "the lender is unreachable", then, out)
 
         self._context.timers.set(("lender", peer), now + self._context.config.profile.contact_window, gone)
 
@@ -149,12 +149,12 @@ class Borrowing(Service):
         return self._offers.matching(want)
 
     def why_waiting(self, want: Requirements) -> str:
-        """Say why no agent is available, including the problem of a local agent."""
+        """Explain why no agent is available, including any problem with a local agent."""
         own = self._own_problem(want.type) if self._context.me.peer in self._offers.candidates(want) else ""
         return "; ".join(filter(None, [self._offers.why_waiting(want), own]))
 
     def refusal(self, type_: str, swarm: str | None, now: Instant) -> Failure | None:
-        """Say what is offered instead, if nobody offers agents of this type."""
+        """Return a failure that lists the available types if nobody offers agents of this type."""
         unknown = None if swarm is None else unknown_swarm(self._context, swarm)
         return unknown or self._offers.refusal(Requirements("", type_, swarm=swarm), now)
 
@@ -163,7 +163,7 @@ class Borrowing(Service):
         return [borrowed for borrowed in self._leases.values() if borrowed.held is not None]
 
     def find_held(self, beginning: str) -> BorrowedLease | None:
-        """Return the only held lease whose id has this prefix."""
+        """Return the only held lease whose ID has this prefix."""
         found = [borrowed for borrowed in self.held() if borrowed.lease.id.hex().startswith(beginning)]
         return found[0] if len(found) == 1 else None
 
@@ -200,21 +200,22 @@ class Borrowing(Service):
         self.release_spare(now, out)
         if self._ask_booked(want, now, out) or self.requests.ask(want, now, out):
             return True
-        return bool(want.prefers) and self._ask_booked(want._replace(prefers=""), now, out)  # its choice is busy
+        # The preferred lender is busy.
+        return bool(want.prefers) and self._ask_booked(want._replace(prefers=""), now, out)
 
     def _ask_booked(self, want: Requirements, now: Instant, out: Outbox) -> bool:
         booked = self.unused_bookings(want, now).items()
         return any(self.requests.ask_booked(want, lender, unused, now, out) for lender, unused in booked)
 
     def unused_bookings(self, want: Requirements, now: Instant) -> Counter[PeerId]:
-        """Count the agents of the open bookings that meet these requirements, and that this node has not taken."""
+        """Count the unused agents in the open bookings that meet these requirements."""
         wall_ms, bookings = self._context.wall_ms, self.requests.forecast.bookings.values()
         booked = [one for one in bookings if one.type == want.type and one.is_open(wall_ms(now))]
         lenders = self._offers.candidates(want) if booked and want.lease is None else {}
         unused: Counter[PeerId] = Counter()
         for lender in dict.fromkeys(one.lender for one in booked if one.lender in lenders):
             there = [one for one in booked if one.lender == lender]
-            since_ms = min(one.starts_ms for one in there) - BOOKING_SLACK_MS  # a lender gives booked agents first
+            since_ms = min(one.starts_ms for one in there) - BOOKING_SLACK_MS  # a lender grants booked agents first
             taken = [
                 one for one in self.leases_of(lender) if one.type == want.type and wall_ms(one.granted) >= since_ms
             ]
@@ -240,9 +241,9 @@ class Borrowing(Service):
             borrowed.step(BorrowedState.IDLE, out)
         if run not in borrowed.runs:
             self.start(borrowed, run, out)
-        if borrowed.ahead and borrowed.lender != lender:  # a lease moves with one run, or its id was used again
+        if borrowed.ahead and borrowed.lender != lender:  # a lease moves with one run, or its ID was reused
             borrowed.drop(run)
-            self._lose(borrowed, "its lease belongs to another task", now, out)
+            self._lose(borrowed, "the lease belongs to another task", now, out)
             self.adopt(lease, lender, type_, run, now, out)
             return
         if borrowed.lender != lender:
@@ -328,7 +329,7 @@ class Borrowing(Service):
         return self._woke is not None and now - self._woke < LEASE_LOST
 
     def confirm(self, borrowed: BorrowedLease, now: Instant, out: Outbox) -> None:
-        """Ask the lender at once whether the lease is still valid."""
+        """Ask the lender immediately whether the lease is still valid."""
         self._direct.send(
             borrowed.lender, MessageType.LEASE_RENEW, LeaseRenew(borrowed.lease.id, borrowed.run), now, out
         )
@@ -341,7 +342,7 @@ class Borrowing(Service):
         if borrowed.lease.id not in self._leases:
             return
         if not self.just_woke(now) and now - borrowed.renewed >= LEASE_LOST:
-            self._lose(borrowed, "its node was silent for too long", now, out)
+            self._lose(borrowed, "the lender stopped responding", now, out)
             return
         borrowed.asked = now
         for run in [only] if only else [borrowed.run, *borrowed.ahead]:
@@ -372,7 +373,7 @@ class Borrowing(Service):
             borrowed.held = None
 
     def hold(self, borrowed: BorrowedLease, now: Instant, out: Outbox, decision: ProposalId | None = None) -> None:
-        """Keep a lease that the user requested, also across a restart of this node."""
+        """Keep a lease that the user requested, and persist it so that it survives a restart."""
         ends_ms = self._context.wall_ms(now) + borrowed.lease.duration_s * 1000
         borrowed.held = HeldLease(
             lease=borrowed.lease, lender=borrowed.lender, type=borrowed.type, ends_ms=ends_ms, decision=decision

@@ -1,4 +1,4 @@
-"""Gives a turn of a chat what the turns before it have left: prompts that nobody heard, and a check that passed."""
+"""Carries undelivered prompts and a passed check over from earlier turns of a chat to a new turn."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _SEARCHED = 100  # turns
 
 
 def chat_of(task: Task, checked_tree: str | None, store: TaskStore, now: Instant) -> Chat | None:
-    """Return the `chat` of a new task, or None if it is no turn of a chat. Raises StoreError."""
+    """Return the `chat` field for a new task, or None if the task is not a chat turn. Raises StoreError."""
     if not (task.checks and task.repo):
         return None
     checks_only = task.input == CHECK.encode()
@@ -33,7 +33,11 @@ def chat_of(task: Task, checked_tree: str | None, store: TaskStore, now: Instant
     size = len(task.input + task.news) + sum(len(cbor.encode_struct(one)) for one in (chat, *task.remarks))
     if size > MAX_VALUE or len(chat.attachments) + len(task.order(0).attachments) > MAX_ATTACHED:
         if unheard:
-            task.warn(Code.PROMPTS_LOST, "this turn has no room for your earlier prompts that reached no agent")
+            task.warn(
+                Code.PROMPTS_LOST,
+                "earlier prompts that never reached an agent were dropped, because they exceed this turn's size"
+                " limit",
+            )
         return plain
     return chat
 
@@ -43,7 +47,7 @@ def _whole(id_: str, store: TaskStore) -> Task | None:
 
 
 def _unheard(task: Task | None, store: TaskStore, now: Instant) -> Iterator[Words]:
-    """Yield the prompts that no model has answered, the newest first. The adapter drops those that its agent got."""
+    """Yield the prompts that no model has answered, newest first. The adapter drops any that its agent received."""
     if task is not None and task.prompt == CHECK and task.check is not None and task.check.exit_status:
         yield Words(task.id, f"I have run the project's check, and it failed. Its output:\n{task.check.output}")
     while task is not None and (task.turn.may_be_unheard or task.prompt == CHECK):
@@ -53,7 +57,10 @@ def _unheard(task: Task | None, store: TaskStore, now: Instant) -> Iterator[Word
 
 
 def _passed(last: Task, task: Task, tree: str | None) -> Check | None:
-    """Return the last turn's pass of the same commands. A tree's id depends on what was sent, so it may be new."""
+    """Return the last turn's check if it passed with the same commands.
+
+    The tree ID may differ, with the files sent.
+    """
     if (check := last.check) is None or check.exit_status or check.tree is None or last.project != task.project:
         return None
     return replace(check, rounds=0, tree=replace(check.tree, id=tree or check.tree.id))

@@ -1,7 +1,7 @@
 """Derives a task from its parent: a next turn, an attempt, a check or a subtask.
 
-`zenmesh.common.settings` says which settings each kind inherits. Nothing else copies a setting from one task
-to another. A retry is the same task, so `Task.order` gives it what is left.
+`zenmesh.common.settings` defines which settings each kind inherits. No other code copies a setting between tasks. A
+retry is the same task, so `Task.order` gives it the remaining budget.
 """
 
 from __future__ import annotations
@@ -38,22 +38,22 @@ def derive(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
     if kind is Derived.SUBTASK:
         _check_subtask(task, parent)
         task.parent = parent.id
-        task.origin = task.repository = ""  # else `last` in a directory of the user could select this subtask
+        task.origin = task.repository = ""  # otherwise `last` in the user's directory could select this subtask
     _inherit(kind, task, parent, among)
     if kind in (*TURNS, Derived.CHECK):
         task.budget.count_turns([parent])
 
 
 def derive_anew(task: Task, last: Task) -> None:
-    """Complete the first turn of a conversation that replaces the one of `last`, with its settings and its budget."""
+    """Complete the first turn of a conversation that replaces `last`'s, inheriting its settings and budget."""
     _inherit(Derived.CHAT, task, last)
     task.budget.count_replaced(last)
 
 
 def charge_to(task: Task, asker: Task, limits: Limits) -> None:
-    """Let the turn `asker` pay for a task at another project, which gets none of its rights. Raises Refused."""
+    """Charge a task at another project to the turn `asker`, without passing on its permissions. Raises Refused."""
     if 0 in (limits.tokens, limits.micro_usd):
-        raise Refused(FailureKind.REJECTED, "nothing is left of this turn's limit for another project")
+        raise Refused(FailureKind.REJECTED, "cannot send a task to another project: this turn has reached its limit")
     task.charged_to, task.max_tokens, task.max_micro_usd = asker.id, limits.tokens, limits.micro_usd
     task.priority, task.budget_milli = asker.priority, asker.budget_milli
 
@@ -88,7 +88,7 @@ def set_setting(task: Task, setting: Setting, value: Any) -> None:
 
 
 def _settings_of(task: Task, kind: Derived) -> dict[str, Any]:
-    """Return the settings that are set. Where a parent bounds a number, its default counts too."""
+    """Return the settings that are set. A numeric default is included if it limits the derived task."""
     return {
         setting.name: value
         for setting in _STORED
@@ -101,9 +101,13 @@ def _join_conversation(task: Task, last: Task) -> None:
     if task.type not in ("", last.type):
         raise Refused(FailureKind.USAGE, f"task {last.id[:8]} is of type {last.type}, not {task.type}")
     if last.works_on and task.swarms not in ((), last.swarms):
-        raise Refused(FailureKind.USAGE, f"this conversation works on a project of {last.at}, and stays there")
+        raise Refused(
+            FailureKind.USAGE, f"this conversation works on a project of {last.at} and cannot move to another swarm"
+        )
     if task.read_only and not last.read_only:
-        raise Refused(FailureKind.USAGE, "--read-only holds for a whole conversation: begin a new one")
+        raise Refused(
+            FailureKind.USAGE, "--read-only cannot be enabled in the middle of a conversation: start a new one"
+        )
     task.works_on, task.builds_on, task.requested = last.works_on, last.builds_on, last.requested
     task.type, task.continues, task.conversation = last.type, last.id, last.conversation or last.id
     task.consents = tuple((id_, yes) for id_, yes in last.consents if yes)
@@ -114,9 +118,10 @@ def _check_send_back(last: Task) -> None:
     """Raise Refused unless a turn that the borrower did not ask for may follow `last`."""
     rules = {
         "the task is a subtask": last.parent,
-        f"the task has used its {last.budget.used_up}": last.budget.used_up,
-        "the rest of its limit is reserved for an attempt that has not reported": last.budget.is_all_reserved,
-        f"it was sent back {MAX_SENT_BACK} times in a row": last.sent_back >= MAX_SENT_BACK,
+        f"the task has reached its limit of {last.budget.used_up}": last.budget.used_up,
+        "the rest of the task's limit is reserved for an attempt that has not"
+        " reported its usage": last.budget.is_all_reserved,
+        f"the change was sent back {MAX_SENT_BACK} times in a row": last.sent_back >= MAX_SENT_BACK,
         "the borrower has cancelled the conversation's last turn": last.state is TaskState.CANCELLED,
     }
     if why := next((rule for rule, broken in rules.items() if broken), ""):
@@ -124,22 +129,22 @@ def _check_send_back(last: Task) -> None:
 
 
 def _check_subtask(task: Task, parent: Task) -> None:
-    """Raise Refused if a subtask asks for more than the rights of its parent."""
+    """Raise Refused if a subtask requests more permissions than its parent has."""
     prefix = task.memory_prefix
     rules = {
-        "this task may not submit subtasks": parent.subtask_depth > 0,
-        f"its subtask_depth must be below {parent.subtask_depth}": task.subtask_depth < parent.subtask_depth,
-        "it names a swarm that its parent may not use": all(map(parent.admits, task.swarms)),
+        "this task is not allowed to submit subtasks": parent.subtask_depth > 0,
+        f"its subtask_depth must be less than {parent.subtask_depth}": task.subtask_depth < parent.subtask_depth,
+        "it specifies a swarm that its parent is not allowed to use": all(map(parent.admits, task.swarms)),
         "its memory_prefix is outside its parent's": prefix is None or parent.may_use_key(prefix),
-        "it can only get the files that its parent was sent": task.files in (None, parent.files),
+        "it can only use the files that were sent to its parent": task.files in (None, parent.files),
         "it cannot ask other projects": not (task.askable or task.options.project_tools),
         "it cannot have attachments": not task.attachments,
         "it cannot have personal files": not task.personal,
-        "it cannot run after other tasks": not task.after,
+        "it cannot depend on other tasks": not task.after,
         "it cannot be charged to another task": not task.charged_to,
-        "it cannot have several attempts": not task.comparison,
+        "it cannot compare multiple attempts": not task.comparison,
         "it cannot use the agent that runs checks": task.type != CHECKER,
     }
     for rule, holds in rules.items():
         if not holds:
-            raise Refused(FailureKind.REJECTED, f"the subtask was not taken: {rule}")
+            raise Refused(FailureKind.REJECTED, f"subtask rejected: {rule}")

@@ -44,7 +44,7 @@ class Request:
     want: Requirements
     sent: Instant
     count: int = 1
-    command: int | None = None  # the request id of the `zenmesh request` that it serves
+    command: int | None = None  # the request ID of the `zenmesh request` command that it serves
     decision: ProposalId | None = None  # the decision that allocated these agents to this swarm
     booked: bool = False  # it asks for an agent of an open booking
     context: str = ""
@@ -76,12 +76,12 @@ class BorrowedLease:
     asked: Instant  # when the last renewal was sent
     run: str = ""
     held: HeldLease | None = None  # set if the user or the queens requested it: it is kept when idle
-    adopted: bool = False  # after a restart or a move: its terms are not known
+    adopted: bool = False  # after a restart or a move, so its terms are unknown
     in_series: bool = False  # it was requested right after another task had ended
     state: BorrowedState | None = None
     ahead: list[str] = field(default_factory=list)  # runs that wait behind `run` at the lender
     returnable: set[str] = field(default_factory=set)  # runs sent to the backlog: they may return unstarted
-    spent: bool = False  # it gets no more tasks
+    spent: bool = False  # no more tasks are assigned to it
     yields: bool = False  # after its `duration_s`, another swarm's booking may take its agent
 
     @property

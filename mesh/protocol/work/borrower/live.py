@@ -18,12 +18,12 @@ from zenmesh import results
 from zenmesh.codes import plain
 from zenmesh.common.consent import CONSENT
 
-MAX_CHARACTERS = 256_000  # of the newest lines
+MAX_CHARACTERS = 256_000  # only the newest lines are kept
 LINE_COST = 32  # added to the length of each line, so that MAX_CHARACTERS also limits the number of lines
 MAX_STREAMS = 64
 MAX_ASKED = 64  # questions of one task that are remembered
 NOTICE = "notice"  # the kind of a line that this node wrote
-# The words of bash and of dash. The exit status 127 is no sure sign, since a pipeline hides it.
+# Matches the "not found" errors of bash and dash. Exit status 127 is unreliable, because a pipeline hides it.
 _NOT_FOUND = re.compile(r": (?:([\w.+-]{1,40}): command|\d{1,9}: ([\w.+-]{1,40}):) not found$", re.MULTILINE)
 
 
@@ -42,11 +42,11 @@ class Live:
     permille: int = 0
     note: str = ""
     fetching: list[bytes] = field(default_factory=list)  # the directories of a result that has arrived
-    seq: int = 0  # of the last line
-    question: task_events.Question | task_events.Plan | None = None  # the open one
+    seq: int = 0  # the sequence number of the last line
+    question: task_events.Question | task_events.Plan | None = None  # the open question or plan
     question_seq: int = 0
     in_plan_mode: bool | None = None  # as the last plan, or its approval, shows
-    heard: set[str] = field(default_factory=set)  # the ids of the remarks that have reached the agent
+    heard: set[str] = field(default_factory=set)  # the IDs of the steering messages that have reached the agent
     attached_until: int = 0  # when the client stops counting as attached, as the lender was told
     _lines: OrderedDict[int, Line] = field(default_factory=OrderedDict)  # by seq
     _newest: dict[str, int] = field(default_factory=dict)  # by subject: the seq of its line
@@ -54,7 +54,7 @@ class Live:
     _size: int = 0
     _next: dict[tuple[str, int], int] = field(default_factory=dict)
     warning: str = field(default="", kw_only=True)  # about the running attempt
-    asked: dict[str, str] = field(default_factory=dict, kw_only=True)  # the agent's questions in brief, by id
+    asked: dict[str, str] = field(default_factory=dict, kw_only=True)  # summaries of the agent's questions, by ID
 
     def take(self, output: TaskOutput) -> None:
         """Add the lines that are new and valid. A lender repeats lines until they are acknowledged."""
@@ -63,7 +63,7 @@ class Live:
             self.add_event(Restart())
         expected = self._next.pop(stream, 0)
         if output.first > expected:
-            self._add(Line(self.seq + 1, NOTICE, f"[{output.first - expected} line(s) were not kept]"))
+            self._add(Line(self.seq + 1, NOTICE, f"[{output.first - expected} line(s) dropped]"))
         for line in output.lines[max(0, expected - output.first) :]:
             if pair := checked(line.kind, line.text):
                 self._add(Line(self.seq + 1, *pair))
@@ -78,7 +78,7 @@ class Live:
 
     def lines(self) -> tuple[Line, ...]:
         """Return the stored lines. If older lines were dropped, a notice says so first."""
-        notice = [Line(self._dropped, NOTICE, "[earlier lines were not kept]")] if self._dropped else []
+        notice = [Line(self._dropped, NOTICE, "[earlier lines dropped]")] if self._dropped else []
         return *notice, *self._lines.values()
 
     def saved(self, task: str, after: int) -> SavedOutput:
@@ -93,7 +93,10 @@ class Live:
         self.in_plan_mode = None  # the task's own record stores the plan mode
 
     def _follow_dialogue(self, line: Line) -> bool:
-        """Track open questions and delivered remarks. Return False for a remark that an earlier attempt reported."""
+        """Track open questions and delivered messages.
+
+        Return False for a message that an earlier attempt reported.
+        """
         match decode(line.kind, line.text):
             case task_events.Said(id=id_) if id_ in self.heard:
                 return False
@@ -113,7 +116,7 @@ class Live:
     def _add(self, line: Line) -> None:
         if line.kind in TALK and not self._follow_dialogue(line):
             return
-        if line.kind == "restart":  # the new attempt may reuse the ids of earlier tool calls
+        if line.kind == "restart":  # the new attempt may reuse the IDs of earlier tool calls
             self._newest.clear()
             self.question = None
         elif about := subject(line.kind, line.text):
@@ -139,7 +142,7 @@ def _brief(question: task_events.Question) -> str:
 
 
 def plain_lines(lines: Iterable[Line]) -> Iterator[Line]:
-    """Convert events to plain lines, for a client that does not know typed events."""
+    """Convert events to plain lines, for a client that does not support typed events."""
     return (Line(line.seq, *pair) for line in lines if (pair := as_line(line.kind, line.text)))
 
 

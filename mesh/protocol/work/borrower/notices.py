@@ -1,4 +1,4 @@
-"""The notices that tell the borrower's services about leases, moves and clients."""
+"""Internal notices that inform the borrower's services about leases, moves and clients."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from zenmesh import results
 
 
 class Granted(Struct, frozen=True):
-    """A lender gave these agents. The service that asked uses, holds or releases each of them at once."""
+    """A lender granted these agents. The requesting service must use, hold or release each one immediately."""
 
     request: Request
     leases: list[BorrowedLease]
@@ -35,11 +35,11 @@ class AgentsMayBeFree(Struct, frozen=True):
 
 
 class ForecastChanged(Struct, frozen=True):
-    """Waiting tasks may expect an agent at another time."""
+    """The expected start time of queued tasks may have changed."""
 
 
 class TaskBlocked(Struct, frozen=True):
-    """A task waits for earlier tasks."""
+    """A task is waiting for its dependencies."""
 
     task: Task
 
@@ -51,7 +51,7 @@ class TaskCompares(Struct, frozen=True):
 
 
 class CheckSubmitted(Struct, frozen=True):
-    """The user wants to try a project's commands in the built-in pool, which may not run yet."""
+    """The user submitted a trial of a project's commands to the built-in pool, which may not be running yet."""
 
     task: Task
 
@@ -69,7 +69,7 @@ class TaskEnded(Struct, frozen=True):
 
 
 class TaskAsks(Struct, frozen=True):
-    """The agent of a task has put a question or a plan to the user."""
+    """A task's agent is waiting for the user to answer a question or approve a plan."""
 
     task: Task
 
@@ -92,7 +92,7 @@ class TaskReviewed(Struct, frozen=True):
     """The review of a task's change has ended. The task may have been removed."""
 
     task: str
-    is_new: bool = False  # the task has just got this decision
+    is_new: bool = False  # the task has only just received this decision
 
 
 class LeaseLost(Struct, frozen=True):
@@ -103,7 +103,7 @@ class LeaseLost(Struct, frozen=True):
 
 
 class LeaseMoved(Struct, frozen=True):
-    """The lender says that the run goes on at another node. `Borrowing.adopt` follows it there."""
+    """The lender reports that the run moved to another node. `Borrowing.adopt` tracks it there."""
 
     lease: BorrowedLease
     to: PeerId
@@ -129,4 +129,4 @@ class TasksRemoved(Struct, frozen=True):
 
 
 class TasksHandedOver(Struct, frozen=True):
-    """A replaced queen has handed over tasks that had ended at her."""
+    """A replaced queen has transferred tasks that ended on its node."""

@@ -1,9 +1,9 @@
-"""Notifies the node's owner when a turn, a plan or a review has ended, and when an agent or a proposal waits.
+"""Notifies the node's owner when a turn, plan or review ends, and when an agent or a proposal needs a response.
 
-An agent asks only while a client is attached. A user who gets notified can come back to answer. So on a node with a
-notify command, a turn that has had a client stays attached until it ends. The lender limits how long its agent waits.
+An agent asks questions only while a client is attached, but a notified user can come back to answer. On a node with a
+notify command, a turn that once had a client therefore stays attached until it ends. The lender limits the wait.
 
-Nothing here is on disk. A notification follows the write of its cause, and a crash between the two loses it.
+Nothing here is persisted. A notification is sent after its cause is written, so a crash in between loses it.
 """
 
 from __future__ import annotations
@@ -31,23 +31,24 @@ from wire.errors import StoreError
 from wire.text import shortened
 from wire.time import SECOND, Instant, seconds
 
-SETTLE = seconds(2)  # an agent without a client closes its question at once, and that needs nobody
+SETTLE = seconds(2)  # an agent without a client closes its question immediately, which needs no notification
 STAY_S = 20  # between two renewals of a turn's attachment
-PROMPT = 80  # characters of a conversation's first prompt, by which a message names it
+PROMPT = 80  # how many characters of a conversation's first prompt a notification quotes
 
-_ENDS = {TaskState.DONE: "is done", TaskState.FAILED: "has failed"}  # the owner knows of a cancel
+# A cancellation comes from the owner, so it needs no notification.
+_ENDS = {TaskState.DONE: "has finished", TaskState.FAILED: "has failed"}
 _DECISIONS = {
     ReviewState.ACCEPTED: "has accepted the change",
     ReviewState.REJECTED: "has rejected the change",
     ReviewState.SENT_BACK: "has sent the change back",
     ReviewState.EXPIRED: "has not reviewed the change in time",
 }
-# A desktop may drop a message that is no valid markup, and notify-send takes a backslash for an escape.
-_NO_MARKUP = str.maketrans("<>&\\", "\uff1c\uff1e\uff06\uff3c")  # their wide forms
+# A desktop may drop a message that is not valid markup, and notify-send treats a backslash as an escape.
+_NO_MARKUP = str.maketrans("<>&\\", "\uff1c\uff1e\uff06\uff3c")  # their full-width forms
 
 
 class Notifications(Service):
-    """Orders the notifications about this node's own turns, plans and votes."""
+    """Emits notifications about this node's own turns, plans and votes."""
 
     def __init__(self, context: Context, store: TaskStore, answers: Answers) -> None:
         self._context = context
@@ -83,15 +84,15 @@ class Notifications(Service):
             self._context.timers.set(("asks", notice.task.id), now + SETTLE, partial(self._question, notice.task))
 
     def _question(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Notify of an open question. The next needs a word of the user first, so a lender cannot flood him."""
+        """Notify the user of an open question. The next requires a reply first, so a lender cannot flood the user."""
         replies = len(task.remarks) + len(task.consents)
         if (asked := self._store.question(task)) is None or self._asked.get(task.id) == replies:
             return
         self._asked[task.id] = replies
         if isinstance(asked, Plan):
-            self._about(task, "approval", "waits for your approval of its plan", now, out)
+            self._about(task, "approval", "is waiting for you to approve its plan", now, out)
         else:
-            self._about(task, "question", "asks you a question", now, out)
+            self._about(task, "question", "has a question for you", now, out)
 
     def _on_task_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
         task = notice.task
@@ -102,7 +103,7 @@ class Notifications(Service):
         if task.requested and task.review:  # the owner's decision follows
             return
         if task.state is TaskState.DONE and task.plan:
-            self._about(task, "approval", "has ended its turn, and its plan is not approved", now, out)
+            self._about(task, "approval", "has ended its turn with a plan that needs your approval", now, out)
         else:
             self._about(task, "turn", _ENDS[task.state], now, out)
 
@@ -124,7 +125,7 @@ class Notifications(Service):
         more = f", and there are {len(others)} more" if others else ""
         message = f"Proposed by {first['proposer']}: {first['action']}{more}. See: zenmesh proposals"
         if self._notifies:
-            self._order(notification("vote", "a proposal waits for your vote", message, first), now, out)
+            self._order(notification("vote", "a proposal is waiting for your vote", message, first), now, out)
 
     def _about(self, task: Task, event: Occasion, what: str, now: Instant, out: Outbox) -> None:
         row = self._answers.row(task, now, results=False)
@@ -134,9 +135,9 @@ class Notifications(Service):
         self._order(notification(event, f"{agent} {what}", self._message(task), row), now, out)
 
     def _message(self, task: Task) -> str:
-        """Name a task, and the command that opens it. A request leads to the chat whose agent has made it.
+        """Return a task's title and the command that opens it. A change request refers to the chat that created it.
 
-        Only the user's first prompt is quoted: a later one may repeat the text of a lender.
+        Only the user's first prompt is quoted, because a later one may repeat text from a lender.
         """
         first = None
         with suppress(StoreError):

@@ -34,23 +34,23 @@ from zenmesh.images.names import lack_of
 FAILURES = 3  # in a row
 FIRST_PAUSE = seconds(10)
 LONGEST_PAUSE = seconds(160)
-OFFERS_WITHIN = seconds(3)  # after a link is made; a member that lends nothing sends none
+OFFERS_WITHIN = seconds(3)  # after connecting; a member that lends nothing sends no offers
 UNKNOWN_LOAD = 500  # thousandths; so such a lender comes after an idle one, and before a full one
 NAMED_AT_MOST = 4  # lenders in one sentence
-NAMED_HAVE_LEFT = "the swarms that --to named have left the federation"
+NAMED_HAVE_LEFT = "the swarms specified with --to have left the federation"
 ONLY_OWN = "this swarm is no longer a member of the federation, so it can use only its own agents"
 
 
 class Requirements(NamedTuple):
     """The requirements that an agent must meet for a task or a request."""
 
-    name: str  # the id of the task; empty if the request is not for a task
+    name: str  # the task ID; empty if the request is not for a task
     type: str
     budget_milli: int | None = None
-    swarm: str | None = None  # the name or id of the only swarm that is allowed
-    lease: bytes | None = None  # the id of the only lease that is allowed
+    swarm: str | None = None  # the name or ID of the only allowed swarm
+    lease: bytes | None = None  # the ID of the only allowed lease
     avoid: str = ""  # a lender that comes last among those with a free agent
-    swarms: tuple[bytes, ...] = ()  # the ids of the allowed swarms; empty: any
+    swarms: tuple[bytes, ...] = ()  # the IDs of the allowed swarms; empty allows any
     failed: tuple[str, ...] = ()  # lenders that failed the task; others are preferred
     needs: tuple[Feature, ...] = ()
     priority: int = 1
@@ -58,7 +58,7 @@ class Requirements(NamedTuple):
     keeper: str = ""  # the only lender that has this conversation
     coding_agent: str = ""  # the only coding agent that can continue from the task's checkpoint
     choices: Choices | None = None
-    prefers: str = ""  # the lender that the task waits for, as long as that lender takes work
+    prefers: str = ""  # the lender that the task waits for, as long as that lender accepts work
     works_on: bool | None = None  # whether the agent must work on its lender's project; None: either
     builds_at: tuple[bytes, ...] = ()  # the swarms whose projects have changes of earlier tasks
     image: str = ""  # the lender must allow it
@@ -87,8 +87,8 @@ class ReceivedOffers:
         self.why_distrusted = why_distrusted
         self._lent_to_others = lent_to_others
         self._offers: dict[PeerId, dict[str, Offer]] = {}
-        self._away: dict[PeerId, dict[str, Offer]] = {}  # what lenders offered until their links broke
-        self._denied: dict[tuple[PeerId, str], str] = {}  # why a lender with free agents gives us none of this type
+        self._away: dict[PeerId, dict[str, Offer]] = {}  # what lenders offered before they disconnected
+        self._denied: dict[tuple[PeerId, str], str] = {}  # why a lender with free agents refuses this type
         self._records: dict[tuple[PeerId, str], _Record] = {}
         self._standbys: dict[object, PeerId] = {}  # the lenders that were asked to start an agent, by `_kind_of`
 
@@ -103,7 +103,7 @@ class ReceivedOffers:
             self._away[peer] = self._offers.pop(peer)
 
     def is_back(self, peer: PeerId) -> None:
-        """Forget what a lender offered before its link broke. It has had time to send new offers."""
+        """Discard a lender's offers from before it disconnected. It has had time to send new ones."""
         self._away.pop(peer, None)
 
     def refused(self, peer: PeerId, type_: str, why: str) -> None:
@@ -156,11 +156,11 @@ class ReceivedOffers:
         return self._offers.get(peer, {}).get(type_)
 
     def current(self, peer: PeerId) -> Mapping[str, Offer]:
-        """Return a linked lender's offers by type."""
+        """Return a connected lender's offers by type."""
         return self._offers.get(peer, {})
 
     def last(self, peer: PeerId) -> Mapping[str, Offer] | None:
-        """Return a lender's latest offers, even if its link has broken. None if it has sent none."""
+        """Return a lender's latest offers, even if it has disconnected, or None if it has sent none."""
         return self._offers.get(peer, self._away.get(peer))
 
     def allowed_types(self) -> tuple[str, ...] | None:
@@ -177,11 +177,11 @@ class ReceivedOffers:
         return sorted({(self._context.name_of_peer(peer), type_) for peer, type_ in pools})
 
     def denies(self, peer: PeerId, type_: str) -> bool:
-        """Return True if this lender refused a request for this type for another reason than busy agents."""
+        """Return True if this lender refused this type for a reason other than its agents being busy."""
         return (peer, type_) in self._denied
 
     def allows(self, want: Requirements, peer: PeerId, cost_milli: int) -> bool:
-        """Return True if an agent of this lender meets every demand. No task is sent without this check."""
+        """Return True if this lender's agents meet every requirement. No task is sent without this check."""
         return (
             self._is_named(want, peer)
             and (want.budget_milli is None or cost_milli <= want.budget_milli)
@@ -202,7 +202,7 @@ class ReceivedOffers:
         return offer is not None and offer.works_on
 
     def _unmet(self, want: Requirements, peer: PeerId) -> str:
-        """Say which of a task's choices this lender's agents do not support, or that they may not use its image."""
+        """Describe which of a task's options, or its image, this lender's agents do not support."""
         if want.choices is None and not want.image:
             return ""
         offer = self.of(peer, want.type) or Offer(want.type, 0, 0, 0, 0)
@@ -225,7 +225,7 @@ class ReceivedOffers:
             return ""
         lacks = []
         feature = Feature.ROOT_IMAGES if want.image else Feature.STEERING
-        too_old = f"needs {needed_for(feature, *want.needs)}"
+        too_old = f"requires {needed_for(feature, *want.needs)}"
         for peer, _ in self.matching(want._replace(choices=None, image="", needs=(), budget_milli=None))[
             :NAMED_AT_MOST
         ]:
@@ -252,18 +252,20 @@ class ReceivedOffers:
         )
 
     def _why_unnamed(self, want: Requirements, peer: PeerId) -> str:
-        """Say why this lender would get the task only if the user named it now."""
+        """Return why this lender may be used only if the user specifies it explicitly, or an empty string."""
         swarm = self._context.swarm_of(peer)
         return "" if want.swarm or swarm in want.despite_block else self.why_distrusted(swarm)
 
     def why_blocked(self, task: Task, swarm: SwarmId | None) -> str:
-        """Say why a block keeps this task's words and files from a swarm; empty if none does."""
+        """Return why a block prevents sending this task's messages and files to a swarm, or an empty string."""
         return "" if swarm in task.despite_block else self.why_distrusted(swarm)
 
     def block_warning(self, task: Task) -> str:
-        """Return a warning for a task whose command has named blocked swarms."""
+        """Return a warning for a task that was explicitly submitted to blocked swarms."""
         reasons = (self.why_distrusted(SwarmId(swarm)) for swarm in task.despite_block)
-        text = "; ".join(f"{why}, and may get this task only because --to names it" for why in reasons if why)
+        text = "; ".join(
+            f"{why}, but may receive this task because it was specified with --to" for why in reasons if why
+        )
         return Coded(Code.BLOCKED_LENDER, text)
 
     def permitted(self, task: Task) -> tuple[bytes, ...]:
@@ -296,7 +298,7 @@ class ReceivedOffers:
         return {peer: offer for peer, offer in found.items() if peer not in records or not records[peer].suspect}
 
     def prefer(self, peer: PeerId, want: Requirements, now: Instant) -> None:
-        """For a while, choose this lender for such tasks unless a cheaper one is free: it has started an agent."""
+        """Temporarily prefer a lender that has pre-started an agent for such tasks, unless a cheaper one is free."""
         kind = _kind_of(want)
 
         def forget(then: Instant, out: Outbox) -> None:
@@ -332,7 +334,7 @@ class ReceivedOffers:
     # messages for the user
 
     def why_waiting(self, want: Requirements) -> str:
-        """Say why no agent is available."""
+        """Explain why no agent is available."""
         matching, candidates = dict(self.matching(want)), self.candidates(want)
         if not matching:
             return self._why_none(want)
@@ -346,51 +348,57 @@ class ReceivedOffers:
         if stated and all(self.denies(peer, want.type) for peer in candidates):
             return f"no agent of type {want.type} is available now: {'; '.join(stated)}"
         if not candidates:
-            return f"every swarm with {want.type} agents drains, and takes no new work: {self._names(matching)}"
+            return (
+                f"all swarms with {want.type} agents are draining and not accepting new tasks:"
+                f" {self._names(matching)}"
+            )
         total = sum(offer.total for offer in candidates.values())
-        why = [f"no agent of type {want.type} is free: each is busy, or has not started (in all: {total})", *stated]
+        why = [f"no agent of type {want.type} is free: all are busy or have not started ({total} in total)", *stated]
         if want.prefers in candidates:
-            return f"it waits for {self._names(candidates)}, so that the attempts go to different lenders"
+            return f"it is waiting for {self._names(candidates)}, so that each attempt runs at a different lender"
         if skipped := [peer for peer, offer in matching.items() if offer.free and peer not in candidates]:
-            why.append(f"passed over after failures: {self._names(skipped)}")
+            why.append(f"skipped after repeated failures: {self._names(skipped)}")
         return "; ".join(why)
 
     def _why_forbidden(self, want: Requirements) -> str:
-        """Name the policy, if it forbids the type and this node has no such agents for the task."""
+        """Describe the policy if it forbids the type and no local agent can run the task."""
         me = self._context.me.peer
         if not self.is_forbidden(want.type) or (self.of(me, want.type) and self._is_named(want, me)):
             return ""
         return "" if self._context.is_out() else forbidden_text(want.type, self.allowed_types() or ())
 
     def _why_blocked(self, want: Requirements) -> str:
-        """Name a lender of the type that is left out because of a block, unless another one may come back."""
+        """Describe a lender of this type that is excluded by a block, unless another lender may reconnect."""
         if self._away_with(want):
             return ""
         for peer, offer in self:
             is_wanted = want.keeper in ("", peer) and (not want.swarms or self._context.swarm_of(peer) in want.swarms)
             if offer.type == want.type and is_wanted and (why := self._why_unnamed(want, peer)):
-                ways = f"with --to {self._names([peer])}, or after `zenmesh lent unblock`"
-                return f"{why}, so its {want.type} agents get a task only {ways}"
+                ways = f"specify --to {self._names([peer])}, or run `zenmesh lent unblock`"
+                return f"{why}, so its {want.type} agents are not used: {ways}"
         return ""
 
     def _why_none(self, want: Requirements) -> str:
         if forbidden := self._why_forbidden(want) or self._why_blocked(want):
             return forbidden
         if want.keeper and not self._direct.reaches(PeerId(want.keeper)):
-            return f"its conversation is at {self._names([PeerId(want.keeper)])}, which is not reachable"
+            return f"its conversation is stored at {self._names([PeerId(want.keeper)])}, which is unreachable"
         if (lent := self._offers.get(PeerId(want.keeper))) is not None and want.type not in lent:
             return withdrawn_text(self._names([PeerId(want.keeper)]), want.type)
         if away := self._away_with(want):
             return f"no swarm with {want.type} agents is reachable: {self._names(away)}"
         if want.coding_agent and self.matching(want._replace(coding_agent="")):
-            return f"its work so far is that of {want.coding_agent}, and no agent of type {want.type} in reach is one"
+            return (
+                f"it was started with {want.coding_agent}, and no reachable agent of type {want.type} runs that"
+                " coding agent"
+            )
         if dear := self.matching(want._replace(budget_milli=None)):
             cheapest = min(offer.cost_milli for _, offer in dear) / 1000
-            return f"the agents of type {want.type} cost more than its budget: from {cheapest:g} an hour"
-        there = f"; there are: {', '.join(offered)}" if (offered := self._types(want)) else ""
+            return f"all agents of type {want.type} exceed its budget: the cheapest costs {cheapest:g} an hour"
+        there = f"; available types: {', '.join(offered)}" if (offered := self._types(want)) else ""
         if unmet := self.why_unmet(want):
             return unmet
-        return self._too_old(want) or f"{self._nobody(want, 'nobody in reach')} agents of type {want.type}{there}"
+        return self._too_old(want) or f"{self._nobody(want, 'no reachable swarm')} agents of type {want.type}{there}"
 
     def _types(self, want: Requirements) -> list[str]:
         return sorted({offer.type for peer, offer in self if self._is_named(want, peer)})
@@ -411,15 +419,18 @@ class ReceivedOffers:
         if not lacking:
             return ""
         needs = ", ".join(dict.fromkeys(lacking))
-        why = f"this task needs {needed_for(*lacking)} at {self._names(old)} (features: {needs})"
+        why = f"this task requires {needed_for(*lacking)} at {self._names(old)} (features: {needs})"
         if Feature.PERSONAL in lacking:
-            why += "; --no-settings leaves out your personal files"
+            why += "; use --no-settings to omit your personal files"
         return why
 
     def refusal(self, want: Requirements, now: Instant) -> Failure | None:
         """Return a failure if such a task could never run. A node that still awaits offers assumes that it can."""
         if len(owners := [peer for peer, offer in self.matching(want) if offer.works_on]) > 1:
-            message = f"the {want.type} agents of {self._names(owners)} have different projects: name one with --to"
+            message = (
+                f"the {want.type} agents of {self._names(owners)} work on different projects: choose one swarm with"
+                " --to"
+            )
             return Failure(kind=FailureKind.USAGE, message=message)
         if not self.are_complete(now) or self.matching(want._replace(budget_milli=None)):
             return None
@@ -432,7 +443,7 @@ class ReceivedOffers:
         return Failure(kind=FailureKind.REJECTED, message=why or self._why_not_offered(want, named, now))
 
     def _why_no_member(self, want: Requirements, named: list[PeerId]) -> str:
-        """Say so if this swarm, or all that the task names, are not in the federation."""
+        """Return a message if this swarm, or every swarm that the task specifies, is not in the federation."""
         late = [peer for peer, swarm in self._context.may_follow.items() if swarm in want.swarms]
         if late and not named:
             return f"{self._names(late)} must join this federation first"
@@ -443,13 +454,15 @@ class ReceivedOffers:
         return ""
 
     def _why_not_offered(self, want: Requirements, named: list[PeerId], now: Instant) -> str:
-        """Say that the `named` members lend no such agent, what they lend instead, and how to get access."""
+        """Explain that the `named` members lend no such agent, what they lend instead, and how to get access."""
         if (want.swarm or want.swarms) and not any(map(self._direct.reaches, named)):
-            there = "its node cannot be reached now" if len(named) == 1 else "their nodes cannot be reached now"
+            there = (
+                "its node is currently unreachable" if len(named) == 1 else "their nodes are currently unreachable"
+            )
         else:
             offered = self._types(want)
-            there = f"there are: {', '.join(offered)}" if offered else "no agents are offered at all"
-            if offline := self._offline(named, now):  # a restart has forgotten what they lend to this swarm alone
+            there = f"available types: {', '.join(offered)}" if offered else "no agents of any type are offered"
+            if offline := self._offline(named, now):  # private offers to this swarm are lost on restart
                 there += f" ({offline})"
         message = f"{self._nobody(want, 'nobody')} agents of type {want.type!r} to this swarm; {there}"
         if closed := [(swarm, type_) for swarm, type_ in self.without_access() if type_ == want.type]:
@@ -461,31 +474,33 @@ class ReceivedOffers:
         peers = list(lenders)
         lacks = []
         if task.swarms or task.budget_milli is not None:
-            lacks.append((Feature.PERMITS, peers, "honour --to and --budget when it moves an agent"))
+            lacks.append((Feature.PERMITS, peers, "honour --to and --budget when moving an agent"))
         if task.files is not None:
             lacks.append(
-                (Feature.REPOSITORIES, peers, "keep the modes and times of files, or to report deleted files")
+                (Feature.REPOSITORIES, peers, "preserve file modes and timestamps, or to report deleted files")
             )
         if task.chat and task.chat.unheard:
-            lacks.append((Feature.CHATS, peers, "pass on a prompt whose turn ended before the agent got it"))
+            lacks.append((Feature.CHATS, peers, "deliver a prompt whose turn ended before the agent received it"))
         coders = [peer for peer in peers if self.coding_agent(peer, task.type)]
         if task.memory_prefix:
-            lacks.append((Feature.MEMORY_TOOLS, coders, "give a coding agent tools for the memory"))
+            lacks.append((Feature.MEMORY_TOOLS, coders, "provide shared memory tools to a coding agent"))
         if task.askable:
             lacks.append((Feature.PROJECTS, coders, "give a coding agent tools for other projects"))
         return "; ".join(
-            f"the zenmesh of {self._names(old)} is too old to {what} (that needs {needed_for(feature)})"
+            f"the zenmesh version at {self._names(old)} is too old to {what} (requires {needed_for(feature)})"
             for feature, concerned, what in lacks
             if (old := [peer for peer in concerned if not self._direct.knows(peer, feature)])
         )
 
     def unused_rights(self, task: Task, lenders: Iterable[PeerId]) -> str:
-        """Return a warning that names the rights of a task that its agent cannot use."""
+        """Return a warning that lists the task's permissions that its agent cannot use."""
         warnings = []
         if task.subtask_depth and any(self.coding_agent(peer, task.type) for peer in lenders):
-            warnings.append("a coding agent has no tool for subtasks: --ask PROJECT lets it ask another project")
+            warnings.append(
+                "coding agents cannot submit subtasks: use --ask PROJECT to let the agent ask another project"
+            )
         if missing := [name for name in task.askable if not self._offers_project(name)]:
-            warnings.append(f"--ask names {', '.join(missing)}, which nobody in reach offers")
+            warnings.append(f"no reachable swarm offers {', '.join(missing)} (specified with --ask)")
         return "; ".join(warnings)
 
     def _offers_project(self, name: str) -> bool:
@@ -505,7 +520,7 @@ class ReceivedOffers:
         ]
 
     def _offline(self, peers: list[PeerId], now: Instant) -> str:
-        """Say which of these members are offline; empty if none is."""
+        """Describe which of these members are offline, or return an empty string."""
         context = self._context
         members = (one for one in context.chain.members() if one.peer in peers and one.swarm != context.me.swarm)
         names = sorted(one.name for one in members if not in_reach(context, one.swarm, now))
@@ -525,13 +540,13 @@ class ReceivedOffers:
 
 
 def _kind_of(want: Requirements) -> tuple[object, ...]:
-    """Return the user's choices that narrow the lenders. Tasks without them must not take her agent there."""
+    """Return the options that restrict the choice of lender. A task without them must not use that standby agent."""
     choices = want.choices or Choices()
     return want.type, want.swarms, want.keeper, choices.model, choices.effort
 
 
 def unknown_swarm(context: Context, name: str) -> Failure | None:
-    """Return a failure if the name or id means no member."""
+    """Return a failure if the name or ID matches no member."""
     return no_member(context.chain, name)
 
 

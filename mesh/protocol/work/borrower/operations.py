@@ -1,4 +1,4 @@
-"""Operations on tasks that exist: show, wait, list, read their output, cancel."""
+"""Operations on existing tasks: show, wait, list, read output and cancel."""
 
 from __future__ import annotations
 
@@ -39,13 +39,13 @@ from zenmesh import results
 from zenmesh.codes import Code
 from zenmesh.common.old_sentences import frozen
 
-WAIT_BYTES = 4 * MIB  # of results in one answer
+WAIT_BYTES = 4 * MIB  # the maximum size of the results in one reply
 PAGE_BYTES = 128 * MIB
 ROW_BYTES = 1024  # an estimate, without the result
 
 
 class TaskOperations(Service):
-    """Answers every `task/…` operation but those that submit or remove."""
+    """Handles every `task/…` operation except those that submit or remove tasks."""
 
     def __init__(self, context: Context, store: TaskStore, tasks: Tasks, answers: Answers) -> None:
         self._context = context
@@ -115,7 +115,7 @@ class TaskOperations(Service):
         self._answers.reply(request_id, results.TaskList(tasks=rows[::-1], next=cursor), now, out)
 
     def _at_swarm(self, text: str, search: Search, count: int) -> list[Task]:
-        """Search among the tasks of one lender. The archive has only names, so nodes tell namesakes apart."""
+        """Search one lender's tasks. The archive stores only swarm names, so peer IDs resolve duplicate names."""
         chain = self._context.chain
         if (unclear := ambiguity(chain, text)) is not None:
             raise Refused(unclear.kind, unclear.message)
@@ -183,11 +183,16 @@ class TaskOperations(Service):
         task = self._answers.fetch(self._answers.find(operation.task), now, operation.peek)
         short, root = task.id[:8], task.output_files
         if not task.ended:
-            raise Refused(FailureKind.REJECTED, f"task {short} has not ended: `zenmesh task wait {short}`")
+            raise Refused(
+                FailureKind.REJECTED, f"task {short} has not ended: run `zenmesh task wait {short}` to wait for it"
+            )
         if root is not None and not self._store.has_files(task, now):
-            raise Refused(FailureKind.FAILED, f"the output of task {short} is gone: large output is kept for 7 days")
+            raise Refused(
+                FailureKind.FAILED, f"the output of task {short} has expired: large output is kept for 7 days"
+            )
         inexact = (
-            f"{task.at} needs {needed_for(Feature.BYTES)} for exact output: this may differ from what was printed"
+            f"this output may differ from what was printed: exact output requires {needed_for(Feature.BYTES)} at"
+            f" {task.at}"
         )
         result: results.TaskOutput = {
             "id": task.id,
@@ -200,7 +205,7 @@ class TaskOperations(Service):
     def _cancel(self, request_id: int, operation: TaskStop, now: Instant, out: Outbox) -> None:
         task = self._answers.find(operation.task)
         if task.ended:
-            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has ended already: {task.state}")
+            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has already ended: {task.state}")
         self._tasks.terminate(task, TaskState.CANCELLED, "", now, out)
         self._answers.reply(request_id, self._answers.row(task, now), now, out)
 
@@ -210,10 +215,11 @@ class TaskOperations(Service):
             found = self._store.search(Search(prefix=name), 2)
             name = found[0].in_batch if len(found) == 1 else ""
         if not (tasks := [task for task in active if name and task.in_batch == name]):
-            why = f"no batch with the key or the task {operation.batch} has tasks that wait or run"
+            why = f"no batch with the key or task ID {operation.batch} has queued or running tasks"
             raise Refused(FailureKind.REJECTED, f"{why}: see `zenmesh task list`")
-        error = frozen("error", Code.BATCH_CANCELLED)  # by which an older client stops submitting
-        for task in sorted(tasks, key=lambda task: task.state is TaskState.RUNNING):  # none takes a freed agent
+        error = frozen("error", Code.BATCH_CANCELLED)  # an older client stops submitting when it sees this text
+        # Queued tasks first, so none takes a freed agent.
+        for task in sorted(tasks, key=lambda task: task.state is TaskState.RUNNING):
             self._tasks.terminate(task, TaskState.CANCELLED, error, now, out)
         self._answers.reply(request_id, results.CancelledBatch(batch=name, cancelled=len(tasks)), now, out)
 

@@ -17,7 +17,7 @@ _NUMBER = attrgetter("number")
 
 @dataclass(slots=True)
 class Group:
-    """Tasks of one priority with the same demands, the oldest first."""
+    """Queued tasks with the same priority and requirements, oldest first."""
 
     want: Requirements
     tasks: list[Task] = field(default_factory=list)
@@ -27,7 +27,7 @@ class Group:
 
 
 class Queue:
-    """Tasks that could start now. A task that backs off is not in it."""
+    """The tasks that could start now. Tasks that are backing off are excluded."""
 
     def __init__(self) -> None:
         self._groups: dict[Requirements, Group] = {}

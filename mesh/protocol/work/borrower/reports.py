@@ -1,9 +1,9 @@
-"""Handles the reports of lenders about the runs of this node's tasks: progress, output, effects, moves and results.
+"""Handles lenders' reports about the runs of this node's tasks: progress, output, effects, moves and results.
 
-Only a node that was given a run may report on it (`mesh.protocol.work.senders`). After a move the earlier lender may
-still deliver output and report effects as done. Everything else counts only from the node that has the run now.
+Only a node that was given a run may report on it (`mesh.protocol.work.senders`). After a move, the previous lender
+may still deliver output and report effects as done. Everything else is accepted only from the run's current lender.
 
-This node grants each effect once for the key of a task, whatever became of the attempt that asked for it.
+This node grants each effect once per task key, regardless of what happens to the attempt that requested it.
 """
 
 from __future__ import annotations
@@ -57,11 +57,11 @@ from wire.time import Instant
 from wire.types import MessageType
 from zenmesh.codes import Code, Coded
 
-FETCHES = 3  # of the files of a result, from a lender that is reachable
+FETCHES = 3  # attempts to fetch a result's files from a reachable lender
 
 
 class Reports(Service):
-    """Checks what lenders say, and passes it on to `Tasks`."""
+    """Validates lenders' reports and passes them to `Tasks`."""
 
     def __init__(
         self, context: Context, direct: Direct, files: Files, ledger: Ledger, store: TaskStore, tasks: Tasks
@@ -139,21 +139,21 @@ class Reports(Service):
         self._limit_tokens(task, now, out)
 
     def _turn_away_progress(self, peer: PeerId, progress: TaskProgress, now: Instant, out: Outbox) -> None:
-        """Cancel a run that an earlier queen may have started, and that this node has never heard of."""
+        """Cancel an unknown run that an earlier queen may have started."""
         if self._context.speaks_for(self._context.me.peer)[1:] and not self._is_current(progress.run):
             self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=progress.run), now, out)
 
     def _book(self, task: Task, attempt: Attempt, usage: Usage, now: Instant, out: Outbox, *, works: bool) -> None:
         """Add newly reported usage to the task, its ancestors and the ledger, in one write.
 
-        A run that still `works` gets the next part of the task's limits.
+        If the run is still working (`works`), also reserve the next part of the task's limits for it.
         """
         more = usage - attempt.usage
         if not more.total:
             return
         task.budget.count(attempt, more)
         for ancestor in self._store.ancestors(task):
-            if ancestor.id == task.charged_to:  # the cost of a question is part of its turn's own
+            if ancestor.id == task.charged_to:  # a question's cost already counts as its turn's own usage
                 continue
             ancestor.subtask_tokens = min(MAX_TOKENS, ancestor.subtask_tokens + more.total)
             ancestor.subtask_micro_usd = min(MAX_TOKENS, ancestor.subtask_micro_usd + more.micro_usd)
@@ -168,13 +168,15 @@ class Reports(Service):
         self._ledger.borrowed(PeerId(attempt.lender), task.type, more, now, out)
 
     def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Fail tasks that have reached a limit which they share. A lender can limit only a single run."""
+        """Fail tasks that have reached a shared limit. A lender can enforce a limit only for a single run."""
         for one in (task, *self._store.ancestors(task)):
-            budget, others = one.budget, "requests for changes" if one.requests else "subtasks"
+            budget, others = one.budget, "change requests" if one.requests else "subtasks"
             if (one.subtasks or one.requests) and budget.used_up and not one.comparison:  # attempts have their own
-                why = Coded(budget.limit_code, f"it has used its {budget.used_up}, together with its {others}")
+                why = Coded(
+                    budget.limit_code, f"the task and its {others} have reached the limit of {budget.used_up}"
+                )
             elif budget.is_all_reserved and any(part.is_for_request for part in one.reserved):
-                why = Coded(Code.LIMIT_RESERVED, f"the rest of its limit is reserved for its {others}")
+                why = Coded(Code.LIMIT_RESERVED, f"the rest of the task's limit is reserved for its {others}")
             else:
                 continue
             self._tasks.terminate(one, TaskState.FAILED, why, now, out)
@@ -217,7 +219,8 @@ class Reports(Service):
             return
         task, attempt = held
         self._book(task, attempt, result.usage, now, out, works=False)
-        if not result.uncounted or peer == self._context.me.peer:  # this node's own runs reported at once
+        # This node's own runs report their usage immediately.
+        if not result.uncounted or peer == self._context.me.peer:
             self._tasks.release(task, result.run, now, out)
         if attempt.answered:
             self._acknowledge(peer, result, now, out)
@@ -254,7 +257,7 @@ class Reports(Service):
             elif result.lost or roots[0] not in (result.files, result.output_files):
                 self._take(task, attempt, _without(roots, result), then, late)
             else:
-                why = "; ".join(filter(None, (result.error, f"its files did not come: {error}")))
+                why = "; ".join(filter(None, (result.error, f"failed to fetch the result's files: {error}")))
                 failed = replace(result, error=why, files=None, output_files=None, checkpoint=None)
                 self._take(task, attempt, failed, then, late)
 
@@ -273,9 +276,9 @@ class Reports(Service):
             self._take(task, attempt, result, now, out)
 
     def _postpone(self, task: Task, error: str, now: Instant, out: Outbox) -> None:
-        """Wait for an unreachable lender. It sends its result again on the next link."""
+        """Wait for an unreachable lender. It resends its result when it reconnects."""
         live = self._store.live(task)
-        live.fetching, live.note = [], f"it is done, but its files did not come: {error}"
+        live.fetching, live.note = [], f"the task finished, but its files could not be fetched: {error}"
         self._tasks.changed(task, now, out)
         self._check_lease(task, live.note, now, out)
 
@@ -283,7 +286,7 @@ class Reports(Service):
         self._store.live(task).fetching = []
         lease, acknowledge = task.on, partial(self._acknowledge, PeerId(attempt.lender), result)
         self._tasks.finish(task, attempt, result, now, out)
-        self._check_lease(task, "its lease has ended", now, out)
+        self._check_lease(task, "the lease has ended", now, out)
         self._limit_tokens(task, now, out)
         if self._tasks.borrowing.find(lease) is None and not self._tasks.queue:
             acknowledge(now, out)  # no task follows, so it shares a frame with LEASE_RELEASE
@@ -317,7 +320,7 @@ class Reports(Service):
         if (held := self._held(peer, question.run)) is None:
             return
         if known is None and not task.ended and not held[1].answered:
-            task.lost = 0  # it makes progress, so the task is not the cause of its lost attempts
+            task.lost = 0  # it is making progress, so the task did not cause its lost attempts
             known = Effect(task_key=task.key, key=question.key, run=question.run, number=question.number)
             self._store.save_effect(known, now, out)
         granted = known is not None and (known.run, known.number) == (question.run, question.number)
@@ -374,12 +377,14 @@ def _without(missing: list[bytes], result: TaskResult) -> TaskResult:
 
 
 def _readable(result: TaskResult) -> TaskResult:
-    """Turn a value that is not JSON into an error. Rows embed values as they are."""
+    """Turn a value that is not valid JSON into an error, because rows embed values verbatim."""
     try:
         if result.value is not None:
             _check_json(result.value)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-        return replace(result, value=None, output=result.value, error=f"its answer cannot be read: {error}")
+        return replace(
+            result, value=None, output=result.value, error=f"the agent's result is not valid JSON: {error}"
+        )
     return result
 
 
@@ -390,7 +395,7 @@ def _check_json(text: bytes) -> None:
 
 
 def _despite_damage(handle: Handle) -> Handle:
-    """Leave a message unanswered while the archive cannot be read. Its sender repeats it."""
+    """Leave a message unanswered while the archive is unreadable. The sender will resend it."""
 
     def tolerant(peer: PeerId, body: Any, now: Instant, out: Outbox) -> None:
         with suppress(StoreError):

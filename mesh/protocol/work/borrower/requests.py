@@ -1,10 +1,9 @@
-"""Sends requests for leases, and awaits their answers.
+"""Sends lease requests and waits for the answers.
 
-This node's own agents are lent to it by the same messages as all others (`mesh.protocol.core.direct`), and go first.
-Otherwise the better of two random lenders with a free agent is asked. If it is silent for 50 ms, a second lender
-is asked too. While all agents of a type are busy, a lender that refused sends new offers as soon as one is free.
-
-An open booking goes before all that: its lender is asked, and no second one.
+This node borrows its own agents with the same messages as any others (`mesh.protocol.core.direct`), and prefers them.
+Otherwise it asks the better of two random lenders with a free agent, and also a second lender if the first does not
+respond within 50 ms. A lender that refused because all its agents were busy sends new offers as soon as one is free.
+An open booking takes precedence over all this: only its lender is asked.
 
 Each request ends with one notice, `Granted` or `Declined`.
 """
@@ -33,7 +32,7 @@ from wire.types import MessageType
 SILENT = seconds(0.05)
 REQUEST_ENDS = seconds(5)
 MAX_REQUESTS = 64  # open requests; needs a limit, since a lender may claim any number of free agents
-TOLD_AT_MOST = 4  # the most lenders that are told that we wait
+TOLD_AT_MOST = 4  # the maximum number of busy lenders at which this node registers as waiting
 
 
 class LeaseRequests(Service):
@@ -43,8 +42,9 @@ class LeaseRequests(Service):
         self._context = context
         self._direct = direct
         self._offers = offers
-        self._requests: dict[bytes, Request] = {}  # by correlation id
-        self._waits_at: dict[tuple[PeerId, str, str], int] = {}  # (lender, type, conversation) -> told priority
+        self._requests: dict[bytes, Request] = {}  # by correlation ID
+        # (lender, type, conversation) -> the priority last sent.
+        self._waits_at: dict[tuple[PeerId, str, str], int] = {}
         self.forecast = Forecast(context, offers)
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -62,7 +62,7 @@ class LeaseRequests(Service):
         self.forecast.unlinked(link.peer)
         self._forget_waits(link.peer)
         for correlation in [key for key, request in self._requests.items() if request.peer == link.peer]:
-            self._give_up(correlation, "the link to it broke", out)
+            self._give_up(correlation, "the connection was lost", out)
 
     def _on_offers(self, peer: PeerId, message: AgentOffers, now: Instant, out: Outbox) -> None:
         self._offers.update(peer, message.offers)
@@ -92,7 +92,7 @@ class LeaseRequests(Service):
         return True
 
     def ask_booked(self, want: Requirements, lender: PeerId, unused: int, now: Instant, out: Outbox) -> bool:
-        """Ask for one of the `unused` agents of a booking. Return False if requests for all of them are open."""
+        """Request one of a booking's `unused` agents. Return False if all of them have already been requested."""
         asked = sum(
             one.booked and (one.peer, one.want.type) == (lender, want.type) for one in self._requests.values()
         )
@@ -109,7 +109,7 @@ class LeaseRequests(Service):
                 self._request_one(peer, want, now, out)
 
     def _tell_priority(self, peer: PeerId, want: Requirements) -> bool:
-        """Record the priority with which we wait at this lender. Return True if it is new or higher than before."""
+        """Record this node's waiting priority at a lender. Return True if it is new or higher than before."""
         told = self._waits_at.get((peer, want.type, want.conversation), -1)
         self._waits_at[peer, want.type, want.conversation] = max(told, want.priority)
         return want.priority > told
@@ -118,7 +118,7 @@ class LeaseRequests(Service):
         self._waits_at = {row: priority for row, priority in self._waits_at.items() if row[0] != peer}
 
     def look_again(self) -> None:
-        """Forget which lenders know that we wait, since a message may have been lost."""
+        """Forget where this node is registered as waiting, because a message may have been lost."""
         self._waits_at.clear()
         self.forecast.denied.clear()
 
@@ -140,7 +140,7 @@ class LeaseRequests(Service):
         return self.send(Request(peer, want, now, booked=booked), duration_s, now, out)
 
     def send(self, request: Request, duration_s: int, now: Instant, out: Outbox) -> bytes:
-        """Send a request, and return its correlation id."""
+        """Send a request and return its correlation ID."""
         correlation, want = self._context.rng.bytes(16), request.want
         self._requests[correlation] = request
         self._offers.adjust(request.peer, want.type, -request.count)
@@ -158,7 +158,7 @@ class LeaseRequests(Service):
         self._direct.send(request.peer, MessageType.LEASE_REQUEST, message, now, out)
 
         def unanswered(then: Instant, outbox: Outbox) -> None:
-            self._give_up(correlation, "it did not answer", outbox)
+            self._give_up(correlation, "the request timed out", outbox)
 
         self._context.timers.set(("request", correlation), now + REQUEST_ENDS, unanswered)
         return correlation
@@ -189,7 +189,7 @@ class LeaseRequests(Service):
         """Close the request that this grant answers, and return it."""
         request = self._answered(grant.correlation)
         self.forecast.granted(request.peer, request.want.type)
-        if request.want.conversation:  # so that the next turn can send its request at once
+        if request.want.conversation:  # so that the next turn can send its request immediately
             self._waits_at.pop((request.peer, request.want.type, request.want.conversation), None)
         return request
 

@@ -1,4 +1,4 @@
-"""Agents that this node holds without a task: after `zenmesh request`, or because the queens allocated them."""
+"""Agents that this node holds without a task, after `zenmesh request` or an allocation by the queens."""
 
 from __future__ import annotations
 
@@ -36,8 +36,8 @@ class _Order:
     asked: list[PeerId] = field(default_factory=list)
     got: list[BorrowedLease] = field(default_factory=list)
     refusals: list[str] = field(default_factory=list)
-    waits_s: list[float] = field(default_factory=list)  # until the lenders that refused have an agent
-    offered: bool = False  # a refusal has named a window that can be booked
+    waits_s: list[float] = field(default_factory=list)  # seconds until each lender that refused has a free agent
+    offered: bool = False  # a refusal included a window that can be booked
 
     @property
     def want(self) -> Requirements:
@@ -46,16 +46,17 @@ class _Order:
 
 
 class Reservations(Service):
-    """Requests agents that are held without a task, and has `Borrowing` keep their leases."""
+    """Requests agents to hold without a task, and asks `Borrowing` to keep their leases."""
 
     def __init__(self, context: Context, offers: ReceivedOffers, borrowing: Borrowing) -> None:
         self._context = context
         self._offers = offers
         self._borrowing = borrowing
         self._requests = borrowing.requests
-        self._orders: dict[int, _Order] = {}  # by request id, while a lender is asked
+        self._orders: dict[int, _Order] = {}  # by request ID, while waiting for a lender's answer
         self._followed = directive_table()  # the decisions seen at the last check
-        self._given: dict[ProposalId, tuple[AllocateAgents, int]] = {}  # allocations to this swarm, and their ends
+        # Allocations to this swarm, and their end times.
+        self._given: dict[ProposalId, tuple[AllocateAgents, int]] = {}
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {RequestAgents: self._request_agents, ReleaseAgent: self._release_agent}
@@ -93,10 +94,10 @@ class Reservations(Service):
         free_ms = None if refusal is None else self._requests.forecast.free_ms(peer, refusal, now)
         if free_ms is not None:
             order.waits_s.append((free_ms - self._context.wall_ms(now)) / 1000)
-        elif refusal is None or refusal.busy:  # it was silent, or does not say when
+        elif refusal is None or refusal.busy:  # it did not respond, or gave no time
             order.waits_s.append(0)
         if refusal is not None and (window := refusal.window) is not None and window.starts_in_ms > 0:
-            why, order.offered = f"{why}, and it offers {offer_text(window, window.starts_in_ms)}", True
+            why, order.offered = f"{why}, but offers {offer_text(window, window.starts_in_ms)}", True
         order.refusals.append(f"{self._context.name_of_peer(peer)}: {why}")
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
@@ -182,7 +183,7 @@ class Reservations(Service):
             why = "; ".join(order.refusals) or self._borrowing.why_waiting(order.want)
             message = f"no agent of type {wanted.type} is available: {why}"
             if order.offered:
-                message += ". --within books the best offer"
+                message += ". Use --within to book the best offer"
             wait_s = min(order.waits_s, default=None if order.refusals else 0)
             retry_after_s = None if wait_s is None else max(1.0, wait_s)
             outcome = Failure(kind=FailureKind.REJECTED, message=message, retry_after_s=retry_after_s)
@@ -193,11 +194,13 @@ class Reservations(Service):
         borrowed = self._borrowing.find_held(operation.lease)
         outcome: Outcome
         if borrowed is None:
-            message = f"no lease {operation.lease} is held here: see `zenmesh leases`"
+            message = f"this node holds no lease {operation.lease}: see `zenmesh leases`"
             outcome = Failure(kind=FailureKind.USAGE, message=message)
         elif borrowed.run:
             task = borrowed.run[:8]
-            message = f"task {task} runs on it: wait for it, or `zenmesh task cancel {task}`"
+            message = (
+                f"the lease is in use by task {task}: wait for it to finish, or run `zenmesh task cancel {task}`"
+            )
             outcome = Failure(kind=FailureKind.REJECTED, message=message, retry_after_s=1.0)
         else:
             outcome = Success(result=self._row(borrowed))

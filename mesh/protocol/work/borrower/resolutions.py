@@ -1,7 +1,7 @@
-"""Holds a result back until this node has seen that it resolves the conflicts that its task was given.
+"""Holds back a result until this node has verified that it resolves the task's merge conflicts.
 
-The lender's word does not count, and a check need not notice a marker. A result with a conflict is a failed attempt.
-Nothing is stored meanwhile: the result is not acknowledged, so its lender sends it again after a restart.
+The lender's claim is not trusted, and a check may miss a conflict marker. A result with a conflict is a failed
+attempt. Nothing is stored in the meantime: the result is not acknowledged, so the lender resends it after a restart.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.messages import TaskResult
 from wire.time import Instant
 
-NAMED = 5  # paths in a sentence
+NAMED = 5  # the maximum number of paths in a message
 
 Take = Callable[[TaskResult, Instant, Outbox], None]
 
 
 class Resolutions:
-    """Has the results of tasks with conflicts judged, one for each task at a time."""
+    """Checks results for unresolved conflicts, one result per task at a time."""
 
     def __init__(self) -> None:
         self._judged: dict[str, tuple[Task, TaskResult, Take]] = {}
@@ -62,18 +62,18 @@ class Resolutions:
 def _warnings(found: UnresolvedFound) -> list[str]:
     if not found.kept:
         return []
-    return [f"its agent kept one side of the conflict in {some_paths(found.kept)}"]
+    return [f"the agent kept only one side of the conflict in {some_paths(found.kept)}"]
 
 
 def _error(found: UnresolvedFound) -> str:
     if found.error:
-        return f"its result cannot be searched for conflicts: {found.error}"
+        return f"failed to check the result for conflicts: {found.error}"
     causes = []
     if found.marked:
-        causes.append(f"git's markers remain in {some_paths(found.marked)}")
+        causes.append(f"conflict markers remain in {some_paths(found.marked)}")
     if found.untouched:
-        causes.append(f"its agent has neither changed {some_paths(found.untouched)} nor answered with `Keep: PATH`")
-    return f"a conflict is not resolved: {'; '.join(causes)}" if causes else ""
+        causes.append(f"the agent neither changed {some_paths(found.untouched)} nor answered with `Keep: PATH`")
+    return f"unresolved merge conflict: {'; '.join(causes)}" if causes else ""
 
 
 def some_paths(paths: Sequence[str]) -> str:

@@ -1,9 +1,9 @@
-"""The borrower's side of reviews: the owner's decision reaches the task that asked for the change.
+"""The borrower's side of reviews: delivers the owner's decision to the task that requested the change.
 
-    TASK_RESULT with a proposal ──► DONE, its review waits ──REVIEW_DECISION──► on disk ──► REVIEW_ACK
-                                                                  └──sent back──► her comment is the next turn
+    TASK_RESULT with a proposal ──► DONE, awaiting review ──REVIEW_DECISION──► on disk ──► REVIEW_ACK
+                                                                 └──sent back──► the comment starts the next turn
 
-That turn is the borrower's task, and gets only what is left of his limits (`Submission.next_turn`).
+That turn is the borrower's task, and may spend only what remains of the borrower's limits (`Submission.next_turn`).
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ from wire.time import SECOND, Instant
 from wire.types import MessageType
 from zenmesh import results
 
-UNWANTED = "its borrower has cancelled or removed the task"
-HANDED_OVER_WITHIN = 600 * SECOND  # after a replaced queen has linked
-MAX_EARLY = 256  # further decisions wait until their lenders repeat them
+UNWANTED = "the borrower cancelled or removed the task"
+HANDED_OVER_WITHIN = 600 * SECOND  # measured from when a replaced queen connects
+MAX_EARLY = 256  # any more decisions are handled when their lenders resend them
 
 
 class AskedReviews(Service):
-    """Takes REVIEW_DECISION, and answers `task/review`."""
+    """Handles REVIEW_DECISION messages and the `task/review` operation."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class AskedReviews(Service):
         self._tasks = tasks
         self._answers = answers
         self._steering = steering
-        self._is_dropped = is_dropped  # tells whether a task's plan no longer waits for its change
+        self._is_dropped = is_dropped  # returns whether a task's plan no longer needs its change
         self._waiting: dict[int, TaskReview] = {}  # by request
         self._early: dict[tuple[PeerId, bytes], ReviewDecision] = {}  # a replaced queen may have their tasks
 
@@ -98,7 +98,10 @@ class AskedReviews(Service):
         return False
 
     def _turn_away(self, peer: PeerId, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
-        """Acknowledge and drop an unexpected decision. If its task may still come, send nothing: it is resent."""
+        """Acknowledge and drop an unexpected decision.
+
+        If its task may still arrive, send nothing so that it is resent.
+        """
         self._early.pop((peer, decision.review), None)
         if (is_early := self._expects_handover(now)) and len(self._early) < MAX_EARLY:
             self._early[peer, decision.review] = decision
@@ -124,7 +127,7 @@ class AskedReviews(Service):
     def _on_decision(self, peer: PeerId, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
         if decision.state not in DECIDED:
             return
-        with suppress(StoreError, Refused):  # without an answer, the lender repeats it
+        with suppress(StoreError, Refused):  # without an answer, the lender resends it
             task = self._answers.whole(self._answers.find(decision.task))
             assert task.review is not None, "the sender has its review"
             if task.change.waits:
@@ -138,12 +141,12 @@ class AskedReviews(Service):
         if decision.state == ReviewState.SENT_BACK:
             try:
                 if self._is_dropped(task):
-                    raise Refused(FailureKind.REJECTED, "the borrower's plan no longer waits for this change")
+                    raise Refused(FailureKind.REJECTED, "the borrower's plan no longer needs this change")
                 turn = self._steering.send_back(task, decision.comment, now, out)
             except Refused as refused:
                 if refused.failure.retry_after_s is not None:
                     raise
-                turn, note = None, f"no next turn begins: {refused}"
+                turn, note = None, f"no new turn was started: {refused}"
         review = task.change.decide(decision, note)
         event = Reviewed(state=review.state.value, text=review.comment, branch=review.branch)
         task.lines = (*task.lines, Line(task.lines[-1].seq + 1 if task.lines else 1, *encode(event)))
@@ -162,7 +165,7 @@ class AskedReviews(Service):
             self._store.save(last, now)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
-        """End the reviews at a former member. She deletes them, so no decision will come."""
+        """End the reviews at a former member. It deletes them, so no decision will arrive."""
         note = f"{self._context.me.name if self._context.is_out() else departed.name} has left the federation"
         with suppress(StoreError, Refused):  # then they still count as closed: see `_may_change`
             for task in self._store.search(Search(swarm=departed.name, state=TaskState.DONE), 1 << 62):
@@ -171,7 +174,7 @@ class AskedReviews(Service):
                     self._take(self._answers.whole(task), expired, now, out, note)
         self._store.commit(now, out)
 
-    # commands of the user
+    # user commands
 
     def _show(self, request_id: int, operation: TaskReview, now: Instant, out: Outbox) -> None:
         self._waiting[request_id] = operation

@@ -1,4 +1,4 @@
-"""Takes the result of a task's last run into its record."""
+"""Copies the result of a task's last run into the task record."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from mesh.protocol.work.messages import TaskResult
 from zenmesh.codes import Code, Coded
 from zenmesh.common.old_sentences import recognise
 
-OF_LENDERS = (Code.OUT_OF_TOKENS, Code.OUT_OF_DOLLARS)  # the codes that a result may give its task
+OF_LENDERS = (Code.OUT_OF_TOKENS, Code.OUT_OF_DOLLARS)  # the error codes that a lender may set on a task
 
 
 def keep_result(task: Task, attempt: Attempt, result: TaskResult) -> None:
@@ -20,16 +20,16 @@ def keep_result(task: Task, attempt: Attempt, result: TaskResult) -> None:
     task.output = result.output
     task.output_files = result.output_files
     task.exact = result.output is None and result.output_files is None
-    if result.files or not (task.checkpoint or task.given):  # else the changes that it has saved or was given stand
+    if result.files or not (task.checkpoint or task.given):  # otherwise its saved or inherited changes remain
         task.result_files = result.files
     if result.warning:
-        task.warn(Code.LENDER_WARNING, f"its lender says: {result.warning}")
+        task.warn(Code.LENDER_WARNING, f"the lender reports: {result.warning}")
     if result.conversation_s:
         task.turn.stay_with(attempt.lender)
 
 
 def error_of(task: Task, result: TaskResult) -> str:
-    """Return the error of a result with its code. The lender does not know which option has set her limit."""
+    """Return a result's error with its code. Only the borrower can tell which option set the limit."""
     if not result.error:
         return ""
     code = result.error_code or recognise("error", result.error)

@@ -1,4 +1,4 @@
-"""Asks the lender of a coming turn to start its agent, while the user types. The lender learns only the type."""
+"""Asks the next turn's lender to pre-start its agent while the user is typing. Only the type is revealed."""
 
 from __future__ import annotations
 
@@ -31,8 +31,10 @@ Swarms = Annotated[tuple[Type, ...], Meta(max_length=MAX_SWARMS)]
 @operation("task/standby")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskStandby(ServiceOperation):
-    """Ask the lender that such a task would go to, to start a coding agent's process now. This reserves nothing, and
-    the lender learns only `type`. The fields are those of `task/submit`."""
+    """Ask the lender that would receive such a task to pre-start a coding agent's process.
+
+    This reserves nothing, and only `type` is sent to the lender. The fields are the same as in `task/submit`.
+    """
 
     type: Type
     swarms: Swarms = ()
@@ -67,12 +69,15 @@ class StandbyRequests(Service):
         out.add(Reply(request_id=request_id, outcome=Success(result=results.StandbyAsked(swarm=asked))))
 
     def _cheapest(self, want: Requirements) -> PeerId | None:
-        """Choose one of the cheapest lenders with a free agent, since a task follows a standby to no other."""
+        """Choose one of the cheapest lenders with a free agent.
+
+        A task would skip a standby at a more expensive one.
+        """
         costs = [offer.cost_milli for offer in self._offers.candidates(want).values() if offer.free]
         return self._offers.choose(want._replace(budget_milli=min(costs))) if costs else None
 
     def _requirements(self, operation: TaskStandby) -> Requirements:
-        """Return what is known of the coming task. Raises Refused."""
+        """Return the known requirements of the upcoming task. Raises Refused."""
         chain = self._context.chain
         named = tuple(swarm_named(chain, name) for name in operation.swarms)
         passed = {swarm_named(chain, name) for name in operation.despite_block}

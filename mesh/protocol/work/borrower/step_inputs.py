@@ -1,7 +1,7 @@
-"""The inputs of a plan's step. A second run keeps a step's task only if all of them are the same.
+"""The inputs of a plan step. Rerunning a plan reuses a step's task only if all its inputs are unchanged.
 
-The key finds the task, and has the inputs that a task does not keep as they were given. The others are compared with
-the task. Limits are no inputs: they decide whether there is a result, and not what it is.
+The key locates the task, and covers the inputs that a task does not store in their original form. The other inputs
+are compared with the task. Limits are not inputs: they affect whether there is a result, but not its content.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def step_key(task: Task, text: bytes) -> str:
 
 
 def changed_inputs(old: Task, new: Task) -> list[str]:
-    """Name the inputs in which a step's new task differs from an earlier one, except for the tasks before it."""
+    """Return the names of the inputs that differ between a step's old and new task, excluding its dependencies."""
     was, now = old.project or Project(), new.project or Project()
     differs = {
         "files": new.repo and old.files != new.files,
@@ -35,18 +35,18 @@ def changed_inputs(old: Task, new: Task) -> list[str]:
         "check": was.check != now.check,
         "services": was.services != now.services,
         "env": was.env != now.env,
-        "image": was.image.partition("@")[0] != now.image.partition("@")[0],  # a tag that moves repeats no step
+        "image": was.image.partition("@")[0] != now.image.partition("@")[0],  # a moved tag does not rerun a step
         "read_only": old.read_only != new.read_only,
         "before_acceptance": old.before_acceptance != new.before_acceptance,
     }
     differs |= {name: getattr(old.options, name) != getattr(new.options, name) for name in agent_options.NAMES}
     if old.key != new.key and not new.merges:
-        as_old = replace(new, type=_types(old)[0])  # the digest has type and text
+        as_old = replace(new, type=_types(old)[0])  # the digest covers type and text
         as_old.describe()
         differs |= {
             "text": as_old.digest != old.digest,
             "type": _types(old) != _types(new),
-            "swarm": old.swarms != new.swarms and not old.works_on,  # such a task has noted its lender there
+            "swarm": old.swarms != new.swarms and not old.works_on,  # such a task records its lender in `swarms`
             "repository": old.origin != new.origin,
             "model": old.model != new.model,
             "effort": old.effort != new.effort,

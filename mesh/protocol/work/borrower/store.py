@@ -1,9 +1,10 @@
-"""Stores tasks and their once-only effects: in memory and the journal first, in the archive after their end.
+"""Stores tasks and their once-only effects: first in memory and the journal, then in the archive once they end.
 
     TASK record ──it ends──► WriteArchive ──ArchiveWritten──► ARCHIVED record, and out of memory
 
-The journal is the authority until the archive has acknowledged the write. A crash in between repeats the write. Every
-read looks into memory first, so callers need not know where a task is. A damaged archive raises StoreError.
+The journal is authoritative until the archive acknowledges the write. After a crash in between, the write is
+repeated. Every read checks memory first, so callers need not know where a task is. A damaged archive raises
+StoreError.
 """
 
 from __future__ import annotations
@@ -46,10 +47,11 @@ from wire.time import Instant, seconds
 from wire.types import MIB
 from zenmesh.codes import Code, Coded
 
-SAVE_WITHIN = seconds(0.05)  # the longest delay for saving a change that nobody was told of
+SAVE_WITHIN = seconds(0.05)  # the longest delay before saving a change that has not been reported
 ARCHIVE_WITHIN = seconds(0.5)
-ARCHIVE_TOGETHER = seconds(10)  # the same, while more ends are near: a write costs as much as a whole small task
-MANY_RUNNING, MANY_ENDED = 3, 50  # tasks that make it worth waiting, and that end the wait
+# A longer delay while more tasks are about to end: a write costs as much as a whole small task.
+ARCHIVE_TOGETHER = seconds(10)
+MANY_RUNNING, MANY_ENDED = 3, 50  # batch writes with this many running tasks, up to this many ended ones
 ARCHIVE_AT_BYTES = 2 * MIB  # with this many bytes of results in memory, archive them without delay
 RETRY_AFTER = seconds(5)
 EXPIRE_EVERY = seconds(3600)
@@ -57,7 +59,7 @@ COMPACT_AFTER = 2000  # archived tasks
 DAY_MS = 24 * 3600 * 1000
 KEEP_FILES_MS = 7 * DAY_MS
 KEEP_LAST_WORK_MS = 30 * DAY_MS  # longer than a holiday
-NEARLY_FULL = 80  # per cent of the archive that is filled by results that nobody has fetched
+NEARLY_FULL = 80  # per cent of the archive filled by unfetched results
 
 Removed = Callable[[ArchiveWritten, Instant, Outbox], None]
 
@@ -80,14 +82,17 @@ _Part = TypeVar("_Part", Task, _Body)
 
 
 class Archived(Struct, frozen=True, array_like=True):
-    """The archive has taken over these tasks and effects; the body of an ARCHIVED record."""
+    """The body of an ARCHIVED record: these tasks and effects are now in the archive."""
 
     tasks: tuple[str, ...]
     effects: tuple[tuple[str, str], ...]
 
 
 class TaskStore(Service):
-    """This node's tasks, and at a backup its queen's ended ones. Without an archive, they stay in the journal."""
+    """Stores this node's tasks, and on a backup the queen's ended tasks.
+
+    Without an archive, they stay in the journal.
+    """
 
     name = "tasks"
 
@@ -103,16 +108,16 @@ class TaskStore(Service):
         self._counted: dict[str, tuple[TaskState, int]] = {}  # state and size of each task that is not in `_totals`
         self._states: Counter[TaskState] = Counter()
         self._bytes = 0
-        # on the way to the journal
+        # pending journal writes
         self._unsaved: dict[str, Task] = {}
         self._unsaved_lines: dict[str, int] = {}  # by task: the last line that is saved
         self._when_saved: list[Call] = []
-        # on the way to the archive
+        # pending archive writes
         self._unarchived: dict[str, Task] = {}
         self._unarchived_bytes = 0
         self._fetched: dict[str, None] = {}
         self._removals: deque[tuple[tuple[Search, ...], bool, Removed]] = deque()
-        self._removed: Removed | None = None  # waits for the write under way
+        self._removed: Removed | None = None  # called when the current write completes
         self._writing: WriteArchive | None = None
         self._write_at: Instant | None = None
         self._error = ""
@@ -151,7 +156,7 @@ class TaskStore(Service):
             if not task.digest:
                 self._upgrade(task)
             self._number = max(self._number, task.number)
-            self._unarchived.pop(task.id, None)  # a task that is inherited replaces a cancelled one
+            self._unarchived.pop(task.id, None)  # an inherited task replaces a cancelled one
             self._enter(task)
             self._note(task, now)
         if self._totals.last_number or self._effects:
@@ -161,7 +166,7 @@ class TaskStore(Service):
         self.commit(now, out)
 
     def _upgrade(self, task: Task) -> None:
-        """Complete a task that an earlier version wrote."""
+        """Fill in the fields that are missing from a task written by an earlier version."""
         task.describe()
         if task.swarm is not None:
             task.swarms = (swarm_named(self._context.chain, task.swarm),)
@@ -181,30 +186,30 @@ class TaskStore(Service):
         if self._error:
             yield Coded(
                 Code.ARCHIVE_TROUBLE,
-                f"ended tasks stay in memory, because their archive cannot be written: {self._error}",
+                f"cannot write the task archive, so ended tasks are being kept in memory: {self._error}",
             )
         if crowded := self.crowded(batch=True):
-            yield Coded(Code.ARCHIVE_TROUBLE, f"{crowded}. At 100 % the oldest of them are removed")
+            yield Coded(Code.ARCHIVE_TROUBLE, f"{crowded}. At 100%, the oldest results are removed")
         if evicted := self._context.counters["results_evicted"]:
             yield Coded(
-                Code.ARCHIVE_TROUBLE, f"the full task archive has removed {evicted} result(s) that nobody had fetched"
+                Code.ARCHIVE_TROUBLE, f"{evicted} unfetched result(s) were removed because the task archive is full"
             )
 
     # reading
 
     def load_in_memory(self) -> tuple[int, int]:
-        """Return the number of tasks that wait for an agent or a failing archive, and the bytes of all in memory."""
+        """Return how many tasks are waiting for an agent or a failing archive, and the bytes in memory."""
         return self._states[TaskState.QUEUED] + (len(self._unarchived) if self._error else 0), self._bytes
 
     def crowded(self, *, batch: bool) -> str:
-        """Say why the archive is too full for a new task, if so. Batches are refused earlier, at NEARLY_FULL."""
+        """Return a message if the archive is too full for a new task. Batches are refused earlier, at NEARLY_FULL."""
         limit, sizes = self._context.config.archive_bytes, self._totals.sizes
         percent = 100 * (sizes[Retention.UNFETCHED] + sizes[Retention.BATCH]) // limit
         if sizes[Retention.BATCH] < limit and not (batch and percent >= NEARLY_FULL):
             return ""
         return (
-            f"results that nobody has fetched fill {percent} % of the task archive: "
-            "fetch them, run `zenmesh task rm`, or raise limits.task_archive_mib"
+            f"the task archive is {percent}% full of unfetched results: fetch them, run `zenmesh task rm`, or raise"
+            " limits.task_archive_mib"
         )
 
     def active(self, id_: str) -> Task | None:
@@ -219,42 +224,42 @@ class TaskStore(Service):
         return self._live.setdefault(task.id, Live())
 
     def question(self, task: Task) -> Question | Plan | None:
-        """The question or plan that waits for an answer."""
+        """Return the question or plan that is waiting for an answer."""
         asked = self.live(task).question if task.state is TaskState.RUNNING and task.asked_ms else None
         return None if asked is None or task.turn.remark(asked.id) else asked
 
     def unarchived(self) -> list[Task]:
-        """The ended tasks that the archive does not have yet."""
+        """Return the ended tasks that are not archived yet."""
         return list(self._unarchived.values())
 
     @property
     def last_number(self) -> int:
-        """No task has a higher number."""
+        """An upper bound on all task numbers."""
         return self._number
 
     def all_active(self) -> list[Task]:
         return [task for task in self._tasks.values() if not task.ended]
 
     def ancestors(self, task: Task) -> Iterator[Task]:
-        """Return the task's parent, grandparent and so on, as far as they have not ended."""
+        """Yield the task's parent, grandparent and so on, stopping at the first that has ended."""
         while (parent := self.active(task.parent)) is not None:
             yield (task := parent)
 
     def get(self, id_: str) -> Task | None:
-        """Return the task with this full id. An archived task lacks its large fields: `whole` loads them."""
+        """Return the task with this full ID. An archived task lacks its large fields: `whole` loads them."""
         if id_ in self._tasks or len(id_) != 32:
             return self._tasks.get(id_)
         return next(self.archived(Search(prefix=id_), 1), None)
 
     def with_next_turns(self, task: Task) -> list[Task]:
-        """Return a task, and the later turns that were created from its undelivered remarks."""
+        """Return a task and the later turns that were created from its undelivered steering messages."""
         turns = [task]
         while turns[-1].next_turn and (turn := self.get(turns[-1].next_turn)) is not None:
             turns.append(turn)
         return turns
 
     def with_key(self, key: str) -> Task | None:
-        """The newest task with this key."""
+        """Return the newest task with this key."""
         task = self._by_key.get(key)
         if task is not None and not task.ended:
             return task
@@ -262,7 +267,7 @@ class TaskStore(Service):
         return max(found, key=lambda task: task.number, default=None)
 
     def search(self, search: Search, limit: int) -> list[Task]:
-        """The newest tasks that match, the newest first."""
+        """Return up to `limit` matching tasks, newest first."""
         found = {task.id: task for task in (*self.archived(search, limit), *_matching(self._tasks.values(), search))}
         return sorted(found.values(), key=lambda task: -task.number)[:limit]
 
@@ -274,7 +279,7 @@ class TaskStore(Service):
         return None if body is None else replace(task, **asdict(_decoded(_BODY, body, task.id.encode())))
 
     def archived(self, search: Search, limit: int) -> Iterator[Task]:
-        """Like `search`, but only among the tasks that the archive has."""
+        """Like `search`, but only among archived tasks."""
         for head in () if self._archive is None else self._archive.heads(search, limit):
             task = _decoded(_HEAD, head, head)
             yield self._tasks.get(task.id, task)
@@ -317,7 +322,7 @@ class TaskStore(Service):
         return True
 
     def roots(self, now: Instant) -> list[bytes]:
-        """All directories that tasks still need."""
+        """Return all directories that tasks still need."""
         wall_ms, archive = self._context.wall_ms(now), self._archive
         archived = [] if archive is None else archive.roots(wall_ms - KEEP_FILES_MS, wall_ms - KEEP_LAST_WORK_MS)
         arriving = [root for live in self._live.values() for root in live.fetching]
@@ -330,16 +335,16 @@ class TaskStore(Service):
     # the journal
 
     def add(self, task: Task, now: Instant) -> None:
-        """Give a new task its number, and keep it."""
+        """Assign a number to a new task and store it."""
         member = self._context.chain.member(self._context.me.swarm)
-        # A backup keeps the numbers of its queen's tasks beside its own, so both follow the clock.
+        # A backup stores its queen's task numbers alongside its own, so both are derived from the clock.
         least = task.submitted_ms if member is not None and member.backups else 0
         task.number = self._number = max(self._number + 1, least)
         self._enter(task)
         self.save(task, now)
 
     def keep_copy(self, task: Task, now: Instant) -> None:
-        """Keep a task that has ended at another queen of this swarm."""
+        """Store a task that ended at another queen of this swarm."""
         known = None
         with suppress(StoreError):
             known = self.get(task.id)
@@ -352,7 +357,7 @@ class TaskStore(Service):
             self.save(task, now)
 
     def keep_effect(self, effect: Effect, now: Instant, out: Outbox) -> None:
-        """Keep an effect that this node's queen has granted."""
+        """Store an effect that this node's queen granted."""
         if self._effects.get((effect.task_key, effect.key)) != effect:
             self.save_effect(effect, now, out)
             self._write_by(now + ARCHIVE_WITHIN)
@@ -370,7 +375,7 @@ class TaskStore(Service):
         self.commit_soon(now, then)
 
     def save_event(self, task: Task, event: Event | str) -> None:
-        """Write an event or a notice of this node with the next commit. An ended task gets no more."""
+        """Write one of this node's events or notices with the next commit. Does nothing if the task has ended."""
         if not task.ended:
             self._unsaved_lines.setdefault(task.id, self.live(task).seq)
             self.live(task).add_event(event)
@@ -383,7 +388,7 @@ class TaskStore(Service):
             self._when_saved.append(then)
 
     def commit(self, now: Instant, out: Outbox) -> None:
-        """Write all changed tasks, with one sync. Call it before anybody is told of a change."""
+        """Write all changed tasks with one sync. Call this before reporting any change."""
         self._context.timers.cancel("save tasks")
         for task in self._unsaved.values():
             out.persist(RecordKind.TASK, cbor.encode_struct(task))
@@ -501,10 +506,11 @@ class TaskStore(Service):
         self._totals = written.totals
         self._context.counters["results_evicted"] += written.evicted
         removed = [search.prefix for search in order.remove if search.prefix and search.prefix in self._unarchived]
-        for id_ in removed:  # a late report has changed it during the write
+        for id_ in removed:  # a late report changed it during the write
             del self._unarchived[id_]
             self._unsaved.pop(id_, None)
-        ended = [task.id for task in order.tasks if self.active(task.id) is None]  # else it was inherited since
+        # Otherwise it was inherited in the meantime.
+        ended = [task.id for task in order.tasks if self.active(task.id) is None]
         for id_ in ended:
             self._uncount(id_)
         archived = Archived(
@@ -534,10 +540,11 @@ class TaskStore(Service):
 
 
 def _decoded(decoder: msgpack.Decoder[_Part], data: bytes, with_id: bytes) -> _Part:
-    """Decode a part of an archived task, whose id is the first in `with_id`. Raises CorruptLog."""
+    """Decode part of an archived task. Errors cite the first task ID in `with_id`. Raises CorruptLog."""
     try:
         return decoder.decode(data)
-    except (DecodeError, UnicodeDecodeError) as error:  # its checksum holds, so another version may have written it
+    # The checksum is valid, so another version may have written it.
+    except (DecodeError, UnicodeDecodeError) as error:
         id_ = found[0].decode() if (found := re.search(rb"[0-9a-f]{32}", with_id)) else "?"
         why = f"task {id_} cannot be read ({error}): upgrade zenmesh, or remove it with `zenmesh task rm`"
         raise CorruptLog("the task archive", why) from error
@@ -560,16 +567,16 @@ def _matching(tasks: Iterable[Task], search: Search) -> list[Task]:
 
 
 def _gives_way(known: Task, copy: Task) -> bool:
-    """Return True if a copy replaces the task here. A result outranks any other end."""
+    """Return True if a copy should replace the local task. A successful result outranks any other outcome."""
     if known.state is not TaskState.DONE:
         return known.ended
-    # A replaced queen's own result stays until her successor has counted its runs, and if it only comes back.
+    # A replaced queen keeps its own result until the successor has counted its runs, or if the copy is identical.
     stays = not known.copied and (copy.lacks_runs_of(known) or checksum(copy) == checksum(known))
     return copy.state is TaskState.DONE and not stays
 
 
 def checksum(task: Task) -> int:
-    """Return a number that changes with an ended task, and is the same for its copies."""
+    """Return a checksum that changes whenever an ended task does, and is the same for its copies."""
     return zlib.crc32(_head(replace(task, copied=False)))
 
 

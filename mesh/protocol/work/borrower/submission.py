@@ -1,4 +1,4 @@
-"""Submitting tasks: check the request, recognise keys, continue conversations, and refuse what does not fit."""
+"""Task submission: validates requests, deduplicates by key, continues conversations and enforces limits."""
 
 from __future__ import annotations
 
@@ -56,8 +56,8 @@ MAX_QUEUE = 10_000
 MAX_BYTES = 192 * MIB  # of inputs and results in memory; a snapshot must hold them
 MAX_BATCH_BYTES = 16 * MIB  # a batch waits when memory holds this much
 MAX_SUBTASKS = 1000  # below one task, at all levels
-BY_OWNER = "review-"  # the id prefix of a remark with which a project's owner sent a change back
-_FAULTS = 20  # faults of a plan that are reported
+BY_OWNER = "review-"  # the ID prefix of the steering message with which a project's owner sends a change back
+_FAULTS = 20  # the maximum number of a plan's errors that are reported
 _FAILED_TURNS = 100  # the most failed turns in a row that are searched for a good one
 
 _REPEATABLE = (TaskState.FAILED, TaskState.CANCELLED)
@@ -112,15 +112,17 @@ class Submission(Service):
         self._answers.reply(request_id, results.TaskList(tasks=rows), now, out)
 
     def next_turn(self, last: Task, remarks: Sequence[Remark], plan: bool, now: Instant, out: Outbox) -> Task:
-        """Queue a turn whose prompt is the first remark, with the files and limits of `last`. Raises Refused.
+        """Queue a turn that has the first message as its prompt, and the files and limits of `last`. Raises Refused.
 
-        The turn also gets the changes of `last`, because no client is involved that could merge the user's edits.
+        The turn also inherits the changes of `last`, because no client is involved that could merge the user's edits.
         """
         origin, short = self._tasks.origin(last), last.id[:8]
         saved = origin.result_files is None or (origin.checkpoint and origin.checkpoint.changes)
         if last.files is not None and not (saved and self._store.has_files(last, now)):
-            how = f"`zenmesh task submit --continue {short} --text …` sends them"
-            raise Refused(FailureKind.REJECTED, f"this node cannot go on with the files of task {short}: {how}")
+            how = f"run `zenmesh task submit --continue {short} --text …` to send them again"
+            raise Refused(
+                FailureKind.REJECTED, f"this node does not have the files needed to continue task {short}: {how}"
+            )
         options = TaskSubmit(continues=last.id, repo=last.repo, files=last.files.hex() if last.files else None)
         kind = Derived.SEND_BACK if remarks[0].id.startswith(BY_OWNER) else Derived.SAY
         draft = self._draft(options, None, now, kind)
@@ -148,12 +150,12 @@ class Submission(Service):
         self._admit(options, [task], now)
         self._count_subtasks(task, 1, now)
         self._tasks.add(task, now, out)
-        self._store.commit(now, out)  # else a crash could forget a question that is being paid for
+        self._store.commit(now, out)  # otherwise a crash could lose a question that is being paid for
         self._tasks.may_begin(now, out)
         return task
 
     def request(self, options: TaskSubmit, project: str, asker: Task | None, now: Instant, out: Outbox) -> Task:
-        """Queue a request for a change to a project. It waits there while the owner is away. Raises Refused."""
+        """Queue a change request to a project. It stays queued while the owner is offline. Raises Refused."""
         task = self._task(self._draft(options, None, now), TaskItem(data=options.data, key=options.key), None)
         task.requested, task.works_on, task.conversation = project, True, task.id
         task.reuses_key = self._store.with_key(task.key) is not None
@@ -182,7 +184,9 @@ class Submission(Service):
         admitted: set[tuple[object, ...]] = set()
         for step in steps:
             if step.name in tasks or not tasks.keys() >= set(step.needs):
-                raise Refused(FailureKind.USAGE, f"step {step.name} appears twice, or before a step that it needs")
+                raise Refused(
+                    FailureKind.USAGE, f"step {step.name} is defined twice, or before a step that it depends on"
+                )
             after = [tasks[need].id for need in step.needs]
             task = self._step_task(plan, step, after, max_micro_usd, now)
             known = self._store.with_key(task.key)
@@ -215,7 +219,7 @@ class Submission(Service):
         draft = self._draft(step.options, None, now)
         draft.name = step.name
         draft.in_plan = plan
-        draft.despite_block = ()  # a file names the swarms of a plan, and may be older than a block
+        draft.despite_block = ()  # a plan's swarms come from a file, which may be older than a block
         draft.step.wait_for(after, merges=step.merge)
         if max_micro_usd is not None:
             draft.max_micro_usd = _lower(draft.max_micro_usd, max_micro_usd)
@@ -233,7 +237,7 @@ class Submission(Service):
     def _accept(
         self, options: TaskOptions, items: Sequence[TaskItem], parent: Task | None, now: Instant, out: Outbox
     ) -> list[tuple[Task, str]]:
-        """Return the task of each item, new or known by its key, with a warning. Takes all items or none."""
+        """Return each item's task, new or found by its key, with a warning. Accepts all items or none."""
         draft = self._draft(options, parent, now)
         new: dict[str, Task] = {}  # by key
         accepted = []
@@ -286,7 +290,7 @@ class Submission(Service):
         return draft
 
     def _own_settings(self, options: TaskOptions, now: Instant) -> Task:
-        """Return a task with the settings that the request names, before it inherits any."""
+        """Return a task with only the settings specified in the request, before inheritance."""
         wall_ms = self._context.wall_ms(now)
         held = None if options.lease is None else self._tasks.borrowing.find_held(options.lease)
         decided = None if held is None else lease_priority(self._context.chain, held.lease.id)
@@ -325,7 +329,7 @@ class Submission(Service):
         )
         draft.options = options
         if len(draft.packed_options) > MAX_PACKED:
-            raise Refused(FailureKind.USAGE, f"the options for the agent have more than {MAX_PACKED:,} bytes")
+            raise Refused(FailureKind.USAGE, f"the agent options exceed the limit of {MAX_PACKED:,} bytes")
         if options.conversation_usd is not None:
             draft.conversation_micro_usd = micro_usd(options.conversation_usd)
         if isinstance(options, TaskSubmitMany):
@@ -347,13 +351,16 @@ class Submission(Service):
 
     def _make_subtask(self, draft: Task, options: TaskOptions, parent: Task) -> None:
         if options.lease is not None:
-            raise Refused(FailureKind.REJECTED, "the subtask was not taken: it cannot name a lease")
+            raise Refused(FailureKind.REJECTED, "subtask rejected: it cannot specify a lease")
         derive(Derived.SUBTASK, draft, parent)
         draft.despite_block = parent.despite_block
         self._protect_open_agents(draft, parent)
 
     def _despite_block(self, draft: Task, options: TaskOptions) -> tuple[bytes, ...]:
-        """Return the blocked swarms that the user has named in this very request. A later block holds again."""
+        """Return the blocked swarms that the user specified in this request.
+
+        A swarm that is blocked later is excluded.
+        """
         blocked = [swarm for swarm in draft.swarms if self._offers.why_blocked(draft, SwarmId(swarm))]
         if options.despite_block is None:
             return tuple(blocked)
@@ -361,18 +368,18 @@ class Submission(Service):
         return tuple(swarm for swarm in blocked if swarm in passed)
 
     def _protect_open_agents(self, subtask: Task, parent: Task) -> None:
-        """Raise Refused if a lender would reach an open agent of this node through a subtask, unasked by the user."""
+        """Raise Refused if a subtask would give a lender access to a local open agent without the user's consent."""
         ancestors, me = [parent, *self._store.ancestors(parent)], self._context.me
         if me.swarm in ancestors[-1].swarms or not subtask.admits(me.swarm):
             return
         for task in ancestors:
             if task.lender and self._would_expose(PeerId(task.lender), subtask.type):
                 why = f"the {subtask.type} agents of {me.name} are open, and not lent to {task.at}"
-                remedy = f"name other swarms for it, or add --to {me.name} to the first task"
-                raise Refused(FailureKind.REJECTED, f"the subtask was not taken: {why}; {remedy}")
+                remedy = f"specify other swarms for the subtask, or add --to {me.name} to the top-level task"
+                raise Refused(FailureKind.REJECTED, f"subtask rejected: {why}; {remedy}")
 
     def _may_use_personal(self, task: Task) -> bool:
-        """Return False if only agents that read no personal files are on offer. They need not travel then."""
+        """Return False if none of the offered agents reads personal files, so that they need not be sent."""
         offers = self._offers.matching(
             Requirements("", task.type, swarms=task.swarms, despite_block=task.despite_block)
         )
@@ -382,9 +389,12 @@ class Submission(Service):
     def _task(self, draft: Task, item: TaskItem, parent: Task | None) -> Task:
         text = bytes(item.input)
         if (text != b"null") + (item.data is not None) + (item.input_files is not None) > 1:
-            raise Refused(FailureKind.USAGE, "a task takes only one of 'input', 'data' and 'input_files'")
+            raise Refused(FailureKind.USAGE, "specify only one of 'input', 'data' and 'input_files'")
         if len(text) > MAX_VALUE:
-            raise Refused(FailureKind.USAGE, f"'input' has more than {MAX_VALUE:,} bytes: send it as 'input_files'")
+            raise Refused(
+                FailureKind.USAGE,
+                f"'input' exceeds the limit of {MAX_VALUE:,} bytes: send it as 'input_files' instead",
+            )
         if parent is not None and item.input_files is not None:
             raise Refused(FailureKind.REJECTED, "a subtask cannot have 'input_files'")
         id_ = self._context.rng.bytes(16).hex()
@@ -408,7 +418,7 @@ class Submission(Service):
     # admission
 
     def _admit(self, options: TaskOptions, tasks: Sequence[Task], now: Instant) -> None:
-        """Raise Refused unless these new tasks can run and have room."""
+        """Raise Refused unless these new tasks can run and fit within the node's limits."""
         first = tasks[0]
         self._check_names(options, first)
         if first.continues:
@@ -428,28 +438,28 @@ class Submission(Service):
         self._note_offers(tasks, want)
 
     def _check_names(self, options: TaskOptions, task: Task) -> None:
-        """Raise Refused unless this node is the queen, and knows the swarms and the lease that a request names."""
+        """Raise Refused unless this node is the queen and the request's swarms and lease exist."""
         if self._context.me.peer in self._context.successors():
-            why = "NotLeader: another node took over as queen: submit the task there"
+            why = "NotLeader: another node took over as queen: submit the task on that node"
             raise Refused(FailureKind.REJECTED, Coded(Code.NOT_QUEEN, why))
         for name in _names(options):
             _refuse(unknown_swarm(self._context, name))
         if options.lease is not None and task.lease is None:
-            raise Refused(FailureKind.USAGE, f"no lease {options.lease} is held here: see `zenmesh leases`")
+            raise Refused(FailureKind.USAGE, f"this node holds no lease {options.lease}: see `zenmesh leases`")
 
     def _check_offers(self, task: Task, want: Requirements, now: Instant) -> None:
         """Raise Refused if no agent on offer could ever take the task."""
         if not (task.keeper or task.sent_back or task.requested):
             _refuse(self._offers.refusal(want, now))
             return
-        # It has a lender, and waits for that one. So only its choices are checked.
+        # The task is tied to one lender and will wait for it, so only its options are checked.
         if task.turn.has_history:
             want = requirements_of(replace(task, keeper=""))
         if unmet := self._offers.why_unmet(want):
             raise Refused(FailureKind.REJECTED, unmet)
 
     def _note_offers(self, tasks: Sequence[Task], want: Requirements) -> None:
-        """Note in the new tasks what follows from the agents that may take them."""
+        """Add warnings and conversation state to new tasks, based on the agents that may run them."""
         first = tasks[0]
         matching = self._offers.matching(want)
         if any(offer.works_on for _, offer in matching) and not (first.batch or first.parent):
@@ -464,7 +474,7 @@ class Submission(Service):
         """Give a turn the lender and the work of the turn that it continues. Raises Refused."""
         last = self._answers.find(task.continues)
         if last.copied and self._context.backup() is not None:
-            why = "NotLeader: this node is a backup: continue it at the queen"
+            why = "NotLeader: this node is a backup: continue the conversation on the queen's node"
             raise Refused(FailureKind.REJECTED, Coded(Code.NOT_QUEEN, why))
         turns = self._store.search(Search(conversation=task.conversation), _FAILED_TURNS)
         later = [turn for turn in turns if turn.number > last.number]
@@ -483,15 +493,15 @@ class Submission(Service):
     def _check_room(self, tasks: Sequence[Task]) -> None:
         batch, (waiting, size) = tasks[0].batch, self._store.load_in_memory()
         if any(ancestor.subtasks + len(tasks) > MAX_SUBTASKS for ancestor in self._store.ancestors(tasks[0])):
-            raise Refused(FailureKind.REJECTED, f"a task may have {MAX_SUBTASKS} subtasks in all")
+            raise Refused(FailureKind.REJECTED, f"a task can have at most {MAX_SUBTASKS} subtasks in total")
         full = self._store.crowded(batch=batch)
         if waiting + len(tasks) > MAX_QUEUE:
-            full = f"{waiting} wait already, and the queue holds {MAX_QUEUE}"
+            full = f"the queue is limited to {MAX_QUEUE} tasks and already contains {waiting}"
         elif size >= (MAX_BATCH_BYTES if batch else MAX_BYTES):
-            full = f"the tasks that wait have {size // MIB} MiB already"
+            full = f"queued tasks already use {size // MIB} MiB of memory"
         if full:
             what = "the tasks were" if batch else "the task was"
-            raise Refused(FailureKind.REJECTED, f"{what} not taken: {full}", 1.0 if batch else 5.0)
+            raise Refused(FailureKind.REJECTED, f"{what} rejected: {full}", 1.0 if batch else 5.0)
 
 
 def subtask_keys(parent: Task) -> str:
@@ -509,7 +519,7 @@ def _check_is_last(last: Task, later: Sequence[Task]) -> None:
     newest = next((turn for turn in later if turn.state not in _REPEATABLE), last)
     short = newest.id[:8]
     if not newest.ended:
-        message = f"task {short} of this conversation has not ended: `zenmesh task wait {short}`"
+        message = f"task {short} of this conversation has not ended: run `zenmesh task wait {short}` to wait for it"
         raise Refused(FailureKind.REJECTED, message)
     if newest is not last:
         raise Refused(FailureKind.REJECTED, f"this conversation has a later turn: use --continue {short}")
@@ -521,7 +531,10 @@ def _warn_of_lost_work(task: Task, last: Task, skipped: Sequence[Task]) -> None:
         for other in skipped:
             if other.turn.has_history and other.checkpoint not in (other.began_with, task.checkpoint):
                 short = other.id[:8]
-                why = f"this turn starts without the work of the later task {short}: --continue {short} has it"
+                why = (
+                    f"this turn starts without the work of the later task {short}: use --continue {short} to include"
+                    " it"
+                )
                 task.warn(Code.LATER_WORK, why)
                 return
     elif not (task.keeper or task.works_on or last.turn.may_be_unheard):
@@ -538,27 +551,30 @@ def _check_step(draft: Task) -> None:
     if draft.after and draft.continues:
         raise Refused(FailureKind.USAGE, "a task cannot both continue a conversation and run after other tasks")
     if draft.merges and not (draft.after and draft.repo):
-        raise Refused(FailureKind.USAGE, "a task with 'merge' needs 'after' and a repository")
+        raise Refused(FailureKind.USAGE, "a task with 'merge' requires 'after' and a repository")
 
 
 def _check_complete(draft: Task) -> None:
     if not draft.type:
-        raise Refused(FailureKind.USAGE, "task/submit needs the field 'type'")
+        raise Refused(FailureKind.USAGE, "task/submit requires the field 'type'")
     if draft.repo and draft.files is None:
-        raise Refused(FailureKind.USAGE, "a task with 'repo' needs the field 'files'")
+        raise Refused(FailureKind.USAGE, "a task with 'repo' requires the field 'files'")
 
 
 def _handed_over(draft: Task, history: AgentHistory, parent: Task | None) -> Checkpoint:
     """Return the checkpoint with the history that a new conversation begins with."""
     if not draft.repo or draft.continues or draft.after or draft.comparison or parent is not None:
-        raise Refused(FailureKind.USAGE, "'handover' is for a single new task with a repository")
+        raise Refused(FailureKind.USAGE, "'handover' can only be used for a single new task with a repository")
     return Checkpoint(history.coding_agent, state=bytes.fromhex(history.root))
 
 
 def _check_conversation_limit(task: Task) -> None:
     limit = task.conversation_limit
     if limit is not None and limit.spent >= limit.micro_usd:
-        why = f"this conversation has used its {dollars(limit.micro_usd)}: go on with a higher --conversation-usd"
+        why = (
+            f"this conversation has reached its limit of {dollars(limit.micro_usd)}: raise --conversation-usd to"
+            " continue"
+        )
         raise Refused(FailureKind.REJECTED, Coded(Code.CONVERSATION_LIMIT, why))
 
 
@@ -567,35 +583,42 @@ def _check_only_words(task: Task) -> None:
     if task.works_on and task.order(task.submitted_ms).brings_files:
         raise Refused(FailureKind.REJECTED, f"the agent of this conversation {ONLY_WORDS}")
     if task.read_only and (task.files or task.input_files or task.want_files or task.attachments):
-        raise Refused(FailureKind.USAGE, "a task with --read-only is a question: it sends and gets only words")
+        raise Refused(
+            FailureKind.USAGE,
+            "--read-only cannot be used with files or attachments: a read-only task sends and receives only text",
+        )
 
 
 def _project(draft: Task, options: TaskOptions) -> Project | None:
-    """Return the set-up and check commands of the request. Missing ones come from the last turn."""
+    """Return the request's setup and check commands. Missing ones are inherited from the last turn."""
     given = {name: value for name in Project.__struct_fields__ if (value := getattr(options, name)) is not None}
     if options.services is not None:
         if len({one.name for one in options.services}) < len(options.services):
-            raise Refused(FailureKind.USAGE, "two services have the same name")
+            raise Refused(FailureKind.USAGE, "service names must be unique")
         given["services"] = tuple(one.packed() for one in options.services)
     project = replace(draft.project or Project(), **given)
     if not (project.has_commands or project.hosts or project.tools or project.env):
         return None
     if not draft.repo:
-        raise Refused(FailureKind.USAGE, "a set-up or a check needs a repository: add --repo DIR")
+        raise Refused(FailureKind.USAGE, "a setup or check command requires a repository: add --repo DIR")
     return project
 
 
 def _comparison(draft: Task, options: TaskOptions) -> Comparison | None:
     types = (draft.type, *options.other_types)
     if len(types) > options.best_of:
-        raise Refused(FailureKind.USAGE, f"{len(types)} types need as many attempts: add --best-of {len(types)}")
+        raise Refused(
+            FailureKind.USAGE,
+            f"{len(types)} agent types require at least as many attempts: add --best-of {len(types)}",
+        )
     if options.best_of == 1:
         return None
     rules = {
-        "needs a repository: add --repo DIR": draft.repo,
-        "needs a check to judge the attempts: add --check COMMAND": draft.project and draft.project.check.strip(),
-        "is for a single new task": not (draft.continues or draft.batch or draft.merges),
-        "takes neither --plan nor --lease": not draft.plan and options.lease is None,
+        "requires a repository: add --repo DIR": draft.repo,
+        "requires a check to compare the attempts: add --check COMMAND": draft.project
+        and draft.project.check.strip(),
+        "can only be used for a single new task": not (draft.continues or draft.batch or draft.merges),
+        "cannot be used with --plan or --lease": not draft.plan and options.lease is None,
     }
     for rule, holds in rules.items():
         if not holds:
@@ -605,13 +628,13 @@ def _comparison(draft: Task, options: TaskOptions) -> Comparison | None:
 
 def _other_work(known: Task, asked: Task) -> str:
     if known.digest != asked.digest:
-        differs = "another type or input"
+        differs = "a different type or input"
     elif known.files_known and known.files != asked.files:
-        differs = "other files"
+        differs = "different files"
     else:
         return ""
-    why = f"this key was used for other work: task {known.id[:8]} had {differs}, and is returned"
-    return Coded(Code.KEY_REUSED, f"{why}. Use another --key for new work")
+    why = f"returning the existing task {known.id[:8]}, which has the same key but {differs}"
+    return Coded(Code.KEY_REUSED, f"{why}. Use a different --key to submit a new task")
 
 
 def _refuse(failure: Failure | None) -> None:

@@ -34,7 +34,7 @@ from wire.ids import sha256
 from zenmesh.codes import Code, Coded, code_in
 from zenmesh.common.old_sentences import frozen, recognise
 
-MAX_ATTEMPTS = 20  # the most that a task lists
+MAX_ATTEMPTS = 20  # the maximum number of attempts that a task records
 SUMMARY = 200  # characters
 YEAR_S = 366 * 24 * 3600
 REPLACED = Coded(
@@ -54,14 +54,14 @@ TASKS = Transitions[TaskState](
 
 
 class TaskWarning(Struct, frozen=True, array_like=True):
-    """A warning of a task, as it is stored."""
+    """A stored task warning."""
 
     code: str
     text: str
 
 
 class Line(Struct, frozen=True, array_like=True):
-    """One line of live output. `seq` rises over all attempts of a task."""
+    """One line of live output. `seq` increases across all attempts of a task."""
 
     seq: Natural
     kind: str
@@ -69,7 +69,7 @@ class Line(Struct, frozen=True, array_like=True):
 
 
 class Task(Struct, array_like=True, kw_only=True):
-    """The body of a TASK record. New fields go to the end. Each job has its own view of them: see `views`."""
+    """The body of a TASK record. New fields must be appended. The `views` package groups the fields by purpose."""
 
     id: str
     number: Natural  # in the order of submission
@@ -82,14 +82,14 @@ class Task(Struct, array_like=True, kw_only=True):
     want_files: bool = False
     budget_milli: Natural | None = None
     lease: Bytes16 | None = None
-    swarm: str | None = None  # earlier versions wrote this in place of `swarms`
-    retries: Natural = 0  # the retries that are left
+    swarm: str | None = None  # earlier versions wrote this instead of `swarms`
+    retries: Natural = 0  # the remaining retries
     deadline_ms: Natural | None = None
     state: TaskState = TaskState.QUEUED
     attempt: Natural = 0
     run: str = ""  # the name of the last attempt; unique even if a crash lost the record of an earlier attempt
     lost: Natural = 0  # the summed weights of the latest consecutive attempts without an answer
-    lender: str = ""  # the peer that works on it, or did last
+    lender: str = ""  # the peer that is running it, or last ran it
     at: str = ""  # the name of that lender's swarm
     agent: str = ""
     on: Bytes16 | None = None  # the lease that it runs on; a QUEUED task keeps it while that lender is unreachable
@@ -103,7 +103,7 @@ class Task(Struct, array_like=True, kw_only=True):
     raw: bool = False  # `input` is exact bytes, not JSON
     input_files: Bytes32 | None = None
     repo: bool = False
-    swarms: tuple[Bytes16, ...] = ()  # by id, since a newcomer may take a name. Empty: any
+    swarms: tuple[Bytes16, ...] = ()  # by ID, because a new member may reuse a name. Empty allows any
     max_tokens: Natural | None = None
     batch: bool = False
     reuses_key: bool = False  # its key belonged to a task that failed or was cancelled
@@ -116,7 +116,7 @@ class Task(Struct, array_like=True, kw_only=True):
     epoch: Natural = 0  # the epoch of the last move that a destination reported
     not_before_ms: Natural = 0
     usage: Usage = NO_USAGE
-    warning: str = ""  # earlier versions wrote this in place of `noted`
+    warning: str = ""  # earlier versions wrote this instead of `noted`
 
     # its outcome
     exit_status: int | None = None
@@ -126,9 +126,9 @@ class Task(Struct, array_like=True, kw_only=True):
     lines: tuple[Line, ...] = ()
 
     # its conversation
-    conversation: str = ""  # the id of the first turn; empty until an agent has left a state
+    conversation: str = ""  # the ID of the first turn; empty until an agent has saved its state
     continues: str = ""
-    keeper: str = ""  # the peer that has the conversation
+    keeper: str = ""  # the peer that stores the conversation
 
     # its calls
     memory_prefix: str | None = None
@@ -162,8 +162,8 @@ class Task(Struct, array_like=True, kw_only=True):
     plan: bool = False  # it is in plan mode: no plan is approved yet
     attachments: tuple[Bytes32, ...] = ()
     remarks: tuple[Remark, ...] = ()
-    heard: tuple[str, ...] = ()  # the ids of the remarks that the model got; known when the task ends
-    next_turn: str = ""  # the turn that got the undelivered remarks
+    heard: tuple[str, ...] = ()  # the IDs of the steering messages that reached the model; known when the task ends
+    next_turn: str = ""  # the turn that received the undelivered steering messages
     first_turn: str = ""  # an earlier turn with the same `files`; the changes of this one include its changes
     asked_ms: Natural = 0  # when its agent began to wait for an answer
     waited_ms: Natural = 0  # the total of earlier waits
@@ -171,7 +171,7 @@ class Task(Struct, array_like=True, kw_only=True):
     # the tasks that it runs after
     name: str = ""  # its name for later tasks and for people
     after: tuple[str, ...] = ()
-    blocked: bool = False  # it still waits for the outcomes of `after`
+    blocked: bool = False  # it is still waiting for the outcomes of `after`
     merges: bool = False  # it needs an agent only if their changes are in conflict
     given: After | None = None  # their outcomes, until it ends
     in_plan: str = ""  # the name of its plan
@@ -188,7 +188,7 @@ class Task(Struct, array_like=True, kw_only=True):
     sent_back: Natural = 0  # the number of consecutive turns, up to this one, that the owner's comments started
     before_acceptance: bool = False  # it does not wait for the reviews of `after`
     awaits: str = ""  # the review or later turn that it waits for, as text for the user
-    builds_on: tuple[Proposed, ...] = ()  # among its earlier tasks and theirs, the oldest first
+    builds_on: tuple[Proposed, ...] = ()  # the changes proposed by its direct and indirect dependencies, oldest first
     combination: Combination | None = None
 
     # its budget
@@ -200,44 +200,46 @@ class Task(Struct, array_like=True, kw_only=True):
     copied: bool = False  # it has ended at another queen of this swarm
 
     # a turn of a chat
-    checks: str = ""  # when its check runs: always, changes or never. Empty: it is no such turn
+    checks: str = ""  # when its check runs: always, changes or never. Empty if it is not a chat turn
     start_in: str = ""
     chat: Chat | None = None  # for its lender, until it ends
     charged_to: str = ""  # the task whose usage includes that of this one, such as the turn that it describes
     made_from: Bytes32 | None = None  # the user's files without the agent's changes; only a removal reads it
-    restored: bool = False  # it was open in an archive of the home, and may have run since
-    despite_block: tuple[Bytes16, ...] = ()  # the swarms that were blocked already when its own command named them
+    restored: bool = False  # it was open in a restored archive of the home, and may have run since
+    # The swarms that were already blocked when the user specified them for this task.
+    despite_block: tuple[Bytes16, ...] = ()
 
-    # what waits for the user
-    finished_ms: Natural = 0  # when its run ended at the lender, if this node heard of that much later
-    decided_alone: tuple[str, ...] = ()  # the questions of its agent that nobody answered
-    read: bool = False  # somebody was shown its failure, or those questions
-    dismissed: bool = False  # the user wants no reminder of it
+    # what needs the user's attention
+    finished_ms: Natural = 0  # when its run ended at the lender, if the result arrived much later
+    decided_alone: tuple[str, ...] = ()  # its agent's unanswered questions
+    read: bool = False  # a user has seen its failure or those questions
+    dismissed: bool = False  # the user has dismissed its reminder
 
-    error_code: str = ""  # earlier versions wrote none: read `code`
+    error_code: str = ""  # empty in records from earlier versions: use `code` instead
     noted: tuple[TaskWarning, ...] = ()  # see `warn`
 
     packed_options: bytes = b""  # see `options`
 
     # a question to a project
     read_only: bool = False
-    commit: str = ""  # of the lender's project, as its agent had it
+    commit: str = ""  # the commit of the lender's project that its agent saw
 
     saved_progress: Checkpoint | None = None  # the newest checkpoint of a `lines` agent, until the task ends
 
     # questions between projects
     ask: tuple[str, ...] = ()  # the projects that its agent may ask
-    consents: tuple[tuple[str, bool], ...] = ()  # the user's answers to the questions of this node, by id
+    consents: tuple[tuple[str, bool], ...] = ()  # the user's answers to this node's questions, by ID
     asked: str = ""  # the project, if this task is a question from `project/ask`
 
     # requests for changes to other projects
-    request_changes: tuple[str, ...] = ()  # the projects at which its agent needs no yes of the user
+    # The projects from which its agent may request changes without the user's approval.
+    request_changes: tuple[str, ...] = ()
     requests: tuple[str, ...] = ()  # the tasks that its agent has requested
     requested: str = ""  # the project, if this task is a turn of a request from `project/request`
-    told: tuple[str, ...] = ()  # the turns of requests whose outcomes its agent gets, or has got before
-    news: bytes = b""  # the new outcomes, which follow its input, until it ends
+    told: tuple[str, ...] = ()  # the request turns whose outcomes are reported to its agent, in this turn or earlier
+    news: bytes = b""  # the new outcomes, appended to its input; cleared when it ends
 
-    awaits_code: str = ""  # of `awaits`
+    awaits_code: str = ""  # the code for `awaits`
 
     @property
     def budget(self) -> Budget:
@@ -261,7 +263,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def true_end_ms(self) -> int:
-        """When it ended for its user. `ended_ms` is when this node knew, and decides how long it is kept."""
+        """When the task actually finished. `ended_ms` is when this node found out, and determines retention."""
         return self.finished_ms or self.ended_ms
 
     @property
@@ -283,7 +285,7 @@ class Task(Struct, array_like=True, kw_only=True):
         return [*old, *(Coded(one.code, one.text) for one in self.noted)]
 
     def warn(self, code: Code, text: str) -> None:
-        """Store a warning in place of an earlier one with this code. An empty text changes nothing."""
+        """Store a warning, replacing any earlier one with this code. Does nothing if the text is empty."""
         if text:
             self.withdraw_warning(code)
             self.noted += (TaskWarning(code.value, str(text)),)
@@ -294,7 +296,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def is_open(self) -> bool:
-        """True while the task runs or waits, or while its change waits for a review."""
+        """True while the task is queued or running, or its change is awaiting review."""
         return not self.ended or self.change.waits
 
     @property
@@ -312,7 +314,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def askable(self) -> tuple[str, ...]:
-        """The projects that its agent may ask without the user's yes."""
+        """The projects that its agent may ask without the user's approval."""
         return *self.ask, *self.request_changes
 
     @property
@@ -388,11 +390,11 @@ class Task(Struct, array_like=True, kw_only=True):
         return min(self.waited_ms + waits, MAX_WAITING_S * 1000)
 
     def set_waiting(self, waits: bool, wall_ms: int) -> None:
-        """Stop the clock of its deadline while its agent waits for an answer, or start it again."""
+        """Pause the deadline while the agent is waiting for an answer, or resume it."""
         self.waited_ms, self.asked_ms = self._waited_ms(wall_ms), wall_ms if waits else 0
 
     def admits(self, swarm: bytes | None) -> bool:
-        """Return True if `--to` lets this swarm have the task."""
+        """Return True if `--to` allows this swarm to run the task."""
         return swarm is not None and (not self.swarms or swarm in self.swarms)
 
     def may_use_key(self, key: str) -> bool:
@@ -404,17 +406,18 @@ class Task(Struct, array_like=True, kw_only=True):
         return next((attempt for attempt in reversed(self.attempts) if attempt.run == run), None)
 
     def lacks_runs_of(self, other: Task) -> bool:
-        """Return True if another node's record of this task has a further run, or has counted more for one."""
+        """Return True if another node's record of this task has an additional run, or more usage for a run."""
         spent = {attempt.run: attempt.usage.total for attempt in self.attempts}
         return any(attempt.usage.total > spent.get(attempt.run, -1) for attempt in other.attempts)
 
     def arrive(self, lender: str, swarm: str, agent: str, wall_ms: int) -> None:
-        """Note that the current run is at this lender from now on."""
+        """Record that the current run is now at this lender."""
         before = self.attempt_of(self.run)
         usage = NO_USAGE if before is None else before.usage
         attempt = Attempt(run=self.run, lender=lender, swarm=swarm, agent=agent, started_ms=wall_ms, usage=usage)
         attempts = [*self.attempts, attempt]
-        if len(attempts) > MAX_ATTEMPTS:  # each lender stays in the list, so that a deletion can ask her
+        # Every lender stays in the list, so that it can be asked to delete its copies.
+        if len(attempts) > MAX_ATTEMPTS:
             lenders = [one.lender for one in attempts]
             del attempts[next((at for at, one in enumerate(lenders) if one in lenders[at + 1 :]), 0)]
         self.attempts = tuple(attempts)
@@ -428,7 +431,7 @@ class Task(Struct, array_like=True, kw_only=True):
             self.attempts[-1].cause_code = code_in(cause)
 
     def close(self, error: str, wall_ms: int) -> None:
-        """Note that it has ended, and drop what only a further run would need."""
+        """Record that the task has ended, and drop the fields that only another run would need."""
         self.leave(error or self.state.lower(), self.finished_ms or wall_ms)
         self.error = str(error)
         self.error_code = code_in(error)

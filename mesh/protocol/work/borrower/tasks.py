@@ -1,16 +1,15 @@
-"""The life of a task at its borrower: find an agent, try again, end.
+"""The task lifecycle at the borrower: scheduling, retries and completion.
 
     submitted ──► QUEUED ──an agent is lent──► RUNNING ──TASK_RESULT──► DONE or FAILED
                     ▲                             │
                     └── an error with retries left, or the agent or its node is gone
 
-A task is durable before it is acknowledged, and its result is durable before the lender may forget it.
+A task is durable before it is acknowledged, and its result is durable before the lender may discard it. A run at an
+unreachable lender is abandoned after a while, and another attempt may start elsewhere. If the lender reconnects
+before that, the task resumes its run. The first successful result wins, whichever attempt produced it.
 
-A lender that is unreachable is given up after a while, and another attempt may start elsewhere. If the lender comes
-back before that, the task takes up its run again. The first good result counts, whichever attempt gave it.
-
-A lender that is given up may go on spending. So a run gets its task's limits in parts, and each part stays reserved
-until the run has reported it, or has ended with a final count.
+An abandoned run may continue to spend. A run therefore receives its task's limits in parts, and each part stays
+reserved until the run has reported it as spent, or has ended with its final usage.
 """
 
 from __future__ import annotations
@@ -71,13 +70,14 @@ from zenmesh.codes import Code, Coded, code_in, coded
 
 __all__ = ["ENDED", "Effect", "Task", "TaskState", "Tasks"]
 
-LOOK_AGAIN = seconds(2)  # while something waits
+LOOK_AGAIN = seconds(2)  # the polling interval while tasks are queued
 FIRST_BACKOFF = seconds(0.5)
 LONGEST_BACKOFF = seconds(60)
 LONGEST_RETRY_AFTER = seconds(24 * 3600)
 WAIT_FOR_OTHERS = seconds(60)  # before a task returns to a lender that failed it
 CHECKPOINT_WITHIN = seconds(120)  # after a cancel; clients and the next turn wait no longer for it
-COUNTED_TURNS = 1000  # the newest turns that are read for a conversation's limit; they know the sum of the older
+# How many of the newest turns are read for a conversation's limit; they carry the older turns' total.
+COUNTED_TURNS = 1000
 SKIPPED_TURNS = 100  # the most turns in a row that `origin` skips because they never reached an agent
 LEAVE_LENDER_AFTER = seconds(6)  # before a conversation leaves a lender that is not reachable
 LEAVE_LENDER_FAILURES = 2  # after this many attempts of a turn, it leaves the lender that has its workspace
@@ -87,19 +87,21 @@ LATE_MS = 10_000  # the clocks of members may differ by this much, so only an ol
 MAX_LOST = 20
 NODE_LOST = 1  # the node restarted, or was cut off: mostly for reasons of its own
 AGENT_LOST = 4  # the agent ended while it worked
-# The log cannot be erased with a task. So it gets no words of an agent, which may quote the user's text or files.
-REPORTED = "its lender reports an error"
-LEASE_ENDED = Coded(Code.LEASE_ENDED, "the lease that it was for has ended")
+# The log cannot be erased along with a task, so it omits agent output, which may quote the user's text or files.
+REPORTED = "the lender reported an error"
+LEASE_ENDED = Coded(Code.LEASE_ENDED, "the lease specified for this task has ended")
 NAMED_COMMANDS = 3  # in one warning
-NO_SETTINGS = "the sandbox has no {}, and this project has no settings: `zenmesh project init` proposes them"
+NO_SETTINGS = (
+    "command not found in the sandbox: {}. This project has no settings: run `zenmesh project init` to generate them"
+)
 RESTORED = Coded(
     Code.RESTORED,
-    "it comes from an archive of the home, and may have run since: submit it again if you still need it",
+    "this task was restored from an archive of the home and may have already run: resubmit it if you still need it",
 )
 
 
 class Tasks(Service):
-    """Makes all state transitions of the tasks that this node submitted."""
+    """Performs all state transitions of the tasks that this node submitted."""
 
     def __init__(
         self,
@@ -119,13 +121,14 @@ class Tasks(Service):
         self.waiters = Waiters(context.timers)
         self.queue = Queue()
         self.attendance = AttachedClients()
-        self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before anybody is told of an end
-        self._cut_off: dict[str, Task] = {}  # QUEUED, while their last run may go on at an unreachable lender
+        self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before a task's end is reported
+        # QUEUED tasks whose last run may still be active at an unreachable lender.
+        self._cut_off: dict[str, Task] = {}
         self._unchecked: list[str] = []  # tasks that were submitted before this node knew all offers
         files.keep_found("tasks", store.roots)
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
-        """Mark the open tasks before a RESTORED record. A lender may still deliver them, but they get no new run."""
+        """Mark the tasks that were open before a RESTORED record. They accept a result, but are never run again."""
         if kind is RecordKind.RESTORED and cbor.decode(body):
             for task in self._store.all_active():
                 task.restored = True
@@ -171,7 +174,7 @@ class Tasks(Service):
         return list(filter(None, map(self._store.whole, reversed(self._store.search(Search(), 1 << 62)))))
 
     def changed(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Raise the task's revision, and notify the requests that wait for the task."""
+        """Increment the task's revision, and notify the requests that are waiting for the task."""
         task.revision += 1
         self.waiters.changed(task, now, out)
 
@@ -223,7 +226,7 @@ class Tasks(Service):
     # waiting
 
     def add(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Queue a new task. Call `may_begin` after the last one."""
+        """Queue a new task. Call `may_begin` after adding the last task."""
         TASKS.step(task.id, None, TaskState.QUEUED, out, type=task.type)
         self._context.counters["tasks_submitted"] += 1
         self._store.add(task, now)
@@ -268,15 +271,15 @@ class Tasks(Service):
             self._context.timers.set(("queue", task.id), now + WAIT_FOR_OTHERS, again)
 
     def _regroup(self, task: Task, now: Instant) -> None:
-        """Queue a waiting task anew, since it may need another lender now."""
+        """Requeue a queued task, because it may now need a different lender."""
         if self.queue.group_of(task) is not None:
             self._enqueue(task, now)
 
     def _await_count(self, task: Task, now: Instant) -> None:
-        """Keep a task out of the queue while all that it may still spend is reserved. See `release`."""
+        """Keep a task out of the queue while its entire remaining budget is reserved. See `release`."""
 
         def give_up(then: Instant, out: Outbox) -> None:
-            why = "the rest of its limit is reserved for an attempt that has not reported what it spent"
+            why = "the rest of the task's limit is reserved for an attempt that has not reported its usage"
             self.terminate(task, TaskState.FAILED, Coded(Code.LIMIT_RESERVED, why), then, out)
 
         self.queue.discard(task)
@@ -285,18 +288,18 @@ class Tasks(Service):
             self._context.timers.set(("queue", task.id), now + LENDER_GONE, give_up)
 
     def reserve(self, task: Task, *, in_parts: bool = True) -> None:
-        """Give a task's run its next part. A task and all its subtasks take their parts from one limit."""
+        """Reserve the next part of a task's limits for its run. A task and all its subtasks share one limit."""
         parents = (one for one in (task, *self._store.ancestors(task)) if one.subtasks and not one.comparison)
         shared = [self._left_for(task.run, parent) for parent in parents if parent.budget.free != Allowance()]
         task.budget.reserve(in_parts=in_parts, shared=shared)
 
     def part_for_request(self, asker: Task) -> Limits:
-        """Return half of what no run or request holds of a turn's limits. No lender gives a part back."""
+        """Return half of a turn's unreserved limits. It is only half because a lender never returns a part."""
         left = self._left_for("", asker)
         return Limits(left.tokens and left.tokens // 2, left.micro_usd and left.micro_usd // 2)
 
     def _left_for(self, run: str, parent: Task) -> Limits:
-        """Return the rest of a task's limits, without the parts of its other runs and those of its subtasks."""
+        """Return a task's remaining limits, minus what its other runs and its subtasks have reserved."""
         held = (
             Usage(part.tokens, micro_usd=part.micro_usd)
             for task in self._store.all_active()
@@ -306,7 +309,7 @@ class Tasks(Service):
         return Allowance(parent.budget.tokens_left, parent.budget.micro_usd_left).after(sum(held, NO_USAGE))
 
     def release(self, task: Task, run: str, now: Instant, out: Outbox) -> None:
-        """End the reservation of a run whose lender has reported all that it spent."""
+        """Release the reservation of a run whose lender has reported its final usage."""
         waited = task.state is TaskState.QUEUED and task.budget.is_all_reserved
         if task.budget.release(run):
             self._store.save(task, now)
@@ -317,9 +320,9 @@ class Tasks(Service):
                 self._plan_look(now)
 
     def count_attempt(self, attempt: Task, more: Usage, now: Instant) -> None:
-        """Tell a best-of task what its ended attempt has reserved, since plans and next turns read only that task.
+        """Copy an ended attempt's reservations to its best-of task, the only one that plans and turns read.
 
-        `more` was just reported. A task that has not ended counts that as any ancestor does.
+        `more` is newly reported usage. A best-of task that has not ended already counts it as an ancestor.
         """
         if not (attempt.is_attempt and attempt.ended):
             return
@@ -344,13 +347,13 @@ class Tasks(Service):
                 out.notify(TaskCharged(payer))
 
     def count_turns(self, task: Task) -> None:
-        """Update what the earlier turns have taken of a conversation's limit. Raises StoreError."""
+        """Update how much of a conversation's limit the earlier turns have used. Raises StoreError."""
         if task.conversation_limit is not None and task.continues:
             turns = self._store.search(Search(conversation=task.conversation), COUNTED_TURNS)
             task.budget.count_turns([turn for turn in turns if turn.id != task.id])
 
     def may_begin(self, now: Instant, out: Outbox) -> None:
-        """Find agents for the tasks that wait, the most urgent first."""
+        """Find agents for queued tasks, most urgent first."""
         asked = self.borrowing.requests.asked_for()
         for group in self.queue.groups():
             while (task := next((task for task in group.tasks if task.id not in asked), None)) is not None:
@@ -372,15 +375,17 @@ class Tasks(Service):
             self.waiters.many_changed(now, out)
 
     def _remedy(self, want: Requirements) -> str:
-        """Say how to get a coding agent, if this node's own turns hold some."""
+        """Suggest how to get a coding agent if this node's own turns are occupying some."""
         pools = {peer: offer for peer, offer in self._offers.candidates(want).items() if offer.coding_agent}
         runs = (task for task in self._store.all_active() if task.state is TaskState.RUNNING) if pools else ()
         if not (own := [task for task in runs if task.type == want.type and task.lender in pools]):
             return ""
         if asking := next(filter(self._store.question, own), None):
-            return f"; one waits for your answer to another turn: `zenmesh task answer {asking.id[:8]}`"
+            return (
+                f"; one agent is waiting for your answer in another turn: run `zenmesh task answer {asking.id[:8]}`"
+            )
         more = f"zenmesh lend {want.type} --count {pools[PeerId(own[0].lender)].total + 1}"
-        return f"; one works on your task {own[0].id[:8]}, and {own[0].at} can add one with `{more}`"
+        return f"; one agent is running your task {own[0].id[:8]}, and {own[0].at} can add another with `{more}`"
 
     def _plan_look(self, now: Instant) -> None:
         if self.queue and self._context.timers.when("tasks") is None:
@@ -388,7 +393,8 @@ class Tasks(Service):
 
     def _look(self, now: Instant, out: Outbox) -> None:
         """Fail queued tasks that can never start. Request agents again for the rest, in case a message was lost."""
-        if self._context.chain.member_state(self._context.me.swarm) is not None:  # else it cannot tell who has left
+        # Otherwise it cannot determine who has left.
+        if self._context.chain.member_state(self._context.me.swarm) is not None:
             for group in self.queue.groups():
                 self._look_at(group, now, out)
         self._check_types(now, out)
@@ -424,43 +430,46 @@ class Tasks(Service):
                     self.terminate(task, TaskState.FAILED, coded(refusal.message, Code.NO_LENDER), now, out)
 
     def _why_elsewhere(self, group: Group) -> str:
-        """Say why a conversation must leave the lender that has its workspace, if another lender can take it."""
+        """Return why a conversation must leave the lender that has its workspace, if another lender can take it."""
         task, keeper = group.tasks[0], PeerId(group.want.keeper)
         if not (keeper and task.turn.has_history):
             return ""
         if task.lease is not None:
             borrowed = self.borrowing.find(task.lease)
             if borrowed is not None and borrowed.lender != keeper:
-                return "is not the lender of its lease"
+                return "is not the lender of the specified lease"
             return ""
         if (swarm := self._swarm_of(keeper)) is None:
             return "has left the federation"
         if not task.admits(swarm):
-            return "is not named by --to"
+            return "is not among the swarms specified with --to"
         others = self._offers.candidates(requirements_of(replace(task, keeper="")))
         if others.keys() - {keeper, *group.want.failed}:
             return self._why_unusable(group, keeper)
         return ""
 
     def _why_unusable(self, group: Group, keeper: PeerId) -> str:
-        """Say why it is no use to wait for the lender of a conversation."""
+        """Return why there is no point in waiting for a conversation's lender."""
         if not self._direct.reaches(keeper):
-            return "is not reachable" if group.absent >= LEAVE_LENDER_AFTER else ""
+            return "is unreachable" if group.absent >= LEAVE_LENDER_AFTER else ""
         failures = sum(attempt.answered and attempt.lender == keeper for attempt in group.tasks[0].attempts)
         if failures >= LEAVE_LENDER_FAILURES:
-            return "has failed it"
+            return "has repeatedly failed this turn"
         if not self._offers.candidates(group.want):
-            return "cannot take it now"
+            return "cannot accept this turn now"
         return ""
 
     def _swarm_of(self, peer: PeerId) -> bytes | None:
-        """Return the swarm of a member, or of a node that may still follow into this federation."""
+        """Return the swarm of a member, or of a node that is still expected to join this federation."""
         return self._context.swarm_of(peer) or self._context.may_follow.get(peer)
 
     def _leave_lender(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
         name = self._context.name_of_peer(PeerId(task.keeper))
         task.keeper = ""
-        task.warn(Code.CONVERSATION_MOVED, f"{name} {why}, so the conversation goes on from its checkpoint elsewhere")
+        task.warn(
+            Code.CONVERSATION_MOVED,
+            f"{name} {why}, so the conversation will resume from its checkpoint at another lender",
+        )
         self._enqueue(task, now)
         self._save(task, now, out)
 
@@ -477,20 +486,23 @@ class Tasks(Service):
         if task.keeper:
             return self._why_lost(task, waited_enough)
         if waited_enough:
-            return f"{self._offers.why_waiting(group.want)}: continue it later, or start a new one"
+            return f"{self._offers.why_waiting(group.want)}: continue the conversation later, or start a new one"
         return ""
 
     def _why_lost(self, task: Task, waited_enough: bool) -> str:
-        """Say why a turn cannot get to the lender of its conversation."""
+        """Return why a turn cannot reach its conversation's lender."""
         keeper = PeerId(task.keeper)
         swarm, name = self._swarm_of(keeper), self._context.name_of_peer(keeper)
         if swarm is None:
-            why = "its conversation is lost, because the node that had it has left: start a new one"
+            why = "the conversation is lost because the node that stored it has left the federation: start a new one"
             return Coded(Code.CONVERSATION_LOST, why)
         if not task.admits(swarm):
-            return Coded(Code.CONVERSATION_AWAY, f"its conversation is at {name}, which --to does not name")
+            return Coded(
+                Code.CONVERSATION_AWAY,
+                f"the conversation is stored at {name}, which is not among the swarms specified with --to",
+            )
         if waited_enough and not (task.turn.has_history and task.attempts):
-            why = f"its conversation is at {name}, which is not reachable: continue it later, or start a new one"
+            why = f"the conversation is stored at {name}, which is unreachable: continue it later, or start a new one"
             return Coded(Code.CONVERSATION_AWAY, why)
         return ""
 
@@ -505,7 +517,11 @@ class Tasks(Service):
             group = self.queue.group_of(task)
             waited = f": {group.reason}" if group is not None and group.reason else ""
             self.terminate(
-                task, TaskState.FAILED, Coded(Code.DEADLINE_PASSED, f"its deadline has passed{waited}"), then, out
+                task,
+                TaskState.FAILED,
+                Coded(Code.DEADLINE_PASSED, f"the task's deadline has passed{waited}"),
+                then,
+                out,
             )
 
         if task.deadline_ms is not None:
@@ -556,14 +572,14 @@ class Tasks(Service):
         self.may_begin(now, out)
 
     def _follow_conversation(self, task: Task, refusal: LeaseRefusal, now: Instant, out: Outbox) -> None:
-        """Act on a refusal by the lender of the task's conversation, if she no longer has it."""
+        """Handle a refusal from a lender that no longer has the task's conversation."""
         if refusal.moved_to:
             self.relocate(task, PeerId(refusal.moved_to), now)
         elif refusal.gone and task.turn.has_history:
-            self._leave_lender(task, "no longer has it", now, out)
+            self._leave_lender(task, "no longer has this conversation", now, out)
         elif refusal.gone:
             name = self._context.name_of_peer(PeerId(task.keeper))
-            why = f"its conversation has ended at {name}: start a new one, without --continue"
+            why = f"the conversation is no longer available at {name}: start a new one by omitting --continue"
             self.terminate(task, TaskState.FAILED, Coded(Code.CONVERSATION_LOST, why), now, out)
 
     def relocate(self, task: Task, keeper: PeerId, now: Instant) -> None:
@@ -613,12 +629,14 @@ class Tasks(Service):
             task.change.begin_at(context.swarm_of(borrowed.lender) or NOBODY)
             task.turn.open_conversation()
             task.batch = False
-        with suppress(StoreError):  # a cancelled turn may have reported since; else the count at submission holds
+        # A cancelled turn may have reported usage since; otherwise the count from submission applies.
+        with suppress(StoreError):
             self.count_turns(task)
         if (tools := self._gets_project_tools(task, borrowed.lender, now)) != task.options.project_tools:
             task.options = dataclasses.replace(task.options, project_tools=tools)
         order = task.order(context.wall_ms(now), ahead=bool(borrowed.run))
-        if task.saved_progress and self._direct.knows(borrowed.lender, Feature.SAVED_PROGRESS):  # else it starts anew
+        # Otherwise it starts from scratch.
+        if task.saved_progress and self._direct.knows(borrowed.lender, Feature.SAVED_PROGRESS):
             order = replace(order, checkpoint=order.checkpoint or task.turn.progress_for(borrowed.lender))
         if order.ahead and (works_on or not order.may_wait()):
             return False
@@ -652,14 +670,17 @@ class Tasks(Service):
             order = replace(order, allowance=task.budget.allowance)
         self._store.save(task, now)
         if task.keeper or task.checkpoint or task.reserved or task.works_on:
-            self._store.commit(now, out)  # else a crash could repeat the turn, or its cost
+            self._store.commit(now, out)  # otherwise a crash could repeat the turn, or its cost
         order = replace(order, lease=borrowed.lease.id, run=task.run, attached_s=self.attendance.left_s(task, now))
         permitted = [swarm.hex() for swarm in self._offers.permitted(task)]
         order = with_permit(self._context, order, task.type, permitted, task.budget_milli, now)
         self._direct.send(borrowed.lender, MessageType.TASK, order, now, out)
 
     def _gets_project_tools(self, task: Task, lender: PeerId, now: Instant) -> bool:
-        """Return True if the agent may ask a project, or its user is there to allow that. Later turns keep them."""
+        """Return True if the agent may ask a project, or a user is attached to allow it.
+
+        Later turns keep the tools.
+        """
         if not (self._offers.coding_agent(lender, task.type) and self._direct.knows(lender, Feature.PROJECTS)):
             return False
         if task.askable or task.options.project_tools:
@@ -683,7 +704,7 @@ class Tasks(Service):
 
     def _resume(self, task: Task, now: Instant, out: Outbox) -> None:
         """Set a task with an abandoned run back to RUNNING. If the lender reports it lost, the loss counts again."""
-        self._step(task, TaskState.RUNNING, out, swarm=task.at, why="its lender is back")
+        self._step(task, TaskState.RUNNING, out, swarm=task.at, why="the lender reconnected")
         task.lost = max(0, task.lost - NODE_LOST)
         task.attempts[-1].ended_ms, task.attempts[-1].cause = 0, ""
         task.attempts[-1].cause_code = ""
@@ -713,12 +734,12 @@ class Tasks(Service):
     def _refuse_move(self, task: Task, to: PeerId, now: Instant, out: Outbox) -> None:
         self._direct.send(to, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
         rule = "a block" if self._offers.why_blocked(task, self._context.swarm_of(to)) else "--to or --budget"
-        why = f"{task.at} moved it to {self._context.name_of_peer(to)}, against {rule}"
+        why = f"{task.at} moved the task to {self._context.name_of_peer(to)}, which violates {rule}"
         task.warn(Code.MOVE_REFUSED, why)
         if (borrowed := self._lease_of(task)) is not None:
             self.borrowing.release(borrowed, now, out)
             self.give_up(task, why, now, out)
-            self.lost(borrowed, "its lease has moved", now, out)
+            self.lost(borrowed, "the lease has moved", now, out)
 
     def _lease_of(self, task: Task) -> BorrowedLease | None:
         borrowed = self.borrowing.find(task.on)
@@ -774,7 +795,7 @@ class Tasks(Service):
         task.log = result.log
         borrowed, wall_ms = self._lease_of(task), self._context.wall_ms(now)
         self._direct.send(PeerId(task.lender), MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
-        task.leave("an earlier attempt was done first", wall_ms)
+        task.leave("an earlier attempt finished first", wall_ms)
         task.at = winner.swarm
         task.agent = winner.agent
         winner.ended_ms = wall_ms
@@ -784,7 +805,7 @@ class Tasks(Service):
         self._go_on(task, borrowed, task.run, None, now, out)
 
     def _never_started(self, task: Task, result: TaskResult, borrowed: BorrowedLease | None) -> bool:
-        """Return True if the lender gives back a first attempt that was sent ahead."""
+        """Return True if the lender returned, without starting it, a first attempt that was sent ahead."""
         if borrowed is None or task.run not in borrowed.returnable:
             return False
         return result.lost and result.unstarted and task.attempt == 1
@@ -800,7 +821,7 @@ class Tasks(Service):
     def _retry_elsewhere(self, task: Task, result: TaskResult, now: Instant, out: Outbox) -> None:
         self._again(task, result.error, 0, now, out)
         if task.keeper and not task.ended:
-            self._leave_lender(task, "lacks what the project needs", now, out)
+            self._leave_lender(task, "does not meet the project's requirements", now, out)
 
     def _retry_failed(self, task: Task, result: TaskResult, now: Instant, out: Outbox) -> None:
         task.retries -= 1
@@ -842,7 +863,7 @@ class Tasks(Service):
         return task.lease is None and bool(self._offers.candidates(want).keys() - set(want.failed))
 
     def _keep_for_user(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant) -> None:
-        """Note what a user who was away needs to know of the task's last run."""
+        """Record details of the last run for a user who was offline."""
         live = self._store.live(task)
         if attempt.started_ms <= result.ended_ms < self._context.wall_ms(now) - LATE_MS:
             task.finished_ms = result.ended_ms
@@ -889,7 +910,7 @@ class Tasks(Service):
 
     def _take_back(self, task: Task, now: Instant, out: Outbox) -> None:
         """Requeue a task that was sent ahead and never started. It does not count as an attempt."""
-        self._step(task, TaskState.QUEUED, out, why="given back unstarted")
+        self._step(task, TaskState.QUEUED, out, why="returned without being started")
         task.attempt = 0
         task.attempts = ()
         task.on = None
@@ -908,7 +929,7 @@ class Tasks(Service):
         cut_off: bool = False,
         logged: str = REPORTED,
     ) -> None:
-        """Queue the task for another attempt, or fail it if that is useless."""
+        """Queue the task for another attempt, or fail it if a retry cannot succeed."""
         wall_ms = self._context.wall_ms(now)
         task.leave(cause, wall_ms)
         if useless := self._useless(task):
@@ -931,13 +952,13 @@ class Tasks(Service):
 
     def _useless(self, task: Task) -> str:
         if task.lost >= MAX_LOST:
-            return Coded(Code.ATTEMPTS_LOST, "several attempts in a row ended without an answer, the last one")
+            return Coded(Code.ATTEMPTS_LOST, "several consecutive attempts ended without a result; the last one")
         if task.lease is not None and self.borrowing.find(task.lease) is None:
             return LEASE_ENDED
         if task.budget.micro_usd_left == 0:
-            return Coded(task.budget.limit_code, "it has no money left for another attempt")
+            return Coded(task.budget.limit_code, "the spending limit leaves nothing for another attempt")
         if task.budget.tokens_left == 0:
-            return Coded(Code.OUT_OF_TOKENS, "it has no tokens left for another attempt")
+            return Coded(Code.OUT_OF_TOKENS, "the token limit leaves nothing for another attempt")
         return ""
 
     # the end of a task
@@ -947,7 +968,7 @@ class Tasks(Service):
         if task.ended:
             return
         borrowed = self._lease_of(task)
-        self._end(task, state, error, now, out, coded(error).code)  # its sentence may quote another task
+        self._end(task, state, error, now, out, coded(error).code)  # the error message may quote another task
         if borrowed is not None:
             self._store.commit(now, out)
             self._direct.send(borrowed.lender, MessageType.TASK_CANCEL, TaskCancel(run=task.run), now, out)
@@ -976,15 +997,16 @@ class Tasks(Service):
         self.waiters.changed(task, now, out)
 
     def _keep_progress(self, task: Task, state: TaskState) -> None:
-        """Copy into the record what a task that ends in `state` has only in memory."""
+        """Copy the in-memory progress of a task that ends in `state` into its record."""
         live = self._store.live(task)
         task.lines = live.lines()
         task.permille = live.permille
         task.note = live.note
-        if state is not TaskState.DONE:  # for a DONE task, the result lists the delivered remarks
+        if state is not TaskState.DONE:  # for a DONE task, the result lists the delivered steering messages
             task.heard = tuple(remark.id for remark in task.remarks if remark.id in (*live.heard, *task.heard))
 
     def _cancel_subtasks(self, task: Task, now: Instant, out: Outbox) -> None:
         children = [child for child in self._store.all_active() if child.parent == task.id]
-        for child in sorted(children, key=lambda child: child.state is TaskState.RUNNING):  # none takes a freed agent
+        # Queued tasks first, so none takes a freed agent.
+        for child in sorted(children, key=lambda child: child.state is TaskState.RUNNING):
             self.terminate(child, TaskState.CANCELLED, ORPHANED, now, out)

@@ -16,7 +16,7 @@ GRACE_S = 30  # a client stays attached this long after a request, also across a
 
 @dataclass(slots=True)
 class _Waiter:
-    tasks: dict[str, Task]  # that have not ended
+    tasks: dict[str, Task]  # only those that have not ended
     until: Instant
     answer: Call
     has_news: Callable[[], bool]
@@ -39,7 +39,7 @@ class Waiters:
         out: Outbox,
         has_news: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Call `answer` when tasks have ended, when `has_news` says so, or at `until`."""
+        """Call `answer` when tasks have ended, when `has_news` returns True, or at `until`."""
         active = {task.id: task for task in tasks if not task.ended}
         if not active or until <= now or has_news():
             answer(now, out)
@@ -48,7 +48,7 @@ class Waiters:
         self._answer_at(request_id, now + GATHER if len(active) < len(tasks) else until)
 
     def awaited(self, request_id: int) -> list[Task]:
-        """The tasks that a request still waits for."""
+        """Return the tasks that a request is still waiting for."""
         waiter = self._waiters.get(request_id)
         return [] if waiter is None else list(waiter.tasks.values())
 
@@ -81,7 +81,7 @@ class AttachedClients:
         self._until: dict[str, Instant] = {}
 
     def extend(self, task: Task, wait_s: int, now: Instant) -> None:
-        """Note a request of an attached client, which waits up to `wait_s`."""
+        """Record a request from an attached client, which waits up to `wait_s`."""
         name = task.conversation or task.id
         until = max(self._until.get(name, 0), now + (wait_s + GRACE_S) * SECOND)
         self._until = {other: then for other, then in self._until.items() if then > now} | {name: until}

@@ -1,11 +1,11 @@
-"""The lender's side of a deletion: all that she has of a borrower's work leaves her disk.
+"""The lender's side of a deletion: erases all of a borrower's work from the lender's disk.
 
     stop its runs ──► forget its records ──► DeleteKept ──► delete its chunks ──► compact the journal ──► confirm
 
-A deletion is on disk until its last step, so a restart begins it again. Each step can be repeated. A borrower can
-name only his own work: every record is looked up by the node that asks.
+A deletion is persisted until its last step, so a restart begins it again. Each step is idempotent. A borrower can
+delete only its own work, because every record is looked up by the requesting node.
 
-The history of a blocked or expelled swarm stays: the lender needs it to find out what was done with her key.
+The history of a blocked or expelled swarm is kept: the lender needs it to audit how its key was used.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
 from wire.types import MessageType
 
-AGAIN = seconds(0.1)  # the first pause while runs or agents still have the files; it doubles each time
+AGAIN = seconds(0.1)  # the initial retry delay while runs or agents are still using the files; it doubles each time
 LONGEST_PAUSE = seconds(30)
 BETWEEN = seconds(1)  # between two deletions, since each compacts the journal
 
@@ -46,7 +46,7 @@ class Deletion(Struct, frozen=True, array_like=True):
     """The body of a DELETION record."""
 
     swarm: bytes
-    peers: tuple[PeerId, ...]  # the nodes of that swarm whose work goes
+    peers: tuple[PeerId, ...]  # the swarm's nodes whose work is deleted
     asked: DeleteCopies | None = None  # None: all of their work
 
     def covers(self) -> Covers:
@@ -59,7 +59,7 @@ class Deletion(Struct, frozen=True, array_like=True):
 
 
 class Deletions(Service):
-    """Carries out deletions, one at a time. One that must wait lets the others pass."""
+    """Performs deletions one at a time. A deletion that must wait does not block the others."""
 
     name = "deletions"
 
@@ -69,12 +69,12 @@ class Deletions(Service):
         self._lender = lender
         self._runs = runs
         self._quota = quota
-        self._waiting: dict[Deletion, list[bytes]] = {}  # with the directories found so far; the first is under way
+        self._waiting: dict[Deletion, list[bytes]] = {}  # with the directories found so far; the first is in progress
         self._busy = False
         self._pause = AGAIN
         # A backup first erases its copy of the tasks, and then calls back.
         self.has_erased: Callable[[PeerId, DeleteCopies, Call, Instant, Outbox], bool] = lambda *_: True
-        # A queen removes the tasks that her predecessor has removed, and then calls back.
+        # A queen removes the tasks that its predecessor has removed, and then calls back.
         self.remove_too: Callable[[Sequence[str], Call, Instant, Outbox], None] = lambda *_: None
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -97,7 +97,7 @@ class Deletions(Service):
             self._next_after(AGAIN, now)
 
     def delete_all(self, swarm: bytes, peers: Iterable[PeerId], now: Instant, out: Outbox) -> None:
-        """Delete all that a swarm has left here through its nodes `peers`. It need not be a member any more."""
+        """Delete everything that a swarm stored here through its nodes `peers`. It need not still be a member."""
         self._add(Deletion(swarm, tuple(peers)), now, out)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
@@ -110,7 +110,8 @@ class Deletions(Service):
         if not self.has_erased(peer, asked, partial(self._on_request, peer, asked), now, out):
             return
         swarm = self._context.me.swarm if peer == self._context.me.peer else self._context.swarm_of(peer)
-        if swarm is not None and not any(peer in other.peers for other in self._waiting):  # else he asks again
+        # Otherwise the borrower resends the request.
+        if swarm is not None and not any(peer in other.peers for other in self._waiting):
             self._add(Deletion(swarm, (peer, *self._context.speaks_for(peer)[1:]), asked), now, out)
 
     def _follow_predecessor(self, peer: PeerId, asked: DeleteCopies, now: Instant, out: Outbox) -> None:

@@ -1,10 +1,10 @@
-"""The disk quota of a borrower in a pool (`Pool.keep_mib`), apart from the share of its workspaces.
+"""A borrower's disk quota in a pool (`Pool.keep_mib`), excluding the share for its workspaces.
 
-    results that he has not acknowledged, changes that wait for a review   never deleted: his next tasks are refused
-    histories, and changes that wait for nothing                           the oldest are deleted
-    the files that his tasks brought and made                              a cache, which gets the room that is left
+    unacknowledged results, and changes awaiting review    never deleted: the borrower's next tasks are refused
+    histories, and changes that are not awaiting review    the oldest are deleted
+    the input and output files of its tasks                a cache, which uses the remaining space
 
-The newest of each kind stays whatever its size, so that a conversation can always go on.
+The newest item of each kind is kept regardless of size, so that a conversation can always continue.
 """
 
 from __future__ import annotations
@@ -32,20 +32,20 @@ from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import MIB
 
-MAX_COPIES = 1000  # of one borrower in one pool
-MAX_ROOTS = 1024  # of one copy
+MAX_COPIES = 1000  # per borrower and pool
+MAX_ROOTS = 1024  # per copy
 DELETE_WITHIN = seconds(60)  # what exceeds a quota is deleted together, since a deletion reads many manifests
 RETRY_AFTER_S = 5
 
 
 class Copy(Struct, frozen=True, array_like=True, kw_only=True):
-    """The directories of one run or move in the cache of chunks; the body of a COPY record.
+    """The body of a COPY record: the directories of one run or move in the chunk cache.
 
-    It is written only in snapshots and at a clean stop. A lost one leaves chunks without an owner, and any deletion
-    takes those.
+    It is written only in snapshots and on clean shutdown. A lost record leaves chunks without an owner, and any
+    deletion removes those.
     """
 
-    run: str  # the name of the run, or the id of the move
+    run: str  # the run name or move ID
     borrower: PeerId
     type: str
     task: str
@@ -63,7 +63,7 @@ Kept = TypeVar("Kept", bound=Conversation | Draft | Copy)
 
 
 class DiskQuota(Service):
-    """Knows whose the cached directories are, and keeps each borrower within his quota. It hears before `Runs`."""
+    """Tracks who owns each cached directory, and enforces each borrower's quota. Receives notices before `Runs`."""
 
     name = "copies"
 
@@ -71,7 +71,7 @@ class DiskQuota(Service):
         self._context = context
         self._lender = lender
         self._copies: dict[str, Copy] = {}  # by the name of the run, the oldest first
-        self._excess: list[bytes] = []  # directories that wait for their deletion
+        self._excess: list[bytes] = []  # directories pending deletion
         lender.files.cache_found(lambda: [root for copy in self._copies.values() for root in copy.roots])
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
@@ -97,7 +97,7 @@ class DiskQuota(Service):
             out.persist(kind, body)
 
     def refusal(self, borrower: PeerId, order: TaskOrder, pool: Pool) -> TaskResult | None:
-        """Refuse a task while the borrower's quota is full of things that this node may not delete."""
+        """Refuse a task while the borrower's quota is filled by data that this node may not delete."""
         if borrower == self._context.me.peer:
             return None
         drafts = self._lender.drafts.of_pool(borrower, pool.type) if pool.works_on else []
@@ -105,17 +105,18 @@ class DiskQuota(Service):
         room = max(MIB, self._room(pool.type))
         if waiting + self._lender.results.size(borrower, pool.type) <= room:
             return None
-        full = f"fill your disk quota of {room / MIB:,.1f} MiB at {self._context.me.name}"
+        full = f"exceed your disk quota of {room / MIB:,.1f} MiB at {self._context.me.name}"
         if waiting > room:
             why = (
-                f"changes that wait for a review {full}: wait for it, or withdraw one with `zenmesh conversation rm`"
+                f"changes awaiting review {full}: wait for the review, or withdraw a change with `zenmesh"
+                " conversation rm`"
             )
             return TaskResult(order.run, None, why)
         why = f"results that your node has not fetched {full}"
         return TaskResult(order.run, None, why, lost=True, trouble=True, retry_after_s=RETRY_AFTER_S)
 
     def delete(self, covers: Covers) -> list[bytes]:
-        """Forget these copies, and return their directories, with all that exceed a quota."""
+        """Forget these copies, and return their directories along with all those that exceed a quota."""
         found = [copy for copy in self._copies.values() if covers(copy.borrower, copy.task, copy.conversation)]
         return self._excess + [root for copy in found for root in self._copies.pop(copy.run).roots]
 
@@ -153,7 +154,7 @@ class DiskQuota(Service):
         return (KEEP_MIB if pool is None else pool.keep_mib) * MIB // HISTORY_SHARE
 
     def _trim(self, changed: KeptChanged, now: Instant, out: Outbox) -> None:
-        """Bring what a borrower keeps in a pool below its limit. Conversations get the room first, then copies."""
+        """Trim a borrower's data in a pool to its quota. Conversations have priority over cached copies."""
         heir_of = self._context.heir_of
         borrower = heir_of(changed.borrower)
         copies = [
@@ -168,7 +169,7 @@ class DiskQuota(Service):
         self._excess += roots
 
     def _trim_conversations(self, borrower: PeerId, type_: str, out: Outbox) -> tuple[list[bytes], int]:
-        """End the idle histories and drafts that do not fit. Return their roots, and the room that is left."""
+        """End the idle histories and drafts that do not fit. Return their roots and the remaining space."""
         lender = self._lender
         histories, drafts = lender.conversations.of_pool(borrower, type_), lender.drafts.of_pool(borrower, type_)
         busy = {one.conversation for one in drafts if one.waits or lender.roster.has_turn(*one.key)}
@@ -196,7 +197,7 @@ class DiskQuota(Service):
 
 
 def _beyond(room: int, kept: list[Kept]) -> tuple[list[Kept], int]:
-    """Return those that do not fit into `room` beside the newer ones, and the room that the others leave."""
+    """Return the items that do not fit in `room` after the newer ones, and the space that remains."""
     beyond, kinds, left = [], set[type](), room
     for one in sorted(kept, key=lambda one: one.ends_ms)[::-1]:
         room -= one.size

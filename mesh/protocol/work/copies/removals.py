@@ -1,10 +1,10 @@
-"""`task/rm` and `conversation/rm`: ended tasks leave this node's disk, and lenders and backups follow.
+"""`task/rm` and `conversation/rm`: erase ended tasks from this node's disk, then from lenders and backups.
 
     for each page of tasks:   write the requests ──► remove the tasks from the archive
     then:                     erase the archive's free space ──► delete the chunks ──► compact the journal ──► ask
 
-The requests are on disk before the tasks go, since only the tasks know their lenders. The request for `HERE` makes a
-restart finish the work at this node.
+The requests are persisted before the tasks are removed, because only the tasks record their lenders. The request for
+`HERE` ensures that the local removal is completed after a restart.
 """
 
 from __future__ import annotations
@@ -39,7 +39,8 @@ from wire.time import Instant, seconds
 from zenmesh import results
 from zenmesh.codes import Code
 
-PATIENCE = seconds(15)  # for the chunks here and for the lenders' answers, after the tasks are removed
+# How long to wait for local chunk deletion and the lenders' answers, after the tasks are removed.
+PATIENCE = seconds(15)
 ALL = 1 << 62  # as the limit of a search
 
 
@@ -48,7 +49,7 @@ ALL = 1 << 62  # as the limit of a search
 class RemoveConversation(ServiceOperation):
     """Remove a conversation with its attempts and subtasks, and ask its lenders to delete their copies."""
 
-    conversation: Id  # a prefix of the id of any of its turns
+    conversation: Id  # an ID prefix of any of its turns
 
     def patience_s(self) -> float:
         return float(MAX_WAIT_S)
@@ -56,19 +57,19 @@ class RemoveConversation(ServiceOperation):
 
 @dataclass(slots=True, eq=False)
 class _Removal:
-    """One command, from its first page to its answer."""
+    """The state of one removal command, from its first page to its reply."""
 
-    request_id: int | None  # None: it is answered, or began before a restart
+    request_id: int | None  # None if it was already answered, or began before a restart
     searches: deque[Search]
-    withdraws: bool = False  # also changes that wait for a review
+    withdraws: bool = False  # also withdraw changes that are awaiting review
     removed: int = 0
     size: int = 0
     roots: list[bytes] = field(default_factory=list)
     here: list[Request] = field(default_factory=list)  # its open requests for `HERE`
     lenders: dict[PeerId, str] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
-    then: Call | None = None  # confirms it to the node that asked
-    only_here: bool = False  # this node removes its copies for the queen, who asks all others herself
+    then: Call | None = None  # sends the confirmation to the requesting node
+    only_here: bool = False  # remove only the local copies, for the queen, which contacts all other nodes itself
 
 
 class Removals(Service):
@@ -82,7 +83,7 @@ class Removals(Service):
         self._answers = answers
         self._files = files
         self._requests = requests
-        self._waiting: list[_Removal] = []  # for lenders
+        self._waiting: list[_Removal] = []  # removals waiting for lenders to confirm
         requests.on_confirmed = self._on_confirmed
 
     def commands(self) -> Mapping[type, OnCommand]:
@@ -102,7 +103,7 @@ class Removals(Service):
         self._start(_Removal(None, searches, roots=list(roots), then=then, only_here=True), now, out)
 
     def remove_too(self, ids: Sequence[str], then: Call, now: Instant, out: Outbox) -> None:
-        """Remove tasks as `task/rm` does, for an earlier queen. She asks again until `then` is called."""
+        """Remove tasks as `task/rm` does, for an earlier queen, which repeats its request until `then` is called."""
         if self._requests.standing(HERE) == "deleted" and not any(map(self._store.active, ids)):
             searches = deque(Search(prefix=id_) for id_ in ids if len(id_) == 32)
             self._start(_Removal(None, searches, then=then), now, out)
@@ -112,9 +113,9 @@ class Removals(Service):
         return {id_ for request in self._requests.open() if request.lender == peer for id_ in request.asked.tasks}
 
     def remove_late_turns(self, queen: PeerId, now: Instant, out: Outbox) -> bool:
-        """Remove what an earlier queen has handed over of removed conversations. Return False once nothing is left.
+        """Remove an earlier queen's transferred turns of removed conversations. Return False if none is left.
 
-        They are stored first, so that their lenders are asked as for any task.
+        They are stored first, so that their lenders receive deletion requests as for any other task.
         """
         found: list[Task] = []
         for request in (one for one in self._requests.open() if one.lender == queen and one.whole):
@@ -131,7 +132,7 @@ class Removals(Service):
 
     def _remove_tasks(self, request_id: int, asked: TaskRemove, now: Instant, out: Outbox) -> None:
         if asked == TaskRemove():
-            raise Refused(FailureKind.USAGE, "nothing was removed: name tasks, give a filter, or say --all")
+            raise Refused(FailureKind.USAGE, "nothing was removed: specify task IDs, a filter, or --all")
         if asked.state not in (None, *ENDED):
             raise Refused(FailureKind.USAGE, "nothing was removed: only ended tasks can be removed")
         age_s = asked.older_than_s
@@ -161,12 +162,12 @@ class Removals(Service):
 
     def _with_subtasks(self, tasks: Iterable[Task]) -> list[Task]:
         found = list(tasks)
-        for task in found:  # it grows by the tasks below each
+        for task in found:  # the list grows as subtasks are found
             found += self._store.search(Search(parent=task.id), ALL)
         return found
 
     def _turns(self, conversation: str) -> list[Task]:
-        """Return the turns of a conversation. Its first turn may lack the conversation's id."""
+        """Return a conversation's turns. The first turn may lack the conversation ID."""
         first = self._store.get(conversation)
         is_first = first is not None and not first.turn.conversation_id
         return self._store.search(Search(conversation=conversation), ALL) + ([first] if first and is_first else [])
@@ -199,7 +200,7 @@ class Removals(Service):
     def _fail(self, removal: _Removal, error: str, now: Instant, out: Outbox) -> None:
         what = f"only {removal.removed} tasks were" if removal.removed else "nothing was"
         self._reply(removal, Failure(kind=FailureKind.STORAGE, message=f"{what} removed: {error}"), out)
-        removal.then = removal.then and _nothing  # the queen asks again
+        removal.then = removal.then and _nothing  # the queen will repeat its request
         self._erase(removal, now, out)
 
     def _next_page(self, removal: _Removal, now: Instant, out: Outbox) -> None:
@@ -211,7 +212,9 @@ class Removals(Service):
                     found = list(self._store.archived(removal.searches[0], room))
                 except CorruptLog:
                     found, damaged = [], [*damaged, removal.searches[0]]
-                    removal.warnings.append("the task archive is damaged, so some lenders could not be asked")
+                    removal.warnings.append(
+                        "the task archive is damaged, so some lenders could not be asked to delete their copies"
+                    )
                 tasks += [task for task in found if task.ended]
                 if len(found) < room:
                     removal.searches.popleft()
@@ -225,7 +228,7 @@ class Removals(Service):
         self._remove(removal, [*damaged, *(Search(prefix=task.id) for task in tasks)], requests, now, out)
 
     def _keep_costs(self, tasks: list[Task], now: Instant) -> None:
-        """Pass what these turns have cost to the newest turn that stays, so that no removal refills a budget."""
+        """Carry these turns' cost over to the newest remaining turn, so that a removal never refills a budget."""
         removed = {task.id for task in tasks}
         for conversation in dict.fromkeys(task.conversation for task in tasks if task.conversation):
             turns = self._turns(conversation)
@@ -253,7 +256,7 @@ class Removals(Service):
     def _ask_queen(
         self, removal: _Removal, tasks: list[Task], queen: PeerId | None, now: Instant
     ) -> Iterator[Request]:
-        """Yield the request to the queen who has replaced this node. Warn of the copies that only a queen removes."""
+        """Yield the request to the queen that replaced this node. Warn about copies that only a queen can remove."""
         is_backup = self._context.backup() is not None
         handed = set[str]()
         if queen and is_backup:
@@ -262,10 +265,12 @@ class Removals(Service):
             yield self._request(queen, f"the queen {queen[-8:]}", sorted(handed), (), now)
         rest = [task for task in tasks if task.id not in handed]
         if any(queen or (is_backup and task.copied) for task in rest):
-            removal.warnings.append("the queen and the lenders keep their copies: run this on the queen's node too")
+            removal.warnings.append(
+                "the queen and the lenders still have their copies: run this command on the queen's node too"
+            )
 
     def _ask_lenders(self, tasks: list[Task], removed: set[str], now: Instant) -> Iterator[Request]:
-        """Yield a request to each lender. She keeps a conversation while she has a part in a turn that stays."""
+        """Yield a request to each lender. A lender keeps a conversation if it took part in a turn that remains."""
         talks = dict.fromkeys(_conversation(task) for task in tasks if not task.batch)
         others = (turn for id_ in talks for turn in self._turns(id_) if turn.id not in removed)
         staying = {(lender, _conversation(turn)) for turn in others for lender in self._lenders(turn)}
@@ -295,11 +300,11 @@ class Removals(Service):
                 yield peer
 
     def _is_reported(self, request: Request) -> bool:
-        """Return False for a request that only waits in case an earlier queen becomes a backup again."""
+        """Return False for a request that is kept only in case an earlier queen becomes a backup again."""
         return request.swarm != _backup_name(request.lender) or self._context.swarm_of(request.lender) is not None
 
     def _lenders(self, task: Task) -> dict[PeerId, str]:
-        """Return the nodes that got a task or its conversation, with their names."""
+        """Return the nodes that received a task or its conversation, with their names."""
         if not self._context.speaks_for(self._context.me.peer) or (task.copied and self._context.backup()):
             return {}  # only the queen may ask them
         last = {PeerId(peer): self._context.name_of_peer(PeerId(peer)) for peer in (task.lender, task.keeper) if peer}
@@ -340,7 +345,7 @@ class Removals(Service):
         forwarded = {one.lender: one.swarm for one in self._requests.open() if request.lender in one.confirmed}
         for removal in self._waiting:
             removal.lenders |= forwarded
-        self._files.delete((), None, now, out)  # the checkpoint of a cancelled turn may have come meanwhile
+        self._files.delete((), None, now, out)  # a cancelled turn's checkpoint may have arrived in the meantime
         self._answer_finished(now, out)
 
     def _answer_finished(self, now: Instant, out: Outbox) -> None:
@@ -352,7 +357,7 @@ class Removals(Service):
         self._context.timers.cancel(("removal", removal))
         self._waiting = [other for other in self._waiting if other is not removal]
         lenders = removal.lenders | {one.lender: one.swarm for one in self._requests.awaited()}
-        late = ["their files are still being deleted at this node"] if removal.here else []
+        late = ["the tasks' files are still being deleted on this node"] if removal.here else []
         result: results.Removed = {
             "removed": removal.removed,
             "bytes": removal.size,
@@ -378,20 +383,20 @@ def _nothing(now: Instant, out: Outbox) -> None:
 
 
 def _is_handed_over(task: Task, removal: _Removal) -> bool:
-    """Whether a replaced queen's successor removes this task too.
+    """Return True if a replaced queen's successor should remove this task too.
 
-    Tidying up must not cost the successor a result: of her own task, or of one that has ended otherwise there.
+    A cleanup must not delete the result of the successor's own task, or of one that ended differently there.
     """
-    if removal.withdraws:  # the user has named its conversation
+    if removal.withdraws:  # the user specified its conversation
         return task.code != Code.QUEEN_REPLACED
     return task.state is TaskState.DONE and not task.copied
 
 
 def _without_open_reviews(removal: _Removal, tasks: list[Task]) -> list[Task]:
-    """Leave out the conversations whose change waits for a review, with a warning for each."""
+    """Exclude the conversations whose change is awaiting review, and add a warning for each."""
     reviewed = {_conversation(task): task for task in tasks if task.is_open}
     for task in reviewed.values():
-        removal.warnings.append(f"the change of task {task.id[:8]} waits for a review, so {task.at} keeps it")
+        removal.warnings.append(f"task {task.id[:8]} has a change awaiting review, so {task.at} keeps its copy")
     return [task for task in tasks if _conversation(task) not in reviewed]
 
 
@@ -402,5 +407,5 @@ def _ended(task: Task) -> Task:
 
 
 def _conversation(task: Task) -> str:
-    """The name under which a lender keeps the workspace of a task."""
+    """Return the name under which a lender stores a task's workspace."""
     return task.conversation or task.id

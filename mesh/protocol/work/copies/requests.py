@@ -1,6 +1,6 @@
-"""A borrower's requests that lenders delete their copies. Each is on disk, and repeated until its lender confirms it.
+"""A borrower's deletion requests to lenders. Each is persisted, and resent until the lender confirms it.
 
-A lender gets one request at a time. One that is too old for DELETE_COPIES gets it once she has upgraded.
+A lender receives one request at a time. A lender that is too old for DELETE_COPIES receives it after upgrading.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from wire.types import MessageType
 from zenmesh.codes import Code, Coded
 
 HERE = PeerId("")  # as the lender of a request: this node's own archive, chunks and journal
-AGAIN = seconds(2)  # the first pause before a request is repeated; it doubles each time
+AGAIN = seconds(2)  # the initial delay before a request is resent; it doubles each time
 LONGEST_PAUSE = seconds(600)
 WARN_AFTER_MS = 60_000
 
@@ -45,13 +45,15 @@ class Request(Struct, frozen=True, array_like=True):
     swarm: str  # the lender's name at that time
     asked: DeleteCopies
     at_ms: Natural
-    confirmed: tuple[PeerId, ...] = ()  # the nodes that named this one, since they had moved the work to it
+    # The nodes that redirected here, because they had moved the work to this lender.
+    confirmed: tuple[PeerId, ...] = ()
     over: bool = False
-    whole: tuple[str, ...] = ()  # to a backup: the conversations that go with all turns, also those that only it has
+    # For a backup: conversations to remove entirely, including turns that only the backup has.
+    whole: tuple[str, ...] = ()
 
 
 class DeletionRequests(Service):
-    """Keeps the open requests. None is sent while one for `HERE` is open, so no lender deletes what still exists."""
+    """Stores pending deletion requests. None is sent while one for `HERE` is open, so local data is deleted first."""
 
     name = "removals"
 
@@ -85,14 +87,15 @@ class DeletionRequests(Service):
         if names := dict.fromkeys(name for name, age in ages if WARN_AFTER_MS < age < RESULT_S * 1000):
             yield Coded(
                 Code.COPIES_REMAIN,
-                f"the copies of removed tasks are not yet deleted at {', '.join(names)}: your node goes on asking",
+                f"copies of removed tasks have not yet been deleted at {', '.join(names)}: this node will keep"
+                " retrying",
             )
 
     def open(self) -> list[Request]:
         return list(self._open.values())
 
     def awaited(self) -> list[Request]:
-        """Return the open requests to members. The others wait only in case their lender is reinstated."""
+        """Return the open requests to members. The others are kept only in case their lender is reinstated."""
         return [one for one in self._open.values() if one.lender and self.standing(one.lender) != "left"]
 
     def add(self, request: Request, out: Outbox) -> None:
@@ -103,7 +106,7 @@ class DeletionRequests(Service):
         self.add(replace(request, asked=DeleteCopies(request.asked.request, (), ()), over=True, whole=()), out)
 
     def standing(self, lender: PeerId) -> Standing:
-        """Say whether a lender has confirmed all requests, or why not."""
+        """Return "deleted" if a lender has confirmed all requests, or the reason why it has not."""
         if not any(peer == lender for peer, _ in self._open):
             return "deleted"
         if self._direct.reaches(lender):
@@ -115,13 +118,14 @@ class DeletionRequests(Service):
             self._send(lender, AGAIN, now, out)
 
     def _send(self, lender: PeerId, pause: Instant, now: Instant, out: Outbox) -> None:
-        oldest_ms = self._context.wall_ms(now) - KEEP_DAYS * DAY_MS  # by then she has nothing left
+        oldest_ms = self._context.wall_ms(now) - KEEP_DAYS * DAY_MS  # by then the lender's copies have expired
         for request in [one for one in self._open.values() if one.lender == lender]:
             if request.at_ms < oldest_ms and self._context.clock_agrees():
                 self.close(request, out)
                 continue
             if self.standing(lender) == "unreachable":
-                self._context.dialer.visit([lender], out)  # a large federation has no link between most members
+                # In a large federation, most members are not directly connected.
+                self._context.dialer.visit([lender], out)
             elif self.standing(HERE) == "deleted":
                 self._direct.send(lender, MessageType.DELETE_COPIES, request.asked, now, out)
             again: Call = partial(self._send, lender, min(2 * pause, LONGEST_PAUSE))

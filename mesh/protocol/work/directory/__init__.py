@@ -1,1 +1,1 @@
-"""The directory of all swarms' agents: what this swarm tells of its own, and what it knows of the others'."""
+"""The agent directory: what this swarm publishes about its own agents, and what it learns about others'."""

@@ -1,12 +1,12 @@
-"""Questions to other projects: `project/askable` and `project/ask`, from a task's socket or from the user's client.
+"""Questions to other projects: `project/askable` and `project/ask`, from a task's socket or the user's client.
 
-    project/ask ──the right, or the user's yes──► a read-only task at the project ──► its answer, with the commit
+    project/ask ──permission, or user approval──► a read-only task at the project ──► its answer, with the commit
 
-A question is a subtask that has only words. It gets no rights, so its agent cannot ask on. All questions of one
-conversation to one project are the turns of one conversation there, whose name follows from the two.
+A question is a text-only subtask. It has no permissions, so its agent cannot ask further questions. All questions
+from one conversation to one project form a single conversation there, whose name is derived from the two.
 
-Each call looks among these turns for its words, and makes a task only if it finds none. So a caller can wait again,
-and a turn can be retried, moved or rewound, and the question is paid once.
+Each call searches those turns for its text, and creates a task only if there is no match. A caller can therefore wait
+again, and a turn can be retried, moved or rewound, without paying for the question twice.
 """
 
 from __future__ import annotations
@@ -42,35 +42,44 @@ from wire.time import SECOND, Instant, seconds
 from zenmesh import results
 from zenmesh.codes import Code, Coded
 
-MAX_ANSWER = 100_000  # characters that a caller gets
-MAX_QUESTIONS = 20  # of one turn
-RECENT = 200  # the questions to one project among which a repeated one is found
+MAX_ANSWER = 100_000  # the maximum number of characters returned to a caller
+MAX_QUESTIONS = 20  # per turn
+RECENT = 200  # how many earlier questions to a project are searched for a duplicate
 ANSWER_WITHIN_S = 1800
-INEXACT_HOLDS_MS = 300_000  # an answer about uncommitted files is repeated so long, so that a caller can read on
-QUEUED_AT_MOST = seconds(120)  # at a stretch: the project's agents are busy, or its node went away during the answer
+# How long an answer about uncommitted files is reused, so that a caller can finish reading it.
+INEXACT_HOLDS_MS = 300_000
+# Without interruption: the project's agents are busy, or its node disconnected during the answer.
+QUEUED_AT_MOST = seconds(120)
 LOOK_EVERY = seconds(2)
 
 
 @operation("project/askable")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListAskable(ServiceOperation):
-    """The projects that the caller may ask. A task whose user is attached also sees those that need her yes."""
+    """List the projects that the caller may ask.
 
-    only: ProjectNames | None = None  # as `ask` in `task/submit`. None: all. A task has its own right instead
+    If its user is attached, a task also sees those that need approval.
+    """
+
+    # Like `ask` in `task/submit`; None allows all. A task uses its own permissions instead.
+    only: ProjectNames | None = None
 
 
 @operation("project/ask")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AskProject(ProjectCall):
-    """Put a question to the agent of a project, and wait up to `wait_s` for its answer. Nothing changes there.
-    The same words wait for the same question again, and return its answer while the project keeps its commit.
-    A task asks in its own conversation, with its own right and limits: its call needs only the first three fields."""
+    """Ask a project's agent a question, and wait up to `wait_s` for the answer. The project is not modified.
+
+    Repeating the same text waits for the same question, and returns its answer as long as the project's commit is
+    unchanged. A task asks in its own conversation, with its own permissions and limits, so it needs only the first
+    three fields.
+    """
 
     only: ProjectNames | None = None  # as in `project/askable`
 
 
 class Asking(Service):
-    """Makes a task of each new question, and ends the questions that wait too long for an agent."""
+    """Creates a task for each new question, and fails questions that wait too long for an agent."""
 
     def __init__(
         self,
@@ -105,7 +114,7 @@ class Asking(Service):
             if task.asked:
                 self._watch(task, now, now, out)
 
-    # the right to ask
+    # permission to ask
 
     def list_projects(
         self, request_id: int, operation: ListAskable, now: Instant, out: Outbox, asker: Task | None = None
@@ -128,7 +137,10 @@ class Asking(Service):
         asker, project = words.asker, words.project
         if self._projects.is_named(project, only if asker is None else asker.askable):
             return True
-        text = f"May the agent ask {project.name} in this conversation? Only words go there. Its first question:"
+        text = (
+            f"Allow the agent to ask {project.name} questions in this conversation? Only text is sent. Its first"
+            " question:"
+        )
         allowed = asker is not None and self._consents.ask(asker, text + words.quoted, now, out, _subject(project))
         if allowed is False:
             raise Refused(FailureKind.REJECTED, f"the user does not allow questions to {project.name}")
@@ -144,7 +156,7 @@ class Asking(Service):
     def _proceed(
         self, asker: Task | None, until: Instant, request_id: int, call: AskProject, now: Instant, out: Outbox
     ) -> None:
-        """Answer a call, or wait for what it lacks and begin again. Raises Refused."""
+        """Answer a call, or wait for the missing approval or answer and try again. Raises Refused."""
         project = self._projects.find(call.project, for_task=asker is not None)
         words = Words(call, asker, project)
         words.check(self._offers)
@@ -153,7 +165,7 @@ class Asking(Service):
             if asker is not None and now < until:
                 self._consents.wait(request_id, asker, until, again, now, out)
             else:
-                self._answers.reply(request_id, _waiting(project, "the user is asked for permission"), now, out)
+                self._answers.reply(request_id, _waiting(project, "waiting for the user's permission"), now, out)
             return
         earlier = self._store.search(Search(conversation=words.key), RECENT)
         question = self._known(earlier, words, now)
@@ -162,8 +174,14 @@ class Asking(Service):
         if question is not None and question.ended:
             self._answers.reply(request_id, self._outcome(question, now), now, out)
         elif now >= until:
-            why = self._answers.reason(question) if question else "it still answers your earlier question"
-            self._answers.reply(request_id, _waiting(project, str(why or "its agent works on the answer")), now, out)
+            why = (
+                self._answers.reason(question)
+                if question
+                else "the project is still answering your previous question"
+            )
+            self._answers.reply(
+                request_id, _waiting(project, str(why or "the project's agent is working on the answer")), now, out
+            )
         else:
 
             def soon(then: Instant, out: Outbox) -> None:  # a waiter is called before the agent's lease is free
@@ -174,7 +192,7 @@ class Asking(Service):
                 self._deadlocks.watch(request_id, asker, now)
 
     def _known(self, earlier: Sequence[Task], words: Words, now: Instant) -> Task | None:
-        """Return the question with these words, unless they are to be asked anew."""
+        """Return the existing question with this text, unless it should be asked again."""
         known = next((task for task in earlier if task.turn.whole_prompt == words.text), None)
         if known is None or not known.ended:
             return known
@@ -184,15 +202,21 @@ class Asking(Service):
                 return known
         if words.asker is None:
             return None if known.read else known
-        is_paid = bool(known.attempts)  # a failure that has cost nothing is told once, and can then be tried again
+        is_paid = bool(known.attempts)  # a failure that cost nothing is reported once, and can then be retried
         return known if known.parent == words.asker.id and (is_paid or not known.read) else None
 
     def _submit(self, words: Words, last: Task | None, now: Instant, out: Outbox) -> Task:
         asker, project = words.asker, words.project
-        if why := project.unavailable if project.answers else f"its owner needs {needed_for(Feature.PROJECTS)}":
-            raise Refused(FailureKind.REJECTED, f"{project.name} cannot answer now: {why}. Go on without it")
+        if (
+            why := project.unavailable
+            if project.answers
+            else f"its owner must upgrade to {needed_for(Feature.PROJECTS)}"
+        ):
+            raise Refused(
+                FailureKind.REJECTED, f"{project.name} cannot answer now: {why}. Continue without its answer"
+            )
         if asker is not None and self._count(asker) >= MAX_QUESTIONS:
-            raise Refused(FailureKind.REJECTED, f"a turn may ask {MAX_QUESTIONS} questions")
+            raise Refused(FailureKind.REJECTED, f"a turn can ask at most {MAX_QUESTIONS} questions")
         options = replace(words.options(), read_only=True, deadline_s=ANSWER_WITHIN_S)
         is_kept = last is not None and self._context.wall_ms(now) - last.ended_ms < CONVERSATION_S * 1000
         if last is not None and is_kept and last.type == project.type and last.state is not TaskState.FAILED:
@@ -219,7 +243,7 @@ class Asking(Service):
             "cost": question.usage.cost_shown() if question.usage.total else None,
         }
 
-    # the life of a question
+    # question lifecycle
 
     def _watch(self, question: Task, since: Instant, now: Instant, out: Outbox) -> None:
         """Fail a question that has been queued since `since` for too long, or that cannot begin."""
@@ -227,7 +251,9 @@ class Asking(Service):
             return
         why, since = "", since if question.state is TaskState.QUEUED else now
         if now - since >= QUEUED_AT_MOST:
-            why = f"it has waited {QUEUED_AT_MOST // SECOND} s for an agent: {self._answers.reason(question)}"
+            why = (
+                f"timed out after {QUEUED_AT_MOST // SECOND} s waiting for an agent: {self._answers.reason(question)}"
+            )
         elif not question.attempts and self._offers.are_complete(now):
             why = next((one.unavailable for one in self._projects.all() if one.name == question.asked), "")
         if why:
@@ -270,4 +296,4 @@ def _state(question: Task) -> Literal["answered", "failed"]:
 def _text(question: Task) -> str:
     if question.state is TaskState.DONE:
         return output_of(question).decode(errors="replace").strip()
-    return str(question.error) or "the user has cancelled the question"
+    return str(question.error) or "the user cancelled the question"

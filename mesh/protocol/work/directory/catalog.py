@@ -1,7 +1,7 @@
-"""A swarm's catalog: the pools that it lends to every member, as one entry in its own log.
+"""A swarm's catalog: the pools that it lends to every member, published as one entry in its own log.
 
-The catalog reaches members that have never had a link to the swarm, and stays while the swarm is offline. It holds
-only what follows from the configuration, so no task ever causes a write. Only its owner can sign it.
+The catalog reaches members that have never connected to the swarm, and remains available while the swarm is offline.
+It depends only on the configuration, so tasks never cause a write. Only its owner can sign it.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from wire.ids import SwarmId
 
 COLLECTION, KEY = "catalog", "pools"
 MAX_POOLS = 64
-ABOUT_BYTES = 3 * 1024  # of all `about` texts together, so that the largest catalog fits into one entry
+ABOUT_BYTES = 3 * 1024  # the combined size of all `about` texts, so that the largest catalog fits in one entry
 
 
 class ListedPool(Struct, frozen=True, array_like=True):
-    """The terms of a pool that do not change while its agents work."""
+    """A pool's static terms, which do not change as its agents work."""
 
     type: Name
     total: Natural
@@ -43,7 +43,7 @@ ListedPools = Annotated[tuple[ListedPool, ...], Meta(max_length=MAX_POOLS)]
 
 
 class Catalog(Struct, frozen=True, array_like=True):
-    """The value of the entry."""
+    """The value of a swarm's catalog entry."""
 
     pools: ListedPools
 

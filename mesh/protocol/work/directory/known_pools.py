@@ -1,7 +1,7 @@
-"""The pools of other swarms, online or not.
+"""Tracks the pools of other swarms, whether they are online or not.
 
-A linked lender's offers say what it lends now. Without a link, its catalog has the public pools. The pools that it
-lent to this swarm by name are in no catalog, so this node saves them.
+A connected lender's offers show what it currently lends. For a disconnected lender, its catalog lists the public
+pools. Pools that it lent to this swarm by name are not in any catalog, so this node saves them.
 """
 
 from __future__ import annotations
@@ -27,19 +27,20 @@ from wire import cbor
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
 
-SAVE_AFTER = seconds(10)  # changes within this time take one write, however often a lender changes its offers
+# Changes within this period are batched into one write, however often a lender changes its offers.
+SAVE_AFTER = seconds(10)
 _TIMER = "known pools"
 
 
 class _Saved(Struct, frozen=True, array_like=True):
-    """An OFFERED record: the pools that a swarm last offered to this one, apart from those of its catalog."""
+    """An OFFERED record: the pools that a swarm last offered to this one, excluding those in its catalog."""
 
     swarm: Bytes16
     pools: ListedPools
 
 
 class KnownPools(Service):
-    """Joins offers, catalogs and saved offers."""
+    """Combines current offers, catalogs and saved offers into one view of each member's pools."""
 
     name = "offered"
 

@@ -1,8 +1,8 @@
-"""What this node tells the members of its agents.
+"""Publishes information about this node's agents to the other members.
 
 the public pools ───────────────► its catalog in the replicated state, when the configuration changes
 the number of agents, the load ─► its announced capabilities
-who holds or has booked agents ─► a report, to a member that asks and that the pool is lent to
+who holds or has booked agents ─► a report, on request, to a member that the pool is lent to
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ from wire.time import Instant
 
 
 class OwnAgents(Service):
-    """Follows the lender's roster and the federation's policies."""
+    """Republishes this node's agents when the lender's roster or the federation's policies change."""
 
     def __init__(self, context: Context, lender: LenderState) -> None:
         self._context = context
         self._lender = lender
         self._roster = lender.roster
         self._policies = context.chain.standing.policies
-        self._pools: dict[str, Pool] | None = None  # as last told; a new configuration is a new dictionary
-        self._busy = 0  # likewise
+        self._pools: dict[str, Pool] | None = None  # as last published; a new configuration is a new dictionary
+        self._busy = 0  # as last published
 
     def end_step(self, now: Instant, out: Outbox) -> None:
         roster = self._roster
@@ -58,7 +58,7 @@ class OwnAgents(Service):
         return listing([pool for _, pool in sorted(self._roster.pools.items())])
 
     def shown_to(self, peer: PeerId) -> ReportedAgents:
-        """Return the agents of public pools and of those lent to `peer`. Of too many, held agents go first."""
+        """Return the agents of public pools and pools lent to `peer`. If there are too many, prefer leased agents."""
         may_borrow = self._lender.entitlement.may_borrow
         types = {pool.type for pool in self._roster.pools.values() if is_public(pool) or may_borrow(peer, pool)}
         agents = [agent for agent in self._roster.present() if agent.pool.type in types]
@@ -78,7 +78,8 @@ class OwnAgents(Service):
         holder, ends_ms = "", 0
         if agent.loan is not None:
             holder = self._context.name_of_peer(agent.loan.borrower)
-            ends_ms = round(self._context.wall_ms(agent.loan.promised), -3)  # so a new clock reading is no change
+            # rounded, so that clock jitter does not look like a change.
+            ends_ms = round(self._context.wall_ms(agent.loan.promised), -3)
         elif (booking := self._lender.calendar.booking_of(agent)) is not None:
             holder, ends_ms = self._context.name_of(booking.swarm), booking.ends_ms
         return ReportedAgent(agent.name, agent.pool.type, agent.state, holder, ends_ms)

@@ -1,4 +1,4 @@
-"""The common part of `project/ask` and `project/request`: words for a project, from a task or the user's client."""
+"""Code shared by `project/ask` and `project/request`, which send text to a project from a task or a client."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from mesh.protocol.work.commands import Key, TaskState, TaskSubmit, Wait
 from mesh.protocol.work.directory.projects import OfferedProject
 from wire.ids import sha256
 
-MAX_WORDS = 4000  # characters, so that an event shows them all
+MAX_WORDS = 4000  # characters; limited so that an event can show the whole text
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProjectCall(ServiceOperation):
-    """A task calls in its own conversation and within its own limits. It needs only the first three fields."""
+    """Common fields of calls to a project. A task uses its own conversation and limits, so it needs only three."""
 
     project: Key
     text: Annotated[str, at_most(MAX_WORDS)]
     wait_s: Wait = 30
-    conversation: Key = "default"  # calls with the same name find each other
+    conversation: Key = "default"  # calls with the same name belong to the same conversation
     max_tokens: Annotated[int, Meta(ge=1, le=10**12)] | None = None
     max_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None
     conversation_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None  # for all its turns at the project
@@ -37,7 +37,7 @@ class ProjectCall(ServiceOperation):
 
 @dataclass(frozen=True, slots=True)
 class Words:
-    """A call with its caller and its project."""
+    """A call to a project, together with its caller and the resolved project."""
 
     call: ProjectCall
     asker: Task | None  # None: the user's own client
@@ -53,22 +53,25 @@ class Words:
 
     @property
     def key(self) -> str:
-        """The same for all calls of one conversation to one project."""
+        """A key that is the same for all calls from one conversation to one project."""
         asker = self.asker
         caller = f"client/{self.call.conversation}" if asker is None else asker.conversation or asker.id
         return sha256(f"{caller}\0{self.project.identity}".encode())[:16].hex()
 
     def check(self, offers: ReceivedOffers) -> None:
-        """Raise Refused if no right could let these words go there now."""
+        """Raise Refused if this text cannot be sent to the project now, regardless of permissions."""
         if not self.text:
-            raise Refused(FailureKind.USAGE, "nothing was sent: the text is empty")
+            raise Refused(FailureKind.USAGE, "the text must not be empty")
         if self.asker is not None and self.asker.state is not TaskState.RUNNING:
             raise Refused(FailureKind.REJECTED, "this attempt of the task has ended")
         if blocked := offers.why_distrusted(self.project.swarm):
-            raise Refused(FailureKind.REJECTED, f"{blocked}, so its projects get no questions and no requests")
+            raise Refused(FailureKind.REJECTED, f"{blocked}, so no questions or requests are sent to its projects")
 
     def options(self) -> TaskSubmit:
-        """Return a task at the project with these words. The limits of an asker replace those of its call."""
+        """Return the options for a task that sends this text to the project.
+
+        A calling task's limits override these.
+        """
         return TaskSubmit(
             type=self.project.type,
             swarm=self.project.owner,

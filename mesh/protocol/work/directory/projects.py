@@ -1,4 +1,4 @@
-"""The projects that this swarm can ask: those that pools know or work on, also while their owners are away."""
+"""The projects that this swarm can ask: those that a pool knows or works on, even if their owners are offline."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ class OfferedProject(NamedTuple):
 
     name: str  # with its owner: alice/api
     owner: str
-    swarm: SwarmId  # the owner's id
+    swarm: SwarmId  # the owner's ID
     type: str
     about: str
     commit: str  # empty while its owner is offline
     takes_changes: bool
     answers: bool  # False: the owner's node is too old for questions
-    unavailable: str  # why it takes no task now
+    unavailable: str  # why it cannot accept a task now
 
     @property
     def short_name(self) -> str:
@@ -40,7 +40,7 @@ class OfferedProject(NamedTuple):
 
     @property
     def identity(self) -> str:
-        """Names it by the id of its owner, since a newcomer may take her name."""
+        """An identifier based on the owner's ID, because a new member may reuse the owner's name."""
         return f"{self.swarm.hex()}/{self.short_name}"
 
     def row(self) -> results.OfferedProject:
@@ -65,7 +65,7 @@ class Projects:
         self._known = known
 
     def all(self) -> list[OfferedProject]:
-        """Return the projects by name. Of two pools for one project, that which takes changes counts."""
+        """Return the projects sorted by name. If two pools serve one project, prefer the one that accepts changes."""
         found = [
             self._project(member, pool)
             for member in self._context.chain.members()
@@ -76,20 +76,24 @@ class Projects:
         return sorted({one.name: one for one in found}.values())
 
     def find(self, name: str, *, for_task: bool = False) -> OfferedProject:
-        """Return the project of this name, with or without its owner. Raises Refused.
+        """Return the project with this name, with or without its owner. Raises Refused.
 
-        The error names the projects on offer, unless it is `for_task`: a lender may not know them all.
+        The error lists the available projects unless `for_task` is set, because a lender must not learn about all of
+        them.
         """
         projects = {one.name: one for one in self.all()}
         try:
             return projects[full_name(name, projects)]
         except (UsageError, Rejected) as error:
             kind = FailureKind.USAGE if isinstance(error, UsageError) else FailureKind.REJECTED
-            unnamed = f"there is no single project {name!r}: use a name from the list of projects"
+            unnamed = f"project {name!r} is unknown or ambiguous: use a name from the list of projects"
             raise Refused(kind, unnamed if for_task else error.coded_message) from None
 
     def is_named(self, project: OfferedProject, names: Sequence[str] | None) -> bool:
-        """Return True if a right names the project. A name without its owner counts only while it is unique."""
+        """Return True if a permission list includes the project.
+
+        A name without an owner matches only if it is unique.
+        """
         if names is None or project.name in names or f"{project.owner}/*" in names:
             return True
         return project.short_name in names and [one.short_name for one in self.all()].count(project.short_name) == 1
@@ -110,7 +114,7 @@ class Projects:
 
     def _why_unavailable(self, member: Member, pool: ListedPool, offer: Offer | None) -> str:
         if offer is not None:
-            return escaped(offer.paused) if offer.total else f"the node of {member.name} takes no new work"
+            return escaped(offer.paused) if offer.total else f"{member.name} is not accepting new tasks"
         if self._offers.is_forbidden(pool.type):
             return forbidden_text(pool.type, self._offers.allowed_types() or ())
         return f"{member.name} is offline"

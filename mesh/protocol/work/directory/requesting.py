@@ -1,13 +1,13 @@
-"""Requests for changes to other projects: `project/request`, from a task's socket or from the user's client.
+"""Change requests to other projects: `project/request`, from a task's socket or the user's client.
 
-    project/request ──the user's yes, or her right──► her own task at the project ──► its owner's review
+    project/request ──user approval, or permission──► the user's own task at the project ──► the owner's review
 
-A request outlives the turn that made it, so it is no subtask. The turn lists it in `Task.requests`, pays for it,
-and reserves its limit while it is open.
+A request outlives the turn that created it, so it is not a subtask. The turn lists it in `Task.requests`, pays for
+it, and reserves its limit while it is open.
 
-All requests of one conversation to one project have the same key. The newest answers each call while it is open, and
-for the rest of its turn. So a retry makes no second request, not even in other words. Both the
-agent and the user are told that such words were not sent.
+All requests from one conversation to one project have the same key. The newest one answers every call while it is
+open, and for the rest of its turn. A retry therefore never creates a second request, even if it is worded
+differently. Both the agent and the user are told that the new text was not sent.
 """
 
 from __future__ import annotations
@@ -39,22 +39,26 @@ from mesh.protocol.work.messages import ReviewState
 from wire.errors import StoreError
 from wire.time import SECOND, Instant
 
-MAX_SHOWN = MAX_EVENT - 512  # characters of JSON: the user must see all that she agrees to
+MAX_SHOWN = MAX_EVENT - 512  # characters of JSON: the user must see the whole text before approving it
 
 
 @operation("project/request")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestChange(ProjectCall):
-    """Ask a project for a change, as a task that its owner reviews. While a request of the same conversation is open
-    there, or if it had the same words, the answer is the state of that one. A task needs its user's yes, and waits up
-    to `wait_s` for it. It has its own right and limits: its call needs only the first three fields."""
+    """Request a change to a project, as a task that its owner reviews.
 
-    approved: bool = False  # the user has agreed to these words. Else the state is "unapproved", with the question
-    allowed: ProjectNames = ()  # as `request_changes` in `task/submit`
+    If the conversation already has an open request there, or one with the same text, that request's state is
+    returned. A task needs its user's approval, and waits up to `wait_s` for it. It uses its own permissions and
+    limits, so it needs only the first three fields.
+    """
+
+    # The user has approved this text. Otherwise the state is "unapproved", with the question to ask.
+    approved: bool = False
+    allowed: ProjectNames = ()  # like `request_changes` in `task/submit`
 
 
 class Requesting(Service):
-    """Makes a task of each new request that the user allows."""
+    """Creates a task for each new change request that the user approves."""
 
     def __init__(
         self,
@@ -73,7 +77,7 @@ class Requesting(Service):
         self._submission = submission
         self._projects = projects
         self._consents = consents
-        self._shown: dict[str, Words] = {}  # by turn: the request that its user is asked about
+        self._shown: dict[str, Words] = {}  # by turn: the request that is awaiting the user's approval
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {RequestChange: refusable(self.request)}
@@ -89,7 +93,7 @@ class Requesting(Service):
     def _proceed(
         self, asker: Task | None, until: Instant, request_id: int, call: RequestChange, now: Instant, out: Outbox
     ) -> None:
-        """Answer a call, or wait for the user and begin again. Raises Refused."""
+        """Answer a call, or wait for the user's approval and try again. Raises Refused."""
         words = Words(call, asker, self._projects.find(call.project, for_task=asker is not None))
         self._check(words)
         task = self._known(words)
@@ -114,9 +118,9 @@ class Requesting(Service):
         asker, project = words.asker, words.project
         rules = {
             "it is too long to show to the user": len(msgspec.json.encode(_question(words)).decode()) > MAX_SHOWN,
-            f"{project.name} takes only questions": not project.takes_changes,
-            "a subtask, and one of several attempts, can make none": asker and asker.parent,
-            "no plan is approved yet": asker and asker.plan,
+            f"{project.name} accepts only questions": not project.takes_changes,
+            "subtasks and best-of attempts cannot request changes": asker and asker.parent,
+            "the plan has not been approved yet": asker and asker.plan,
         }
         if why := next((rule for rule, broken in rules.items() if broken), ""):
             raise Refused(FailureKind.REJECTED, f"the request was not sent: {why}")
@@ -131,7 +135,7 @@ class Requesting(Service):
         return known if turn.is_open or is_same or (words.asker and known.id in words.asker.requests) else None
 
     def _is_allowed(self, words: Words, call: RequestChange, now: Instant, out: Outbox) -> bool:
-        """Return False until the user has said yes. Raises Refused if she will not."""
+        """Return False until the user approves. Raises Refused if the user declines or is not attached."""
         if (asker := words.asker) is None:
             return call.approved or self._projects.is_named(words.project, call.allowed)
         if self._projects.is_named(words.project, asker.request_changes):
@@ -140,11 +144,11 @@ class Requesting(Service):
             self._shown[asker.id] = words
         allowed = self._consents.ask(asker, _question(words), now, out, f"{asker.id} {_question(words)}")
         if allowed is False:
-            raise Refused(FailureKind.REJECTED, "the request was not sent: the user has said no")
+            raise Refused(FailureKind.REJECTED, "the request was not sent: the user declined it")
         return bool(allowed)
 
     def _on_consent(self, notice: Consented, now: Instant, out: Outbox) -> None:
-        """Send a request at the user's yes, since the agent may no longer wait for it."""
+        """Send a request as soon as the user approves it, because the agent may no longer be waiting."""
         words = self._shown.pop(notice.task.id, None)
         if words is None or not notice.yes or notice.text != _question(words):
             return
@@ -172,11 +176,15 @@ def _key(words: Words) -> str:
 
 
 def _question(words: Words) -> str:
-    return f"May the agent request this change from {words.project.name}? It goes there as your task:{words.quoted}"
+    return (
+        f"Allow the agent to request this change from {words.project.name}? It will be submitted as your"
+        f" task:{words.quoted}"
+    )
 
 
 def _not_sent(words: Words, earlier: Task) -> str:
     return (
-        f"A further request of the agent to {words.project.name} was not sent, since it has made one already. "
-        f"`zenmesh task say {earlier.id[:8]} TEXT` adds to that one. Its words were:{words.quoted}"
+        f"The agent's additional request to {words.project.name} was not sent, because it has already made one. Use"
+        f" `zenmesh task say {earlier.id[:8]} TEXT` to add to the existing request. The unsent text"
+        f" was:{words.quoted}"
     )

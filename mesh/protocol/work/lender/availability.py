@@ -1,4 +1,4 @@
-"""Decides when a borrower gets no agent although some are free: drain, opening hours, quota or upstream error."""
+"""Decides when a borrower is refused even though agents are free: drain, schedule, quota or upstream error."""
 
 from __future__ import annotations
 
@@ -13,26 +13,26 @@ from mesh.protocol.work.usage import DAY_MS, Ledger
 from wire.ids import PeerId
 from wire.time import Instant
 
-DRAINS = "it drains, and takes no new work"
+DRAINS = "the node is draining and is not accepting new tasks"
 
 _NEVER_MS = 1 << 62
 _WEEKDAYS = ("Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed")  # 1970 began on a Thursday
 
 
 class Pause(NamedTuple):
-    """The reason why a borrower gets no agent of a pool, and the end of that pause."""
+    """Why a borrower cannot currently use a pool, and until when."""
 
     reason: str
     until_ms: int
 
     @property
     def resumes_ms(self) -> int:
-        """The end that borrowers are told; 0 if the pause has none."""
+        """The end time that is reported to borrowers, or 0 if the pause is indefinite."""
         return 0 if self.until_ms == _NEVER_MS else self.until_ms
 
 
 class Availability:
-    """Computes the pauses of borrowers from the wall clock. Hours and quotas do not limit this node's own tasks."""
+    """Computes borrowers' pauses from the wall clock. Schedules and quotas do not apply to this node's own tasks."""
 
     def __init__(self, context: Context, ledger: Ledger) -> None:
         self._context = context
@@ -54,16 +54,19 @@ class Availability:
         if not self.is_open(peer, pool, now):
             opens_ms = self.changes_ms(pool, now) or 0
             hours, cost = clipped(pool.available, 200), pool.cost_milli / 1000
-            reason = f"it is lent {hours}; the next window opens {self._clock(opens_ms)}, at {cost:g} an hour"
+            reason = (
+                f"it is available only {hours}; the next window opens {self._clock(opens_ms)}, at a cost of {cost:g}"
+                " an hour"
+            )
             return Pause(reason, opens_ms)
         if (quota := self.quota(peer, pool, now)) and (limit := quota.limits.reached_by(quota.spent)):
             renews_ms = (quota.day + 1) * DAY_MS
-            return Pause(f"the quota of {limit} a day is used up until {self._clock(renews_ms)}", renews_ms)
+            return Pause(f"the daily quota of {limit} is used up until {self._clock(renews_ms)}", renews_ms)
         pause = self._pauses.get((peer, pool.type))
         return pause if pause is not None and wall_ms < pause.until_ms else None
 
     def is_open(self, peer: PeerId, pool: Pool, now: Instant) -> bool:
-        """Return True inside the pool's hours."""
+        """Return True if the pool's schedule allows `peer` to use it now."""
         if not pool.available or peer == self._context.me.peer:
             return True
         return parse_schedule(pool.available).is_open(self._zone.local_s(self._context.wall_ms(now) // 1000))
@@ -86,7 +89,7 @@ class Availability:
         return max(wall_ms, opens_s * 1000), None if closes_s is None else closes_s * 1000
 
     def quota(self, peer: PeerId, pool: Pool, now: Instant) -> Quota | None:
-        """The borrower's limits for today, and what it has spent. None for a pool without a model."""
+        """Return the borrower's limits and usage for today, or None for a pool without a model."""
         if not pool.model_api:
             return None
         day, spent = self._context.wall_ms(now) // DAY_MS, self._ledger.usage_today(peer, pool.type, now)
@@ -108,8 +111,8 @@ class Availability:
         return pause
 
     def pause_until_mended(self, peer: PeerId, pool: Pool, why: str) -> Pause:
-        """Pause this borrower's use of the pool after an upstream error that no waiting ends."""
-        pause = self._pauses[peer, pool.type] = Pause(f"{clipped(why, 480)}; the lender must mend that", _NEVER_MS)
+        """Pause this borrower's use of the pool indefinitely, after an upstream error that waiting will not fix."""
+        pause = self._pauses[peer, pool.type] = Pause(f"{clipped(why, 480)}; the lender must fix this", _NEVER_MS)
         return pause
 
     def reconfigured(self) -> None:
@@ -117,7 +120,7 @@ class Availability:
         self._pauses.clear()
 
     def _clock(self, wall_ms: int) -> str:
-        """A time like "Mon 19:00 UTC+02:00"."""
+        """Format a time like "Mon 19:00 UTC+02:00"."""
         offset_s = self._zone.local_s(wall_ms // 1000) - wall_ms // 1000
         day, time_s = divmod(wall_ms // 1000 + offset_s, DAY_S)
         zone = f"{'+' if offset_s > 0 else '-'}{_hours(abs(offset_s))}" if offset_s else ""

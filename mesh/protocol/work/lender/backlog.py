@@ -1,10 +1,11 @@
-"""Tasks that wait at the lender, so that a quick agent does not wait a round trip for each.
+"""Queues tasks at the lender, so that a fast agent does not wait a round trip for each.
 
-Each result says how many tasks its borrower may send ahead on that lease: about `WORK_AHEAD` of work, and at most one
-more than the previous result allowed. So an agent that needs more than `WORK_AHEAD` per task never has a backlog.
+Each result states how many tasks the borrower may send ahead on that lease: about `WORK_AHEAD` of work, and at most
+one more than the previous result allowed. An agent that needs more than `WORK_AHEAD` per task therefore never has a
+backlog.
 
-A backlog goes back to its borrower unstarted when the current run stalls, when the agent is needed for other work,
-and when the lease ends or moves. It is never written to disk: the borrower has the tasks.
+A backlog is returned to its borrower unstarted when the current run stalls, when the agent is needed for other work,
+and when the lease ends or moves. It is never written to disk, because the borrower stores the tasks.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class Backlogs:
         return min(run.loan.room + 1, quick, MAX_AHEAD, IN_ALL // len(self._roster.leases))
 
     def add(self, loan: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> bool:
-        """Let a task wait for the run on its lease. Return False if it may not."""
+        """Queue a task behind the current run on its lease. Return False if that is not allowed."""
         full = len(loan.backlog) >= MAX_AHEAD or len(self._lease_of) >= IN_ALL
         if full or now >= _stalls_at(loan) or not order.may_wait():
             return False
@@ -57,7 +58,7 @@ class Backlogs:
         return self._lease_of.pop(name).backlog.pop(name)
 
     def cancel(self, name: str) -> None:
-        """Drop a task if it waits."""
+        """Drop a task if it is in a backlog."""
         if name in self._lease_of:
             del self._lease_of.pop(name).backlog[name]
 
@@ -81,4 +82,4 @@ def _stalls_at(lent: LentLease) -> Instant:
 
 def unstarted(order: TaskOrder) -> TaskResult:
     """Build the result that returns an unstarted task to its borrower."""
-    return TaskResult(order.run, None, "its agent had other work", lost=True, trouble=True, unstarted=True)
+    return TaskResult(order.run, None, "the agent was needed for other work", lost=True, trouble=True, unstarted=True)

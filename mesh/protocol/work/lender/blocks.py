@@ -1,11 +1,12 @@
-"""The swarms that this node's owner has blocked, and those that join through them afterwards.
+"""Tracks the swarms that this node's owner has blocked, and those that later join through them.
 
-A blocked swarm can invite a new one of its own. The chain says who has invited a member, but not when. So a block
-remembers the members of its first moment. They stay trusted, and so do their guests.
+A blocked swarm could invite a new swarm of its own. The chain records who invited a member, but not when, so a block
+stores the members that existed when it began. They remain trusted, as do the swarms that they invite.
 
-A block is state of the swarm: its record goes to the queen's backups. It ends when the configuration that has named
-it no longer does. An inherited block is in no configuration there, and ends with `lent/unblock`.
-In another federation, a block begins anew with the members there.
+A block belongs to the swarm, so its record is replicated to the queen's backups. It ends when it is removed from the
+configuration that defined it. An inherited block is not in the local configuration, and ends with `lent/unblock`.
+
+In another federation, a block starts over with that federation's members.
 """
 
 from __future__ import annotations
@@ -33,22 +34,22 @@ from zenmesh import results
 class Blocked(Struct, frozen=True, array_like=True):
     """The body of a BLOCKED record."""
 
-    name: str  # as in the configuration: a name or an id
-    members: tuple[Bytes16, ...] = ()  # when the block began; empty: it is lifted
-    node: str = ""  # whose configuration has named it; earlier versions stored only their own blocks
-    federation: bytes = b""  # the one of `members`; earlier versions stored none
+    name: str  # as in the configuration: a name or an ID
+    members: tuple[Bytes16, ...] = ()  # the members when the block began; empty if it is lifted
+    node: str = ""  # the node whose configuration defined it; earlier versions stored only their own blocks
+    federation: bytes = b""  # the federation of `members`; earlier versions did not store it
 
 
 @operation("lent/unblock")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Unblock(ServiceOperation):
-    """Lift a block that this node has inherited from an earlier queen. Its own blocks are in config.toml."""
+    """Lift a block that this node inherited from an earlier queen. The node's own blocks are set in config.toml."""
 
     swarm: str
 
 
 class Blocks(Service):
-    """Follows the list `blocked` of the configuration, and keeps the blocks of earlier queens."""
+    """Tracks the configuration's `blocked` list, and keeps the blocks inherited from earlier queens."""
 
     name = "blocked"
 
@@ -79,7 +80,7 @@ class Blocks(Service):
         self.update(out)
 
     def update(self, out: Outbox) -> None:
-        """Record new and lifted blocks. A newcomer first waits until it knows the members."""
+        """Record new and lifted blocks. A node that is still joining waits until it has the member list."""
         context, kept = self._context, self._names()
         for name in [name for name in self._begun if name not in kept]:
             self._write(Blocked(name), out)
@@ -114,7 +115,7 @@ class Blocks(Service):
         return any(self._means(name, swarm) for name in self._names())
 
     def why_distrusted(self, swarm: SwarmId | None) -> str:
-        """Say why a swarm does not count where this node means "any member"; empty if it does."""
+        """Return why a swarm is excluded from "any member" on this node, or an empty string."""
         everyone = self._context.chain.state.membership.everyone
         if swarm is None or not (self._roster.blocked or self._begun) or swarm not in everyone:
             return ""
@@ -123,14 +124,17 @@ class Blocks(Service):
         for block in self._begun.values():
             guest, passed = everyone[swarm], set(block.members)
             while guest.swarm not in passed and guest.inviter is not None and guest.inviter in everyone:
-                passed.add(guest.swarm)  # two that have joined again may have invited each other
+                passed.add(guest.swarm)  # two swarms that rejoined may have invited each other
                 guest = everyone[guest.inviter]
                 if self._means(block.name, guest.swarm):
-                    return f"{everyone[swarm].name} joined through the blocked {guest.name}"
+                    return f"{everyone[swarm].name} joined through the blocked swarm {guest.name}"
         return ""
 
     def _means(self, name: str, swarm: SwarmId | None) -> bool:
-        """A name means each bearer but this swarm, so joining anew does not help."""
+        """Return True if `name` refers to the swarm.
+
+        It matches every other swarm of that name, even after a rejoin.
+        """
         if swarm is None or swarm == self._context.me.swarm:
             return False
         member = self._context.chain.state.membership.everyone.get(swarm)

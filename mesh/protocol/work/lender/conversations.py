@@ -1,8 +1,8 @@
-"""Conversations: the state that an agent left after a turn, kept for the borrower's next turn.
+"""Conversations: the state that an agent saved after a turn, kept for the borrower's next turn.
 
-A conversation belongs to one borrower, and then to her successor. It is durable before the result of its turn leaves.
-It ends seven days after its last turn. When it moves, it leaves a forwarding address for the rest of that time. If it
-comes back, the nodes that it has visited stay known, since a deletion must reach them too.
+A conversation belongs to one borrower, and then to its successor. It is durable before the turn's result is sent, and
+expires seven days after its last turn. When it moves, it leaves a forwarding address for the rest of that time. If it
+comes back, the nodes that it visited are remembered, because a deletion must reach them too.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class Conversation(Struct, frozen=True, array_like=True, kw_only=True):
     preset: str
     state: Bytes32 | None  # None: it has moved, or ended
     ends_ms: Natural
-    agent: str = ""  # empty: it has moved here, and had no turn since
+    agent: str = ""  # empty if it moved here and has had no turn since
     run: str = ""
     permit: bytes = b""
     token: bytes = b""
@@ -69,7 +69,7 @@ class Conversation(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class Unavailable(NamedTuple):
-    """The reason why the next turn cannot start here now."""
+    """Why a conversation's next turn cannot start on this node now."""
 
     reason: str
     moved_to: str = ""
@@ -77,7 +77,7 @@ class Unavailable(NamedTuple):
 
 
 class Conversations(Service):
-    """The conversations that this node keeps."""
+    """Stores borrowers' conversations on this node."""
 
     name = "conversations"
 
@@ -116,7 +116,7 @@ class Conversations(Service):
         return None if one is None or one.state is None else one
 
     def between_turns(self) -> list[Conversation]:
-        """Return the conversations that are stored here, and that no agent works on."""
+        """Return the conversations that are stored here and have no running turn."""
         here = [one for one in self._kept.values() if one.state is not None]
         return [one for one in here if not self._roster.has_turn(one.borrower, one.id)]
 
@@ -128,15 +128,18 @@ class Conversations(Service):
         if one is not None and one.state is not None:
             if one.type == type_ and pool is not None and pool.preset == one.preset:
                 return None
-            return Unavailable(f"{me} no longer lends the agent that had this conversation", gone=True)
+            return Unavailable(f"{me} no longer lends the agent that this conversation used", gone=True)
         arriving = (work.borrower for work in self._roster.arriving.values() if work.conversation == id_)
         if self._context.heir_of(borrower) in map(self._context.heir_of, arriving):
-            return Unavailable(f"the conversation is on its way to {me}")
+            return Unavailable(f"the conversation is being transferred to {me}")
         if one is not None and one.moved_to:
             name = self._context.name_of_peer(PeerId(one.moved_to))
             return Unavailable(f"the conversation has moved to {name}", moved_to=one.moved_to)
         days = CONVERSATION_S // (24 * 3600)
-        rule = f"it keeps your last {MAX_CONVERSATIONS} within a disk quota, for {days} days after their last turns"
+        rule = (
+            f"it keeps up to {MAX_CONVERSATIONS} of your conversations, subject to a disk quota, for {days} days"
+            " after their last turn"
+        )
         return Unavailable(f"{me} no longer has the conversation: {rule}", gone=True)
 
     def turn_ended(self, run: Run, state: bytes | None, now: Instant, out: Outbox, size: int = 0) -> bool:
@@ -147,7 +150,7 @@ class Conversations(Service):
         return self.keep_state(self.after(run, None, now), state, size, now, out)
 
     def keep_state(self, one: Conversation, state: bytes | None, size: int, now: Instant, out: Outbox) -> bool:
-        """Keep the state that a turn has left. Return False if there is none, or the task has no conversation."""
+        """Store the state that a turn saved. Return False if there is none, or the task has no conversation."""
         if state is None or not one.id:
             return False
         ends_ms = self._context.wall_ms(now) + CONVERSATION_S * 1000
@@ -164,7 +167,7 @@ class Conversations(Service):
         self.keep(replace(one, state=None, size=0, permit=b"", moved_to=to), now, out)
 
     def keep(self, one: Conversation, now: Instant, out: Outbox) -> None:
-        """Persist a conversation. Drop the borrower's oldest ones if they are too many."""
+        """Persist a conversation. Drop the borrower's oldest ones if there are too many."""
         one = replace(one, borrower=self._context.heir_of(one.borrower))
         before = self._get(one.borrower, one.id)
         self._save(replace(one, visited=before.forwards[-MAX_FORWARDS:] if before else ()), out)
@@ -180,7 +183,7 @@ class Conversations(Service):
         return [one for one in self._kept.values() if one.state and (one.borrower, one.type) == (borrower, type_)]
 
     def delete(self, covers: Covers, out: Outbox, *, forwards: bool = False) -> list[bytes]:
-        """End these conversations, and return their states. Addresses of moved ones go only with `forwards`."""
+        """End these conversations and return their states. Forwarding addresses are deleted only with `forwards`."""
         found = [one for one in self._kept.values() if (one.state or forwards) and covers(one.borrower, "", one.id)]
         self.end([replace(one, visited=()) for one in found] if forwards else found, out)
         return [one.state for one in found if one.state]
@@ -233,7 +236,7 @@ class Conversations(Service):
             self._context.timers.set("conversations", now + LOOK_FOR_OLD, self._expire)
 
     def end(self, old: list[Conversation], out: Outbox) -> None:
-        """End the conversations that no agent works on. The addresses of visited nodes outlast a state."""
+        """End these conversations, except those with a running turn. The visited nodes outlive the state."""
         for one in old:
             if not self._roster.has_turn(one.borrower, one.id):
                 visited = one.visited if one.state else ()

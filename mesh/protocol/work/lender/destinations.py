@@ -1,11 +1,11 @@
-"""MOVE_OFFERS: finding swarms that lend to a borrower, but not to this node.
+"""MOVE_OFFERS: finds swarms that lend to a borrower but not to this node.
 
-Alice and Carol both lend to Bob alone. AGENT_OFFERS tell Alice nothing of Carol's pool, yet his work may move there.
-So each node tells the members which pools it lends to named swarms, and to which.
+For example, Alice and Carol both lend only to Bob. AGENT_OFFERS tell Alice nothing about Carol's pool, yet Bob's work
+may move there. Each node therefore announces which pools it lends to named swarms, and to which ones.
 
-A permit cannot know of a later block. So a swarm that blocks others also tells the members whom it still trusts. They
-store that, because its work may move while it sleeps. A swarm without blocks says nothing, as older nodes do. So its
-list ends when its queen is silent about it on a new link.
+A permit cannot reflect a later block, so a swarm that blocks others also announces which swarms it still trusts. The
+members store that list, because the swarm's work may move while it is offline. A swarm without blocks sends no list,
+like older nodes, so a stored list is dropped when its queen does not send one on a new connection.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import MessageType
 
-SILENCE = seconds(30)  # on a new link; then a borrower has no blocks
+SILENCE = seconds(30)  # if no list arrives this long after connecting, the borrower has no blocks
 
 
 class Trust(Struct, frozen=True, array_like=True):
@@ -80,7 +80,7 @@ class Destinations(Service):
         self.publish(now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """This is called again once both sides of a link know of a takeover."""
+        """Exchange move offers with a peer. Called again once both sides have seen a takeover."""
         if self._own != MoveOffers(()):
             self._tell(link.peer, now, out)
         if link.peer in self._heard:
@@ -108,7 +108,7 @@ class Destinations(Service):
         return self._trusted.get(self._context.swarm_behind(borrower) or b"")
 
     def inherit(self, borrower: PeerId, trusted: Trusted, out: Outbox) -> None:
-        """Follow what the source of a move knows of a sleeping borrower's blocks. It can only narrow the list."""
+        """Adopt a move source's record of an offline borrower's trusted swarms. This can only narrow the list."""
         swarm, known = self._context.swarm_behind(borrower), self.trusted_by(borrower)
         if swarm is not None and trusted is not None and not self._direct.reaches(self._context.heir_of(borrower)):
             self._write(Trust(swarm, tuple(one for one in trusted if known is None or one in known)), out)
@@ -143,7 +143,7 @@ class Destinations(Service):
         self._follow(peer, now, out)
 
     def _tell(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """A blocked swarm finds itself in the list, and gets none if it is the only one."""
+        """Send the move offers. A blocked recipient is listed as trusted, and gets no list if it is the only one."""
         trusted, swarm = self._own.trusted, self._context.swarm_of(peer)
         if trusted is not None:
             trusted = tuple(dict.fromkeys((*filter(None, [swarm]), *trusted)))
@@ -151,7 +151,7 @@ class Destinations(Service):
         self._direct.send(peer, MessageType.MOVE_OFFERS, replace(self._own, trusted=trusted), now, out)
 
     def _follow(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Store what a queen has said of her blocks on her link, or that she has said nothing."""
+        """Store the trusted list that a queen sent on this connection, or the fact that it sent none."""
         member = self._context.chain.member_by_peer(peer)
         if member is not None and member.peer == peer and (peer in self._heard or self._direct.reaches(peer)):
             self._write(Trust(member.swarm, self._heard.get(peer, MoveOffers(())).trusted), out)

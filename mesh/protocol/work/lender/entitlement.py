@@ -1,7 +1,7 @@
 """Decides which agents a swarm may borrow here, for how long, and with which priority.
 
-The configuration says which swarms may use a pool. The federation's policy limits the agents of one swarm, and a
-decision of the queens allocates agents beyond that limit. Waiting borrowers are ordered by the decided priority.
+The configuration determines which swarms may use a pool. The federation's policy limits the number of agents per
+swarm, and the queens can vote to allocate more. Waiting borrowers are ordered by their decided priority.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Allocation(NamedTuple):
 
 
 class Entitlement:
-    """Checks the requests of borrowers."""
+    """Authorizes borrowers' requests."""
 
     def __init__(self, context: Context, roster: Roster) -> None:
         self._context = context
@@ -43,7 +43,7 @@ class Entitlement:
         self.blocks = Blocks(context, roster)
 
     def may_borrow(self, peer: PeerId, pool: Pool) -> bool:
-        """Whether the pool is lent to the swarm of `peer` at all."""
+        """Return True if the pool is lent to the swarm of `peer`."""
         if peer == self._context.me.peer:
             return True
         swarm = self._context.swarm_behind(peer)
@@ -59,7 +59,7 @@ class Entitlement:
         return self.blocks.is_blocked(swarm)
 
     def would_expose(self, peer: PeerId, type_: str) -> bool:
-        """Return True if this node's agents of the type reach its owner's files, and are not lent to `peer`."""
+        """Return True if local agents of this type can access the owner's files and are not lent to `peer`."""
         pool = self._roster.pools.get(type_)
         return pool is not None and not pool.confined and not self.may_borrow(peer, pool)
 
@@ -70,21 +70,21 @@ class Entitlement:
         return not loan.agent.retired and self.may_borrow(loan.borrower, loan.agent.pool)
 
     def swarm_of(self, peer: PeerId) -> SwarmId | None:
-        """Return the swarm of a borrower. This node borrows from itself also while it is no member."""
+        """Return a borrower's swarm. This node can borrow from itself even when it is not a member."""
         return self._context.me.swarm if peer == self._context.me.peer else self._context.swarm_behind(peer)
 
     def is_named(self, swarm: SwarmId, names: Sequence[str]) -> bool:
-        """Return True if `names` has the swarm's id, or a name that only this swarm has ever had."""
+        """Return True if `names` contains the swarm's ID, or a name that only this swarm has ever had."""
         return any(swarm_named(self._context.chain, name) == swarm for name in names)
 
     def warnings(self) -> Iterator[str]:
-        """Yield a warning for each configured name that admits nobody, and for each guest of a blocked swarm."""
+        """Yield a warning for each configured name that matches no member, and each invitee of a blocked swarm."""
         chain = self._context.chain
         for pool in self._roster.pools.values():
             for name in dict.fromkeys((*pool.lend_to, *(pool.move_to or ()))):
                 if name not in ("*", self._context.me.name) and chain.member(swarm_named(chain, name)) is None:
                     whom = f"{name}, but {self._why_nobody(name, pool)}"
-                    yield frozen("warning", Code.POOL_NAMES_NOBODY, pool.type, whom)  # `lend` reads the type in it
+                    yield frozen("warning", Code.POOL_NAMES_NOBODY, pool.type, whom)  # `lend` parses the type from it
             if "*" not in pool.lend_to:
                 continue
             for swarm in self._context.others():
@@ -92,17 +92,20 @@ class Entitlement:
                     self.is_blocked(swarm) or self.is_named(swarm, pool.lend_to)
                 ):
                     remedy = f"zenmesh lend {pool.type} --add {self._context.name_of(swarm)}"
-                    yield Coded(Code.GUEST_DISTRUSTED, f"{why}, and gets no {pool.type}. If you trust it: `{remedy}`")
+                    yield Coded(
+                        Code.GUEST_DISTRUSTED,
+                        f"{why}, so it cannot borrow {pool.type}. If you trust it, run `{remedy}`",
+                    )
 
     def _why_nobody(self, name: str, pool: Pool) -> str:
         chain = self._context.chain
         if (member := chain.member_by_name(name)) is not None and ambiguity(chain, name):
             return (
-                f"another swarm had that name before: if you trust today's {name}, "
-                f"replace the name in config.toml by its id {member.swarm.hex()}"
+                f"another swarm previously had that name: if you trust the current {name}, replace the name in"
+                f" config.toml with its ID {member.swarm.hex()}"
             )
         if swarm_named(chain, name) in chain.state.membership.everyone or ambiguity(chain, name):
-            remedy = f": `zenmesh lend {pool.type} --remove {name}`" if name in pool.lend_to else ""
+            remedy = f": run `zenmesh lend {pool.type} --remove {name}`" if name in pool.lend_to else ""
             return f"that swarm is no longer a member{remedy}"
         others = [one for one in map(self._context.name_of, self._context.others()) if one not in pool.lend_to]
         return f"no member of the federation is called {name} yet{near_miss(name, others)}"
@@ -112,7 +115,7 @@ class Entitlement:
         return 0 if peer == self._context.me.peer else pool.cost_milli
 
     def priority(self, peer: PeerId) -> int:
-        """The priority that the queens decided for a swarm."""
+        """Return the priority that the queens decided for a swarm."""
         swarm = self._context.swarm_behind(peer)
         names = ("", "") if swarm is None else (unique_name(self._context.chain, swarm), swarm.hex())
         priorities = self._context.chain.standing.priorities
@@ -120,15 +123,15 @@ class Entitlement:
         return PRIORITIES.index(found[0] if found else "normal")
 
     def lease_priority(self, loan: LentLease) -> int:
-        """The priority that the queens decided for a lease, or else for its swarm."""
+        """Return the priority that the queens decided for a lease, falling back to its swarm's."""
         named = lease_priority(self._context.chain, loan.lease.id)
         return self.priority(loan.borrower) if named is None else PRIORITIES.index(named)
 
     def refusal(self, peer: PeerId, type_: str, budget_milli: int | None) -> str:
-        """Say why `peer` cannot have such an agent even if one is free; empty if it can."""
+        """Return why `peer` cannot have such an agent even if one is free, or an empty string."""
         pool, name = self._roster.pools.get(type_), self._context.name_of_peer(peer)
         if pool is None or not self.may_borrow(peer, pool):
-            return f"{self._context.me.name} lends no agents of type {type_} to {name}"
+            return f"{self._context.me.name} does not lend agents of type {type_} to {name}"
         if budget_milli is not None and self.cost_milli(peer, pool) > budget_milli:
             return f"an agent of type {type_} costs {pool.cost_milli / 1000:g} an hour here"
         return ""
@@ -146,7 +149,7 @@ class Entitlement:
         return self._most_agents(swarm) - len(in_use.union(aside))
 
     def most(self, peer: PeerId) -> int:
-        """Return how many agents `peer` may have at once."""
+        """Return how many agents `peer` may have concurrently."""
         if peer == self._context.me.peer:
             return len(self._roster.agents)
         swarm = self._context.swarm_behind(peer)
@@ -179,5 +182,6 @@ class Entitlement:
             return None
         agents = details.count - in_use
         if details.count <= self._most_agents(SwarmId(bytes.fromhex(details.borrower))):
-            agents = min(agents, self.room(peer))  # nodes approve it by themselves, so many of them must not add up
+            # Nodes approve such allocations automatically, so they must not add up.
+            agents = min(agents, self.room(peer))
         return Allocation(agents, left_ms // 1000) if agents > 0 else None

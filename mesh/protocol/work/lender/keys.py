@@ -1,10 +1,10 @@
 """Makes task keys unique per borrower before agents see them.
 
-Agents save their progress under a task's key, and two borrowers may both say `--key nightly`. The first swarm to use
-a key with a pool keeps it as it is. Any other swarm gets the key with a suffix of its own, the same each time.
+Agents save their progress under a task's key, and two borrowers may both use `--key nightly`. The first swarm to use
+a key with a pool keeps it unchanged. Any other swarm gets the key with its own stable suffix.
 
-A Bloom filter for each swarm remembers the keys that it owns. It has a fixed size and never forgets a key. Its only
-mistake is harmless: a suffix on a key that needed none.
+A Bloom filter for each swarm records the keys that it owns. It has a fixed size and never forgets a key. A false
+positive is harmless: it only adds an unnecessary suffix.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Keys(Service):
             yield RecordKind.KEYS, cbor.encode_struct(OwnedKeys(swarm, whole=bytes(whole)))
 
     def for_agent(self, borrower: PeerId, type_: str, key: str, now: Instant) -> str:
-        """Return the key that the agent gets."""
+        """Return the key to pass to the agent."""
         swarm, folded = self._context.swarm_behind(borrower) or b"", key.casefold()  # as some file systems do
         digest = sha256(cbor.encode([type_, folded]))
         bits = [int.from_bytes(digest[4 * n : 4 * n + 4]) % (8 * FILTER_BYTES) for n in range(HASHES)]

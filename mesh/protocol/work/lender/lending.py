@@ -1,19 +1,19 @@
-"""Lending: the node that owns agents decides alone who has them.
+"""Lending: the node that owns an agent is the sole authority on who may use it.
 
-    free ──LEASE_REQUEST──► leased ──TASK──► at work ──TASK_RESULT──► leased ──LEASE_RELEASE, or its time──► free
+    free ──LEASE_REQUEST──► leased ──TASK──► busy ──TASK_RESULT──► leased ──LEASE_RELEASE, or expiry──► free
 
-No consensus and no lock is needed: the owner's own table says who has an agent, and an agent is reached through its
-owner alone. For the same reason leases are not written to disk. A restarted node knows no lease and refuses
-whatever comes on an old one, so that two borrowers never have one agent. The borrower then requests a new lease.
+No consensus or lock is needed: the owner's table records who has an agent, and an agent is reachable only through its
+owner. For the same reason, leases are not persisted. A restarted node has no leases and refuses any message on an old
+one, so two borrowers never share an agent. The borrower then requests a new lease.
 
-A refusal offers the first time at which an agent is free. In the window of a booking (`negotiation`), its swarm gets
-the booked agents first, also from a lease whose promised time is over.
+A refusal offers the earliest time at which an agent is free. During a booking's window (`negotiation`), its swarm has
+priority on the booked agents, even over a lease whose promised time has ended.
 
-A borrower renews its lease every 10 s. Each side times the lease on its own clock. The borrower starts when it sent
-the last answered renewal, and stops 2 s early. The owner starts at its answer, and waits 2 s longer.
+A borrower renews its lease every 10 s. Each side times the lease on its own clock. The borrower counts from when it
+sent the last answered renewal, and stops 2 s early. The owner counts from its answer, and waits 2 s longer.
 
-A lease with a run survives while the borrower is suspended: renewals are due only while the borrower's node answers
-probes. The run's time limit still holds. `runs` has the runs, and `roster` the table of a lease's states.
+A lease with a run survives while the borrower is suspended: renewals are required only while the borrower's node
+answers probes. The run's time limit still applies. See `runs` for the runs, and `roster` for the lease state table.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ from wire.time import SECOND, Instant
 from wire.types import MessageType
 from zenmesh import results
 
-OWNER_GRACE = LEASE_TTL // 100 + 2 * SECOND  # clocks differ by a hundredth at most
+OWNER_GRACE = LEASE_TTL // 100 + 2 * SECOND  # clock rates differ by at most 1%
 MAX_ANSWERS = 512  # grants kept for repeated requests; each takes about 700 bytes
 MAX_GRANTED = 500  # leases that fit into one LEASE_GRANT
 
@@ -131,7 +131,7 @@ class Lending(Service):
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
         for lent in [one for one in self._roster.leases.values() if one.borrower in departed.peers]:
-            self.end(lent, "its borrower or its lender is no longer a member", now, out)
+            self.end(lent, "the borrower or the lender is no longer a member of the federation", now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         """End the leases that the queens revoked, and those that no member owns any more."""
@@ -139,7 +139,7 @@ class Lending(Service):
             if lent.state is LentState.IDLE:
                 lent.borrower = self._context.heir_of(lent.borrower)
             if lent.borrower != self._context.me.peer and self._context.swarm_behind(lent.borrower) is None:
-                self.end(lent, "its borrower is no longer a member", now, out)
+                self.end(lent, "the borrower is no longer a member of the federation", now, out)
         directives = self._context.chain.standing.directives
         new, self._followed = directives.since(self._followed), directives
         for proposal in new:
@@ -147,7 +147,7 @@ class Lending(Service):
             if isinstance(details, PreemptLease) and (
                 revoked := self._roster.leases.get(bytes.fromhex(details.lease))
             ):
-                self.end(revoked, "the queens decided that it ends", now, out)
+                self.end(revoked, "the lease was revoked by a decision of the queens", now, out)
 
     # reports
 
@@ -166,28 +166,28 @@ class Lending(Service):
         return self._lender.availability.draining
 
     def offers_for(self, peer: PeerId, now: Instant) -> AgentOffers:
-        """The pools that `peer` may borrow from."""
+        """Return the pools that `peer` may borrow from."""
         return self._offers.of(peer, now)
 
     def lent_to_others(self) -> list[tuple[PeerId, str]]:
-        """The nodes and types of the members' pools that this swarm has no access to."""
+        """Return the nodes and types of the members' pools that this swarm has no access to."""
         return self._lender.destinations.lent_to_others()
 
     def at_work(self) -> list[str]:
-        """Agents that have a run."""
+        """Return the names of the agents that are running a task."""
         return [agent.name for agent in self._roster.agents.values() if agent.run is not None]
 
     def problem(self, type_: str) -> str:
-        """Name the first agent of this type that has a problem, and the problem. Empty if none has one."""
+        """Describe the first agent of this type that has a problem, or return an empty string."""
         agents = (agent for agent in self._roster.present() if agent.pool.type == type_ and agent.problem)
         return next((f"{agent.name}: {agent.problem}" for agent in agents), "")
 
     def recent_runs(self) -> list[results.RecentRun]:
-        """The last runs on this node's agents, for people."""
+        """Return the recent runs on this node's agents as rows for display."""
         return self._runs.recent()
 
     def rows(self) -> list[results.Agent]:
-        """This node's agents for people."""
+        """Return this node's agents as rows for display."""
         return [
             {
                 "swarm": self._context.me.name,
@@ -266,7 +266,9 @@ class Lending(Service):
             return refusal(busy, reason, resumes_ms, entitlement.cost_milli(peer, pool), window=window)
 
         if room <= 0 and not booked:
-            return later(busy=False, reason="you have as many agents of this swarm as one member may have at once")
+            return later(
+                busy=False, reason="you have reached the per-member limit on agents borrowed from this swarm"
+            )
         if (pause := self._lender.availability.pause(peer, pool, now)) is not None:
             return later(busy=False, reason=pause.reason, resumes_ms=pause.resumes_ms)
         agents = booked + self._roster.free(request.type, peer, request.conversation)[: max(0, room)]
@@ -276,7 +278,7 @@ class Lending(Service):
         return self._grant_all(agents[: min(request.count, MAX_GRANTED)], peer, request, longest_s, now, out)
 
     def _without_conversation(self, peer: PeerId, request: LeaseRequest) -> LeaseRefusal | None:
-        """Return a refusal if the request names a conversation that cannot go on here now."""
+        """Return a refusal if the request's conversation cannot continue here now."""
         if not request.conversation:
             return None
         if not (absent := self._lender.conversations.absent(peer, request.conversation, request.type)):
@@ -285,7 +287,7 @@ class Lending(Service):
         return LeaseRefusal(request.correlation, busy, absent.reason, moved_to=absent.moved_to, gone=absent.gone)
 
     def _booked(self, peer: PeerId, type_: str) -> list[Agent]:
-        """Return the agents that a borrower has booked for now, as far as she has room for them."""
+        """Return the agents that a borrower has booked for now, up to its agent limit."""
         if not (agents := self._calendar.claimable(peer, type_)):
             return []
         return agents[: max(0, self._entitlement.room(peer, booked=True))]
@@ -331,7 +333,7 @@ class Lending(Service):
         return LentLease(lease, agent, borrower, now + lease.duration_s * SECOND, yields=yields)
 
     def _publish(self, now: Instant, out: Outbox) -> None:
-        """Tell the members which agents are free, after the open bookings have got theirs."""
+        """Set aside agents for the open bookings, then announce the free agents to the members."""
         self._calendar.set_aside(now)
         self._offers.publish(now, out)
 
@@ -342,20 +344,20 @@ class Lending(Service):
     # renewing and ending a lease
 
     def _watch(self, lent: LentLease, now: Instant) -> None:
-        """Set the timer that ends a lease unless it is renewed, and at the end of its time in any case."""
+        """Set the timer that ends a lease when a renewal is missed or its duration is over."""
         at = min(now + LEASE_TTL, lent.ends) + OWNER_GRACE
         self._context.timers.set(("lease", lent.lease.id), at, partial(self._overdue, lent))
 
     def _overdue(self, lent: LentLease, now: Instant, out: Outbox) -> None:
         if now >= lent.ends:
-            self.end(lent, "its time is over", now, out)
+            self.end(lent, "the lease has expired", now, out)
         elif lent.run is not None and lent.run.order.permit and self.is_asleep(lent.borrower):
             self._watch(lent, now)
         else:
-            self.end(lent, "it was not renewed", now, out)
+            self.end(lent, "the lease was not renewed", now, out)
 
     def is_asleep(self, borrower: PeerId) -> bool:
-        """Return True if the borrower's node has no link, or does not answer on it."""
+        """Return True if the borrower's node is disconnected or is not answering probes."""
         link = self._context.links.get(self._context.heir_of(borrower))
         return not self._direct.reaches(borrower) or (link is not None and link.missed > 0)
 
@@ -385,7 +387,8 @@ class Lending(Service):
 
     def _answer_renewal(self, peer: PeerId, renewal: LeaseRenew, lives: bool, now: Instant, out: Outbox) -> None:
         peer = self._runs.owner(peer, renewal.run)
-        lives |= self._runs.has_result(peer, renewal.run)  # else the task would restart during the result's transfer
+        # Otherwise the task would restart while its result is being transferred.
+        lives |= self._runs.has_result(peer, renewal.run)
         state = LeaseState(lease=renewal.lease, alive=lives, reason="" if lives else "this lease has ended")
         self._direct.send(peer, MessageType.LEASE_STATE, state, now, out)
         if renewal.run:
@@ -405,7 +408,8 @@ class Lending(Service):
         self._roster.close(loan, LentState.ENDED, str(why), out)
         if run is not None:
             self._runs.abandon(run, now, out, why)
-        if why and (run is None or run.name not in self._roster.stopping):  # else the run's result reports the end
+        # Otherwise the run's result reports the end.
+        if why and (run is None or run.name not in self._roster.stopping):
             state = LeaseState(lease=loan.lease.id, alive=False, reason=str(why))
             self._direct.send(loan.borrower, MessageType.LEASE_STATE, state, now, out)
 
@@ -422,7 +426,7 @@ class Lending(Service):
 
     def _say_moved(self, borrower: PeerId, lease: bytes, now: Instant, out: Outbox) -> None:
         to = self._roster.forwarding[borrower, lease]
-        state = LeaseState(lease=lease, alive=False, reason="its agent has moved", moved_to=to)
+        state = LeaseState(lease=lease, alive=False, reason="the agent has moved to another node", moved_to=to)
         self._direct.send(borrower, MessageType.LEASE_STATE, state, now, out)
 
     def reserve(self, agent: Agent, lease: Lease, borrower: PeerId, now: Instant, out: Outbox) -> LentLease:
@@ -441,7 +445,7 @@ class Lending(Service):
     def resume(self, run: Run, now: Instant, out: Outbox) -> None:
         """Start a run that has moved here, on its reserved agent."""
         if self._runs.knows(run.name):
-            self.end(run.loan, "another run here has the same name", now, out)
+            self.end(run.loan, "another run on this node has the same name", now, out)
             self._roster.arriving[run.order.lease].ended(now, out)
             return
         self._watch(run.loan, now)
@@ -462,7 +466,7 @@ class Lending(Service):
             if distrusted and not self._entitlement.may_borrow(lent.borrower, lent.agent.pool):
                 self.end(lent, "the lender no longer lends to you", now, out)
             elif not self._entitlement.may_keep(lent) and (lent.run is None or not lent.run.started):
-                self.end(lent, "its agent is no longer lent", now, out)
+                self.end(lent, "the agent is no longer lent", now, out)
         self._publish(now, out)
 
     def _project_seen(self, notice: ProjectSeen, now: Instant, out: Outbox) -> None:

@@ -1,7 +1,7 @@
-"""Records the spending of running tasks, and tells the runtime each borrower's quota.
+"""Records the spending of running tasks, and passes each borrower's quota to the runtime.
 
-The gateway enforces the limits, because it alone knows the requests under way. This node's ledger tells it what a
-borrower has spent today, which it cannot know after a restart. A cancelled run counts until it has stopped.
+The gateway enforces the limits, because only it sees the requests in flight. This node's ledger provides each
+borrower's usage for today, which the gateway loses on restart. A cancelled run is metered until it has stopped.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ SHARED_PAUSE_S = 15
 @dataclass(slots=True)
 class _Meter:
     run: Run
-    quota: Quota | None  # as the runtime knows it
+    quota: Quota | None  # as last sent to the runtime
 
     @property
     def pool(self) -> Pool:
@@ -53,14 +53,14 @@ class Metering:
         return name in self._meters
 
     def run(self, name: str) -> Run | None:
-        """Return a run until the runtime is done with it, also after its lease has ended."""
+        """Return a run until the runtime is done with it, even after its lease has ended."""
         return self._meters[name].run if name in self._meters else None
 
     def runs(self) -> list[Run]:
         return [meter.run for meter in self._meters.values()]
 
     def open(self, run: Run, now: Instant, out: Outbox) -> Quota | None:
-        """Start to count. Return the quota of the run's borrower."""
+        """Start metering a run, and return its borrower's quota."""
         quota = self._availability.quota(run.borrower, run.loan.agent.pool, now)
         self._meters[run.name] = _Meter(run, quota)
         if quota is not None:  # update the other runs too, so that none restores the previous day's quota
@@ -84,7 +84,7 @@ class Metering:
         self._meters.pop(name, None)
 
     def share(self, now: Instant, out: Outbox) -> None:
-        """Tell the runtime each quota that has changed."""
+        """Send each changed quota to the runtime."""
         for meter in self._meters.values():
             quota = self._availability.quota(meter.run.borrower, meter.pool, now)
             if quota is not None and quota != meter.quota:
@@ -103,6 +103,6 @@ class Metering:
         if run.limits.reached_by(run.spent):
             return None
         pool = self._meters[run.name].pool
-        why = "the quota was used up, and has been renewed since"
+        why = "the quota was used up, but has since been renewed"
         pause = self._availability.pause(run.borrower, pool, now)
         return pause or self._availability.pause_after_error(run.borrower, pool, why, SHARED_PAUSE_S, now)

@@ -1,4 +1,4 @@
-"""The notices that tell other services what a borrower leaves on the lender's disk."""
+"""Internal notices about the data that a borrower leaves on the lender's disk."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class FilesMovedHere(Struct, frozen=True):
 
 
 class KeptChanged(Struct, frozen=True):
-    """A borrower has left more in a pool, or something of his is no longer in use."""
+    """A borrower's stored data in a pool has grown, or some of it is no longer in use."""
 
     borrower: PeerId
     type: str
@@ -37,7 +37,7 @@ class KeptChanged(Struct, frozen=True):
 
 
 class BookingUsed(Struct, frozen=True):
-    """The swarm of a booking has got a lease on one of its agents."""
+    """A booking's swarm has leased one of the booked agents."""
 
     booking: bytes
 

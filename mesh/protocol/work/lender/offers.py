@@ -1,7 +1,8 @@
-"""Sends AGENT_OFFERS to each member, and decides which borrower first learns of a free agent.
+"""Sends AGENT_OFFERS to each member, and decides which borrower is notified of a free agent first.
 
-Among borrowers that wait, the priority that the queens decided for a swarm counts first, then that of its request. A
-request gains one level whenever another borrower is served before it, so urgent tasks starve nobody.
+Waiting borrowers are ranked by the priority that the queens decided for their swarm, then by their request's
+priority. A request gains one level whenever another borrower is served before it, so urgent tasks cannot starve the
+others.
 """
 
 from __future__ import annotations
@@ -29,11 +30,12 @@ from wire.types import MessageType
 from zenmesh.images.names import lack_of
 
 HEAD_START = seconds(0.05)  # the delay of offers for each rank that a waiting borrower is behind
-OFFERS_PAUSE = seconds(2)  # between two reports of free agents to a member that does not wait
-DRIFT_PAUSE = seconds(15)  # the same, while a pool at work has about as many free agents as was told
+OFFERS_PAUSE = seconds(2)  # the minimum interval between free-agent updates to a member that is not waiting
+DRIFT_PAUSE = seconds(15)  # the same, while a busy pool has about as many free agents as last reported
 LISTINGS_BYTES = 24 * 1024  # of hosts, tools, models and images, in all offers together
 ABOUT_BYTES = 6 * 1024  # of the `about` texts, in all offers together
-LOOK_AT_CLOCK = seconds(60)  # while a pause lasts: the wall clock may be set, and the machine may sleep
+# The polling interval during a pause: the wall clock may change, or the machine may sleep.
+LOOK_AT_CLOCK = seconds(60)
 
 
 class OwnOffers:
@@ -49,15 +51,15 @@ class OwnOffers:
         self._availability = availability
         self._told: dict[PeerId, tuple[Instant, AgentOffers]] = {}
         self._waiting: dict[PeerId, dict[str, int]] = {}  # the priority of its request for each type
-        # by type: the waiting peers that were told since the last grant
+        # by type: the waiting peers that were notified since the last grant
         self._invited: dict[str, dict[PeerId, None]] = {}
         self._passed_over: Counter[tuple[PeerId, str]] = Counter()
-        self._next_counts: Instant = 0  # the earliest time to tell all members of changed counts again
+        self._next_counts: Instant = 0  # the earliest time to broadcast changed counts again
         self._described: dict[str, Pool] = {}
         self._descriptions: dict[str, Offer] = {}  # of those pools
 
     def of(self, peer: PeerId, now: Instant) -> AgentOffers:
-        """The pools that `peer` may borrow from."""
+        """Return the pools that `peer` may borrow from."""
         pools = [pool for pool in self._roster.pools.values() if self._entitlement.may_borrow(peer, pool)]
         pools = [pool for pool in pools if not pool.works_on or self._direct.knows(peer, Feature.REVIEWS)]
         pools = [] if peer in self._context.successors() else pools  # a replaced queen borrows nothing
@@ -73,7 +75,7 @@ class OwnOffers:
         self._waiting.pop(peer, None)
 
     def waits(self, peer: PeerId, request: LeaseRequest) -> None:
-        """Note a request that found all agents busy."""
+        """Record a request that found all agents busy."""
         self._waiting.setdefault(peer, {})[request.type] = min(request.priority, len(PRIORITIES) - 1)
 
     def served(self, peer: PeerId, type_: str) -> None:
@@ -88,7 +90,7 @@ class OwnOffers:
 
     def publish(self, now: Instant, out: Outbox) -> None:
         """Send changed offers: to waiting borrowers in rank order, to the others at intervals."""
-        # Rank all first: a peer that is told no longer waits, so the next one would move up.
+        # Rank all peers first: a notified peer is no longer waiting, so the next one would move up.
         ranks = {peer: min(self._behind(peer, type_) for type_ in types) for peer, types in self._waiting.items()}
         for peer in [self._context.me.peer, *(link.peer for link in self._context.links.members())]:
             if behind := ranks.get(peer):
@@ -97,7 +99,10 @@ class OwnOffers:
                 self._tell(peer, now, out)
 
     def lease_changed(self, borrower: PeerId, now: Instant, out: Outbox) -> None:
-        """Publish after a lease began or ended. For other members only a count changes, so they hear it together."""
+        """Publish offers after a lease began or ended.
+
+        Other members see only a new count, so their updates are batched.
+        """
         if self._waiting or now >= self._next_counts:
             self._publish_counts(now, out)
             return
@@ -125,9 +130,12 @@ class OwnOffers:
         )
 
     def _description(self, pool: Pool) -> Offer:
-        """Return what only the configuration changes in an offer. Each grant needs it once for each member."""
+        """Return the cached part of an offer that depends only on the configuration.
+
+        Each grant needs it per member.
+        """
         pools = self._roster.pools
-        if pools is not self._described:  # the roster makes a new table for each configuration
+        if pools is not self._described:  # the roster creates a new table for each configuration
             self._described = pools
             self._descriptions = {type_: _describe(one, len(pools)) for type_, one in pools.items()}
         return self._descriptions[pool.type]
@@ -162,16 +170,16 @@ class OwnOffers:
 
 
 def unmet_by(pool: Pool, order: TaskOrder) -> str:
-    """Say why a pool cannot give what an order has chosen. Empty if it can."""
+    """Return why a pool cannot satisfy an order's options, or an empty string."""
     if len(order.attachments) > MAX_ATTACHED:
-        return f"a task has at most {MAX_ATTACHED} attachments"
+        return f"a task can have at most {MAX_ATTACHED} attachments"
     lack = order.choices.unmet(abilities_of(pool), models_of(pool), efforts_of(pool)) if order.choices else ""
     lack = lack or lack_of(pool.images, order.image, pool.type)
-    return lack and f"its agent of type {pool.type} {lack}"
+    return lack and f"the lender's agent of type {pool.type} {lack}"
 
 
 def _describe(pool: Pool, pools: int) -> Offer:
-    """Return the offer of a pool without agents or a price. It shares the room of a message with all `pools`."""
+    """Return a pool's offer without agent counts or a price. All `pools` share the size limit of one message."""
     room = LISTINGS_BYTES // (4 * pools)
     return Offer(
         type=pool.type,
@@ -194,7 +202,7 @@ def _describe(pool: Pool, pools: int) -> Offer:
 
 
 def _listing(names: Sequence[str], room: int) -> tuple[str, ...]:
-    """Return as many names as fit into `room` bytes, followed by "..." if the list is cut."""
+    """Return as many names as fit in `room` bytes, followed by "..." if the list is truncated."""
     for number, name in enumerate(names):
         room -= len(name.encode()) + 3
         if room < 0 or len(name) > 512:
@@ -212,6 +220,6 @@ def _terms(offers: AgentOffers) -> list[Offer]:
 
 
 def _is_near(offer: Offer, told: Offer) -> bool:
-    """Return True if the free agents have neither doubled nor halved, and some agent works in both."""
+    """Return True if the number of free agents has neither doubled nor halved, and both offers have a busy agent."""
     fewer, more = sorted((offer.free, told.free))
     return fewer == more or more < min(2 * fewer, offer.total)

@@ -1,10 +1,10 @@
-"""Live output on its way to the borrower: numbered, bounded, and repeated until it is acknowledged.
+"""Streams live output to the borrower: numbered, bounded, and resent until acknowledged.
 
-One TASK_OUTPUT for each run is in flight. Lines that come meanwhile travel together in the next one, so a talkative
-agent cannot flood the link. When the borrower falls too far behind, the oldest lines are dropped. A line here is any
-event; a borrower that knows only plain lines gets those.
+One TASK_OUTPUT per run is in flight. Lines that arrive in the meantime are batched into the next one, so a verbose
+agent cannot flood the connection. If the borrower falls too far behind, the oldest lines are dropped. A "line" here
+is any event; a borrower that supports only plain lines receives those instead.
 
-The streams are not on disk. The records of a turn and of its result have the lines that were not acknowledged.
+The streams are not persisted. The records of a turn and of its result include the unacknowledged lines.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from wire.time import Instant, seconds
 from wire.types import KIB, MessageType
 
 MAX_BUFFERED = 512 * KIB  # of text for one run
-MAX_ENDED = 32  # runs that are over here, and whose last lines are not acknowledged
+MAX_ENDED = 32  # ended runs whose last lines are not acknowledged yet
 AGAIN = seconds(10)
 
 
@@ -67,7 +67,7 @@ class _Stream:
 
 
 class LiveOutput:
-    """The streams of all runs."""
+    """Manages the live output streams of all runs."""
 
     def __init__(self, context: Context, direct: Direct) -> None:
         self._context = context
@@ -89,7 +89,7 @@ class LiveOutput:
             self._send(stream, now, out)
 
     def close(self, run: Run, now: Instant, out: Outbox) -> None:
-        """Send the last lines at once: they precede the result."""
+        """Send the last lines immediately, so that they arrive before the result."""
         stream = self._open.pop(run.name, None)
         if stream is None or not stream.lines:
             return

@@ -1,6 +1,6 @@
 """Requests from an agent to its borrower's node: once-only effects, and calls on its task socket.
 
-The lender only relays. It repeats each question until the answer comes; while the borrower is away, the agent waits.
+The lender only relays them, and resends each until it is answered. While the borrower is offline, the agent waits.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from wire.ids import PeerId
 from wire.time import Instant, seconds
 from wire.types import KIB, MessageType
 
-AGAIN = seconds(2)  # the pause before a question is repeated; as much is added for each 64 KiB of its size
-MAX_OPEN_CALLS = 64  # of one run
+AGAIN = seconds(2)  # the delay before a request is resent, plus the same again for each 64 KiB of its size
+MAX_OPEN_CALLS = 64  # per run
 
 
 class _Question(NamedTuple):
@@ -32,7 +32,7 @@ class _Question(NamedTuple):
 
 
 class Questions:
-    """The open questions of all runs."""
+    """Tracks all runs' unanswered requests to their borrowers."""
 
     def __init__(self, context: Context, direct: Direct) -> None:
         self._context = context
@@ -40,7 +40,7 @@ class Questions:
         self._open: dict[str, dict[int, _Question]] = {}  # by run and number
 
     def ask_effect(self, run: Run, key: str, now: Instant, out: Outbox) -> None:
-        """Ask whether the agent may do `key`. Raises Unsendable if the answer could not travel."""
+        """Ask whether the agent may perform the effect `key`. Raises Unsendable if the answer could not be sent."""
         request = EffectRequest(run.order.run, key, self._number())
         sendable(MessageType.EFFECT_ANSWER, EffectAnswer(request.run, key, request.number, False, "unknown"))
         self._ask(run, _Question(MessageType.EFFECT, request), now, out)
@@ -50,7 +50,7 @@ class Questions:
         self._direct.send(run.borrower, MessageType.EFFECT, EffectRequest(run.order.run, key, 0, done=True), now, out)
 
     def call(self, run: Run, notice: RunCall, now: Instant, out: Outbox) -> None:
-        """Pass a call on, or refuse it at once."""
+        """Forward a call to the borrower, or refuse it immediately."""
         call = TaskCall(run.order.run, self._number(), notice.operation, notice.body)
         if why := self._refusal(run, call):
             failure = FailureKind.REJECTED.name.lower()
@@ -59,7 +59,7 @@ class Questions:
             self._ask(run, _Question(MessageType.TASK_CALL, call, notice.call), now, out)
 
     def on_effect_answer(self, peer: PeerId, answer: EffectAnswer, now: Instant, out: Outbox) -> None:
-        """Hand the answer to the agent, once. Ignore an answer about another key: the agent would keep waiting."""
+        """Pass the answer to the agent, once. Ignore an answer about another key: the agent would keep waiting."""
         name = run_name(peer, answer.run)
         question = self._open.get(name, {}).get(answer.number)
         if question is not None and question.body == EffectRequest(answer.run, answer.key, answer.number):
@@ -68,7 +68,7 @@ class Questions:
             out.add(Instruct(order=order))
 
     def on_call_answer(self, peer: PeerId, answer: CallAnswer, now: Instant, out: Outbox) -> None:
-        """Hand the answer to the agent, once."""
+        """Pass the answer to the agent, once."""
         name = run_name(peer, answer.run)
         question = self._open.get(name, {}).get(answer.number)
         if question is not None and question.kind is MessageType.TASK_CALL:
@@ -101,9 +101,9 @@ class Questions:
 
     def _refusal(self, run: Run, call: TaskCall) -> str:
         if not run.order.calls:
-            return "the borrower allows this task no calls"
+            return "the borrower does not allow this task to make calls"
         if len(self._open.get(run.name, ())) >= MAX_OPEN_CALLS:
-            return f"a task may wait for {MAX_OPEN_CALLS} calls at once"
+            return f"a task can have at most {MAX_OPEN_CALLS} concurrent calls"
         try:
             sendable(MessageType.TASK_CALL, call)
         except Unsendable as error:

@@ -1,7 +1,7 @@
-"""Results of other swarms' tasks, kept until their borrowers have them.
+"""Stores the results of other swarms' tasks until their borrowers acknowledge them.
 
-A result is sent again on each new link until the borrower acknowledges it; one that is not acknowledged at once is
-written to disk for that. A result that nobody fetches is deleted after 30 days, with its files.
+A result is resent on each new connection until it is acknowledged, and is written to disk if that does not happen
+immediately. A result that is never fetched is deleted after 30 days, along with its files.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ WRITE_AFTER = seconds(0.1)  # write a result to disk if it is not acknowledged w
 GATHER = seconds(0.01)
 LOOK_FOR_OLD = seconds(3600)
 KEEP_MS = RESULT_S * 1000
-MAX_RESULTS = 1000  # of one borrower
+MAX_RESULTS = 1000  # per borrower
 
 
 class KeptResult(Struct, frozen=True, array_like=True):
@@ -50,7 +50,7 @@ class KeptResult(Struct, frozen=True, array_like=True):
 
 
 class Results:
-    """The kept results, by run name. Run names are unique across borrowers."""
+    """Stores unacknowledged results by run name. Run names are unique across borrowers."""
 
     def __init__(self, context: Context, direct: Direct, files: Files) -> None:
         self._context = context
@@ -83,7 +83,7 @@ class Results:
         return name in self._kept
 
     def of(self, peer: PeerId) -> dict[str, KeptResult]:
-        """The results of one borrower, the oldest first."""
+        """Return one borrower's results, oldest first."""
         return {name: kept for name, kept in self._kept.items() if kept.peer == peer}
 
     def size(self, peer: PeerId, type_: str) -> int:
@@ -108,7 +108,7 @@ class Results:
         files_size: int = 0,
         lines: TaskOutput | None = None,
     ) -> None:
-        """Keep a result. It is sent by the next `flush`."""
+        """Store a result. The next `flush` sends it."""
         name = run_name(peer, result.run)
         size = len(result.value or b"") + len(result.output or b"") + len(result.log)
         size += files_size if result.files or result.output_files or result.checkpoint else 0
@@ -149,7 +149,7 @@ class Results:
             self.repeat(name, now, out)
 
     def repeat(self, name: str, now: Instant, out: Outbox) -> bool:
-        """Send one result once more; False when there is none."""
+        """Resend one result. Return False if there is none."""
         kept = self._kept.get(name)
         if kept is not None:
             self._direct.send(kept.peer, MessageType.TASK_RESULT, kept.result, now, out)

@@ -1,6 +1,6 @@
-"""The lender's own table: its pools and agents, who has each agent, and what runs on it.
+"""The lender's table of pools and agents: who has leased each agent, and what is running on it.
 
-All services of the lender share this one value. Leases begin, change and end through its methods alone.
+All of the lender's services share this one object. Leases begin, change and end only through its methods.
 """
 
 from __future__ import annotations
@@ -56,14 +56,15 @@ class Agent:
     pool: Pool
     version: str = ""
     dependencies: tuple[str, ...] = ()
-    epoch: int = 1  # rises when a run moves here; the runtime refuses orders with a lower epoch
+    epoch: int = 1  # increases when a run moves here; the runtime refuses orders with a lower epoch
     ready: bool = False
     worked: bool = False  # it has started a run since it last became ready
     retired: bool = False  # it is no longer in the configuration
     problem: str = ""  # why it cannot work
-    loan: LentLease | None = None  # its lease; earlier releases offer this name, also as a parameter
+    # Its lease; this name is kept for compatibility with earlier releases, also as a parameter.
+    loan: LentLease | None = None
     counter: int = 0  # the number of leases granted on it
-    conversation: tuple[PeerId, str] | None = None  # (borrower, id) of its last run, whose process may be warm
+    conversation: tuple[PeerId, str] | None = None  # (borrower, ID) of its last run, whose process may be warm
     used: int = 0  # the number of that run; 0 if it leaves no warm process
     booked: tuple[bytes, SwarmId] | None = None  # the open booking for which it is set aside, and its swarm
     problem_code: str = ""
@@ -83,7 +84,7 @@ class Agent:
             return "leased" if self.loan.run is None else "busy"
         if self.ready:
             return "free" if self.booked is None else "booked"
-        return "busy" if self.worked and not self.problem else "starting"  # busy: it stops a cancelled run
+        return "busy" if self.worked and not self.problem else "starting"  # busy: it is stopping a cancelled run
 
 
 @dataclass(slots=True, eq=False)
@@ -102,16 +103,16 @@ class LentLease:
     room: int = 0  # the size limit of the backlog, as the last result announced
     waited: int = 0  # time spent waiting for the borrower's answers; `ends` was extended by it
     booking: bytes | None = None  # the booking that it was granted for
-    yields: Instant | None = None  # from then on a booking may need its agent; a run goes on until it does
+    yields: Instant | None = None  # from this time a booking may claim its agent; a run continues until then
     context: str = ""  # from the lease request
 
     @property
     def promised(self) -> Instant:
-        """The end that its borrower was told."""
+        """The end time that was reported to the borrower."""
         return self.ends if self.yields is None else self.yields
 
     def left_s(self, now: Instant) -> int:
-        """Seconds until it ends, at least one."""
+        """Return the seconds until the lease ends, but at least one."""
         return max(1, (self.ends - now) // SECOND)
 
 
@@ -121,7 +122,7 @@ class Run:
 
     order: TaskOrder
     loan: LentLease
-    pool: Pool  # as it was configured when the run came
+    pool: Pool  # as it was configured when the run arrived
     key: str  # as the agent sees it
     confined: bool = False  # its agent has had access to a lender's project
     awaited: int = 0  # directories that have not arrived
@@ -136,7 +137,7 @@ class Run:
     admitted: Instant = 0
     entry: int = 0  # its number in the lender's history; 0: it has none
     saved: list[Checkpoint] = field(default_factory=list)  # its latest checkpoints, which the borrower may fetch
-    saves_progress: bool = False  # its agent is no coding agent, and its borrower gets checkpoints all the same
+    saves_progress: bool = False  # its borrower receives checkpoints even though its agent is not a coding agent
     edits: dict[str, tuple[int, int]] = field(default_factory=dict)  # the lines added and removed so far, by path
     checking: bool = False
 
@@ -168,18 +169,18 @@ class Arriving(NamedTuple):
 
     borrower: PeerId
     conversation: str
-    wanted: Call  # the borrower asks for it here
+    wanted: Call  # called when the borrower asks for it here
     ended: Call
-    left: Callable[[], None]  # it has moved on
+    left: Callable[[], None]  # called when it moves to another node
 
 
 class Roster:
-    """Pools, agents, leases and runs."""
+    """The lender's in-memory state: pools, agents, leases and runs."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self.pools: dict[str, Pool] = {}  # by type
-        self.blocked: tuple[str, ...] = ()  # names and ids of swarms
+        self.blocked: tuple[str, ...] = ()  # swarm names and IDs
         self.agents: dict[str, Agent] = {}  # retired ones too: they keep their epoch
         self.leases: dict[bytes, LentLease] = {}
         self.runs: dict[str, Run] = {}
@@ -191,7 +192,7 @@ class Roster:
         self.configure(context.config.agents, context.config.blocked)
 
     def configure(self, pools: Iterable[Pool], blocked: Iterable[str] = ()) -> None:
-        """Take the pools of the configuration, and the swarms that it blocks."""
+        """Apply the configured pools and blocked swarms."""
         self.pools = {pool.type: pool for pool in pools}
         self.blocked = tuple(sorted(set(blocked).union(*(pool.blocked for pool in self.pools.values()))))
         wanted = {name: pool for pool in self.pools.values() for name in pool.agents()}
@@ -206,11 +207,11 @@ class Roster:
         return self.commits.get(pool.type, "") if pool.project else ""
 
     def present(self) -> list[Agent]:
-        """Configured agents, and retired ones that finish a run."""
+        """Return the configured agents, and retired ones that are still finishing a run."""
         return [agent for agent in self.agents.values() if not agent.retired or agent.run is not None]
 
     def of_type(self, type_: str) -> list[Agent]:
-        """The configured agents of a pool."""
+        """Return a pool's configured agents."""
         return [agent for agent in self.agents.values() if agent.pool.type == type_ and not agent.retired]
 
     def free(self, type_: str, borrower: PeerId, conversation: str) -> list[Agent]:
@@ -229,12 +230,12 @@ class Roster:
         return lent is not None and lent.borrower == peer and lent.state is not LentState.RESERVED
 
     def turn_of(self, borrower: PeerId, conversation: str) -> Run | None:
-        """The run that works on a conversation now."""
+        """Return the run that is currently working on a conversation."""
         runs = (run for run in self.runs.values() if run.order.conversation == conversation)
         return next((run for run in runs if self._same(run.borrower, borrower)), None)
 
     def has_turn(self, borrower: PeerId, conversation: str) -> bool:
-        """Return True while a run works on a conversation, or still saves its work."""
+        """Return True while a run is working on a conversation or is still saving its work."""
         stops = any(id_ == conversation and self._same(peer, borrower) for peer, id_ in self.stopping.values())
         return stops or self.turn_of(borrower, conversation) is not None
 
@@ -287,10 +288,10 @@ def run_name(borrower: PeerId, run: str) -> str:
 
 
 def borrower_of(name: str) -> PeerId:
-    """The borrower in a name that `run_name` made."""
+    """Extract the borrower from a name created by `run_name`."""
     return PeerId(name.rpartition("@")[2])
 
 
 def task_in(run: str) -> str:
-    """The task in the name of a run. Borrowers begin that name with the task's id."""
+    """Extract the task ID from a run name. Borrowers start every run name with the task ID."""
     return run.partition(".")[0]

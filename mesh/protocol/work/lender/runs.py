@@ -1,9 +1,10 @@
-"""Runs: the tasks of borrowers on this node's agents, from TASK to TASK_RESULT.
+"""Runs: borrowers' tasks on this node's agents, from TASK to TASK_RESULT.
 
     TASK ──its directories are here, its agent is ready──► RunTask ──RunEnded──► TASK_RESULT, kept until TASK_ACK
 
-Meanwhile this service relays between agent and borrower: progress, live output, tokens, effects, calls and remarks.
-A coding agent gets ExpectRun first, and starts its processes while the directories travel.
+During a run, this service relays progress, live output, token usage, effects, calls and steering messages between
+agent and borrower. A coding agent first receives ExpectRun, and starts its processes while the directories are
+transferred.
 """
 
 from __future__ import annotations
@@ -87,20 +88,20 @@ from zenmesh import results
 from zenmesh.codes import Code, Coded, code_in
 from zenmesh.common.old_sentences import frozen, recognise
 
-UPSTREAM_PAUSE_S = 15  # unless the model's server names a time
+UPSTREAM_PAUSE_S = 15  # unless the model server specifies a delay
 MAX_RETRY_AFTER_S = 24 * 3600
 RECENT = 200  # runs that `agents` lists
 MAX_STOPPED = 1000  # tasks that the lender stopped, and whose next attempts are refused
-OFFERED_CHECKPOINTS = 3  # of one run: the borrower may still fetch an older one
+OFFERED_CHECKPOINTS = 3  # per run: the borrower may still be fetching an older one
 LEASE_ENDED = "the lease for this task has ended"
-NOT_ALLOWED = "it had spent a part of its limit, and your node was not there to allow the next"
+NOT_ALLOWED = "the task spent the portion of its limit granted so far, and your node was unreachable to grant more"
 
 _TASK_ID = re.compile(r"\w[\w.-]*", re.ASCII)  # the lender must be able to type it, to stop the task
 _REMARK_ID = re.compile(r"[\w.:-]{1,64}", re.ASCII)
 
 
 class Runs(Service):
-    """The runs on this node's agents."""
+    """Manages the runs on this node's agents."""
 
     name = "runs"
 
@@ -115,7 +116,7 @@ class Runs(Service):
         self._output = LiveOutput(context, direct)
         self._questions = Questions(context, direct)
         self._steering = Steering(context, parts.files)
-        self._fetching: list[Run] = []  # once for each directory on its way, also after the run's end
+        self._fetching: list[Run] = []  # one entry per directory being fetched, even after the run has ended
         self._recent: deque[results.RecentRun] = deque(maxlen=RECENT)
         self._stopped: dict[tuple[bytes | None, str], str] = {}  # the error, by swarm and task
         self.over_quota: Callable[[PeerId, TaskOrder, Pool], TaskResult | None] = lambda peer, order, pool: None
@@ -171,9 +172,9 @@ class Runs(Service):
                 self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)
 
     def stop(self, now: Instant, out: Outbox) -> None:
-        """Persist what each run has spent, so that its borrower gets back the rest of the allowance.
+        """Persist each run's usage, so that its borrower recovers the unused allowance.
 
-        A run that has moved here gets no result: it may resume from its copy after the next start.
+        A run that moved here gets no result, because it may resume from its copy after the next start.
         """
         runs = {run.name: run for run in self._lender.metering.runs()} | self._roster.runs
         for name, run in runs.items():
@@ -216,7 +217,7 @@ class Runs(Service):
         return self._under_way(name) or self._results.has(name) or self._lender.metering.has(name)
 
     def owner(self, peer: PeerId, run: str) -> PeerId:
-        """Return the node under whose name this node knows a run of `peer`: itself, or an earlier queen."""
+        """Return the node under which a run of `peer` is recorded here: `peer` itself, or an earlier queen."""
         nodes = self._context.speaks_for(self._context.heir_of(peer))
         return next((node for node in nodes if self.knows(run_name(node, run))), peer)
 
@@ -232,7 +233,7 @@ class Runs(Service):
         return self._results.has(name := run_name(peer, run)) or name in self._roster.stopping
 
     def report(self, peer: PeerId, run: str, why_unknown: str, now: Instant, out: Outbox) -> None:
-        """Resend the result of a run, or report an unknown run as lost. Send nothing while the run is under way."""
+        """Resend a run's result, or report an unknown run as lost. Send nothing while the run is in progress."""
         name = run_name(peer, run)
         if not self._results.repeat(name, now, out) and not self._under_way(name):
             unknown = TaskResult(run, None, why_unknown, lost=True, uncounted=True)
@@ -256,13 +257,13 @@ class Runs(Service):
         self._lender.history.began(run, now, out)
         if run.moved is not None:
             self._direct.send(run.borrower, MessageType.TASK_MOVED, run.moved, now, out)
-            if run.order.allowance is not None:  # the last raise may have gone to the source
+            if run.order.allowance is not None:  # the last allowance increase may have been sent to the source
                 self._tell_progress(run, now, out)
         self.start(run, now, out)
         self._expect(run, out, comes=True)
 
     def start(self, run: Run, now: Instant, out: Outbox) -> None:
-        """Start the run once its directories are here and its agent has finished tidying up after the last task."""
+        """Start the run once its directories have arrived and its agent has cleaned up after the last task."""
         order, lent, agent = run.order, run.loan, run.loan.agent
         if run.started or run.awaited or not agent.ready:
             return
@@ -335,12 +336,12 @@ class Runs(Service):
         return None
 
     def _saves_progress(self, run: Run) -> bool:
-        """Whether the borrower keeps the progress of this run's `lines` agent, and may give it to another lender."""
+        """Return True if the borrower stores this `lines` agent's progress, and may pass it to another lender."""
         may_leave = run.pool.mode is Mode.LINES and not (run.pool.coding_agent or _is_private(run))
         return may_leave and run.order.takes_checkpoints and self._direct.knows(run.borrower, Feature.SAVED_PROGRESS)
 
     def _open_turn(self, run: Run, now: Instant, out: Outbox) -> Turn | None:
-        """Persist the run of a coding agent, if its borrower takes checkpoints."""
+        """Persist a coding agent's run, if its borrower accepts checkpoints."""
         pool = run.pool
         if not (run.order.takes_checkpoints and pool.coding_agent):
             return None
@@ -369,7 +370,7 @@ class Runs(Service):
         self._over(run, "stopped", now, out)
 
     def moved(self, run: Run, to: PeerId, now: Instant, out: Outbox) -> None:
-        """Forget a run that goes on at another node."""
+        """Forget a run that has moved to another node."""
         if (arrived := self._roster.arriving.get(run.order.lease)) is not None:
             arrived.left()
         self._lender.metering.close(run.name, now, out)
@@ -379,7 +380,7 @@ class Runs(Service):
         self._over(run, "moved", now, out)
 
     def cancel(self, covers: Covers, now: Instant, out: Outbox) -> bool:
-        """Stop these runs. Return True if none was under way, and no files of one are still coming."""
+        """Stop these runs. Return True if none was in progress and none of their files are still being fetched."""
         runs = (*self._roster.runs.values(), *self._fetching)
         found = [run for run in runs if covers(run.borrower, run.order.task, run.order.conversation)]
         for run in found:
@@ -387,7 +388,7 @@ class Runs(Service):
         stopping = self._roster.stopping.items()
         return not (found or any(covers(peer, task_in(name), id_) for name, (peer, id_) in stopping))
 
-    # commands of the lender
+    # lender commands
 
     def _stop(self, asked: LentStop, now: Instant, out: Outbox) -> Outcome:
         runs = [run for run in self._roster.runs.values() if run.order.task.startswith(asked.task)]
@@ -399,13 +400,14 @@ class Runs(Service):
         runs = [run for run in runs if run.order.task == asked.task] or runs
         if not runs:
             return Failure(
-                kind=FailureKind.USAGE, message=f"no task {asked.task} works here now: see `zenmesh lent list`"
+                kind=FailureKind.USAGE,
+                message=f"task {asked.task} is not running on this node: see `zenmesh lent list`",
             )
         if len({(run.borrower, run.order.task) for run in runs}) > 1:
-            why = f"several tasks begin with {asked.task}: give more of the id, or its borrower with --swarm"
+            why = f"task ID {asked.task} is ambiguous: specify more characters, or select the borrower with --swarm"
             return Failure(kind=FailureKind.USAGE, message=why)
         shown = self._lender.history.shown(runs[0], now)
-        error = "the lender stopped it" + (f": {asked.reason}" if asked.reason else "")
+        error = "the lender stopped the task" + (f": {asked.reason}" if asked.reason else "")
         self._stopped[self._lender.entitlement.swarm_of(runs[0].borrower), runs[0].order.task] = error
         if len(self._stopped) > MAX_STOPPED:
             del self._stopped[next(iter(self._stopped))]
@@ -464,9 +466,9 @@ class Runs(Service):
             self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._tell_fetching, run))
 
     def _tell_fetching(self, run: Run, now: Instant, out: Outbox) -> None:
-        """Report each second how far the slowest of the run's directories has come, if that has changed.
+        """Report the progress of the run's slowest directory transfer every second, if it has changed.
 
-        Only the note says it, since a task's progress is that of its agent.
+        It is reported only in the note, because a task's progress value refers to its agent.
         """
         percent = min(map(self._lender.files.permille, _directories(run.order)), default=0) // 10
         note = str(frozen("note", Code.FETCHING_FILES, f": {percent}%" if percent else ""))  # older chats read it too
@@ -478,7 +480,7 @@ class Runs(Service):
         """Return a result that refuses the order, or None. Repeats the lease's checks, which may be hours old."""
         peer, pool = lent.borrower, lent.agent.pool
         if not _TASK_ID.fullmatch(order.task):
-            return TaskResult(order.run, None, "the id of a task may have only letters, digits, '_', '.' and '-'")
+            return TaskResult(order.run, None, "a task ID may contain only letters, digits, '_', '.' and '-'")
         if stopped := self._why_stopped(peer, order.task):
             return TaskResult(order.run, None, stopped)
         if not self._lender.entitlement.may_keep(lent):
@@ -494,10 +496,11 @@ class Runs(Service):
         return None
 
     def _turn_refusal(self, peer: PeerId, order: TaskOrder, pool: Pool) -> TaskResult | None:
-        """Return a refusal if the order's conversation cannot go on here now."""
+        """Return a refusal if the order's conversation cannot continue here now."""
         one_at_a_time = pool.coding_agent or pool.works_on
         if one_at_a_time and order.conversation and self._roster.has_turn(peer, order.conversation):
-            return _for_later(order, ANOTHER_TURN)  # else that turn could end last, and overwrite the newer history
+            # Otherwise that turn could end last and overwrite the newer history.
+            return _for_later(order, ANOTHER_TURN)
         start = _coding_checkpoint(order)
         brings_state = start is not None and start.state is not None
         if brings_state or not order.resumes:
@@ -515,7 +518,7 @@ class Runs(Service):
             return  # cancelled meanwhile
         run.awaited -= 1
         if error:
-            self.lose(run, f"its directory did not come: {error}", now, out)
+            self.lose(run, f"failed to fetch the task's files: {error}", now, out)
         elif not run.awaited:
             self._context.timers.cancel(("on its way", run.name))
             if run.note:
@@ -538,7 +541,7 @@ class Runs(Service):
     # reports from agents
 
     def _of_run(self, handle: Callable[[Run, Any, Instant, Outbox], None]) -> OnNotice:
-        """Wrap a handler so that it gets the notice's run. Notices about ended runs are dropped."""
+        """Wrap a handler so that it receives the notice's run. Notices about ended runs are dropped."""
 
         def on_notice(notice: Any, now: Instant, out: Outbox) -> None:
             if (run := self._roster.runs.get(notice.run)) is not None:
@@ -591,7 +594,7 @@ class Runs(Service):
             self._questions.ask_effect(run, notice.key, now, out)
         except Unsendable as error:
             out.add(Instruct(order=StopRun(run=run.name)))
-            self._finish(run, RunEnded(run=run.name, error=f"the key of an effect cannot be sent: {error}"), now, out)
+            self._finish(run, RunEnded(run=run.name, error=f"cannot send the effect key: {error}"), now, out)
 
     def _effect_done(self, run: Run, notice: EffectDone, now: Instant, out: Outbox) -> None:
         self._questions.effect_done(run, notice.key, now, out)
@@ -651,7 +654,7 @@ class Runs(Service):
             result = _with_checkpoint(result, turn, ended)
         state = None if result.lost and turn is None else ended.state
         kept = self._lender.conversations.turn_ended(run, state, now, out, ended.state_size)
-        if kept and (turn is None or state is not None):  # else the borrower may have a newer history
+        if kept and (turn is None or state is not None):  # otherwise the borrower may have a newer history
             result = replace(result, conversation_s=CONVERSATION_S)
         self._context.counters["runs_ended"] += 1
         self._over(run, outcome, now, out, result.error)
@@ -725,7 +728,7 @@ class Runs(Service):
         )
 
     def _over(self, run: Run, outcome: str, now: Instant, out: Outbox, error: str = "") -> None:
-        """Release all that a run holds, however it left this node."""
+        """Release a run's resources, regardless of how it ended on this node."""
         if run.row is not None:
             run.row.update({"ended_ms": self._context.wall_ms(now), "outcome": outcome})
         self._lender.history.ended(run, outcome, error, now, out)
@@ -742,7 +745,7 @@ class Runs(Service):
         return [root for run in self._roster.runs.values() for root in _directories(run.order)]
 
     def _expect(self, run: Run, out: Outbox, *, comes: bool) -> None:
-        """Tell a coding agent of a run that has not started, so that it can get ready while the files travel."""
+        """Notify a coding agent of an upcoming run, so that it can prepare while the files are transferred."""
         if run.pool.coding_agent and not run.started:
             order, borrower = run.order, (self._context.swarm_behind(run.borrower) or b"").hex()
             expected = ExpectRun(
@@ -767,14 +770,14 @@ def _changes_for(order: TaskOrder) -> bytes | None:
 def _project_for(run: Run, draft: Draft | None) -> Project | None:
     if draft is not None and draft.start.image:
         return Project(image=draft.start.image)
-    if run.pool.runs_commands and run.order.repo:  # else not even its variables, which can run code
+    if run.pool.runs_commands and run.order.repo:  # otherwise omit even its environment variables, which can run code
         return run.order.project
     return None
 
 
 def _chat_for(run: Run) -> Chat:
     order = run.order
-    if order.chat is None or order.works_on:  # no borrower skips an owner's check
+    if order.chat is None or order.works_on:  # a borrower must not be able to skip an owner's check
         return Chat()
     if run.checkpoint is not None:  # it has moved here, and its permit does not cover the other fields
         return Chat(order.chat.checks)
@@ -789,9 +792,9 @@ def _for_later(order: TaskOrder, why: str, retry_after_s: int = 0) -> TaskResult
 def _unfit_refusal(order: TaskOrder, pool: Pool) -> TaskResult | None:
     """Return a refusal if the pool cannot do what the order asks for."""
     if (start := _coding_checkpoint(order)) and start.coding_agent != (pool.coding_agent or None):
-        return _for_later(order, "its work so far is that of another coding agent")
+        return _for_later(order, "the task was started with a different coding agent")
     if order.project and order.project.has_commands and not (pool.runs_commands and order.repo):
-        why = f"agents of type {pool.type} run no commands of a project: give --setup '' and --check ''"
+        why = f"agents of type {pool.type} cannot run project commands: pass --setup '' and --check ''"
         return TaskResult(order.run, None, why)
     if lack := unmet_by(pool, order):  # another lender may allow its image
         return TaskResult(order.run, None, lack, lost=bool(order.image))
@@ -811,7 +814,7 @@ def _directories(order: TaskOrder) -> list[bytes]:
 
 
 def _is_private(run: Run) -> bool:
-    """Whether the run's state may go only to swarms that its lender names."""
+    """Return True if the run's state may be sent only to swarms that its lender has specified."""
     return run.confined or (run.pool.move_to is not None and "*" not in run.pool.move_to)
 
 
@@ -829,7 +832,7 @@ def _coding_checkpoint(order: TaskOrder) -> Checkpoint | None:
 
 
 def _heard(ended: RunEnded) -> tuple[str, ...]:
-    """Return the valid remark ids that an agent reported, since an invalid id would make the result unsendable."""
+    """Return the valid message IDs that an agent reported, because an invalid ID would make the result unsendable."""
     return tuple(id_ for id_ in ended.heard if _REMARK_ID.fullmatch(id_))[-MAX_REMARKS:]
 
 
@@ -843,9 +846,9 @@ def _with_checkpoint(result: TaskResult, turn: Turn, ended: RunEnded) -> TaskRes
 
 
 def _fitting(result: TaskResult) -> TaskResult:
-    """Return the result, or a failure that says why it cannot travel."""
+    """Return the result, or a failure that explains why it cannot be sent."""
     size = len(result.value or b"") + len(result.output or b"")
-    why = f"it has {size:,} bytes as JSON, and the limit is {MAX_VALUE:,}; send large results as files"
+    why = f"it is {size:,} bytes as JSON, which exceeds the limit of {MAX_VALUE:,}; send large results as files"
     if size <= MAX_VALUE:
         try:
             return sendable(MessageType.TASK_RESULT, result)[0]

@@ -1,7 +1,8 @@
-"""Starts a coding agent's process for a borrower who is typing her prompt.
+"""Pre-starts a coding agent's process while a borrower is typing a prompt.
 
-The process is the pool's one standby (`mesh/agents/run/standby.py`). It is no lease: it belongs to no borrower and no
-agent, and the next task of anybody takes it. So any number of requests costs one waiting process for each pool.
+The process is the pool's single standby (`mesh/agents/run/standby.py`). It is not a lease: it belongs to no borrower
+or agent, and the next task from any borrower uses it. Any number of requests therefore costs one idle process per
+pool.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from wire.types import MessageType
 
 
 class Standby(Service):
-    """Takes STANDBY_REQUEST from a borrower who could have a lease now. It sends no answer."""
+    """Accepts STANDBY_REQUEST from a borrower that could get a lease now. It sends no reply."""
 
     def __init__(self, context: Context, direct: Direct, parts: LenderState) -> None:
         self._context = context

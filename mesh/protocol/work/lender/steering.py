@@ -1,9 +1,11 @@
-"""Delivers the borrower's remarks and answers to a coding agent, and limits its wait for answers.
+"""Delivers the borrower's steering messages and answers to a coding agent, and limits its wait for answers.
 
-Nothing here is on disk. The borrower repeats all remarks of a task, and the agent takes each id once.
+Nothing here is persisted. The borrower resends all of a task's steering messages, and the agent deduplicates them by
+ID.
 
-An agent asks only while a client is attached, which the borrower must confirm regularly. A run's time limit pauses
-while a question waits. Each lease allows `MAX_WAITING_S` of waiting in total; after that its agent decides alone.
+An agent asks questions only while a client is attached, which the borrower must confirm regularly. A run's time limit
+is paused while a question is open. Each lease allows `MAX_WAITING_S` of waiting in total; after that, its agent
+decides on its own.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ class _Dialogue:
     fetching: bool = False
     attached_until: Instant = 0
     attended: bool = False  # whether a client can answer, as last sent to the agent
-    ends: Instant = 0  # the run's time limit, without the wait that is going on
+    ends: Instant = 0  # the run's time limit, excluding the current wait
     question: str = ""
     asked: Instant | None = None  # when the clock was paused for a question
 
@@ -42,7 +44,7 @@ class _Dialogue:
 
 
 class Steering:
-    """The dialogues of all runs of coding agents."""
+    """Tracks the dialogue between each running coding agent and its borrower."""
 
     def __init__(self, context: Context, files: Files) -> None:
         self._context = context
@@ -58,14 +60,14 @@ class Steering:
             self._dialogues[run.name] = _Dialogue(run, remarks, len(remarks), attached_until=until)
 
     def start(self, run: Run, duration_s: int, now: Instant) -> tuple[tuple[Words, ...], bool]:
-        """Return the remarks that the agent starts with, and whether a client can answer its questions."""
+        """Return the steering messages that the agent starts with, and whether a client can answer its questions."""
         if (dialogue := self._dialogues.get(run.name)) is None:
             return (), False
         dialogue.ends, dialogue.attended = now + duration_s * SECOND, self._plan_look(dialogue, now)
         return tuple(remark.words for remark in list(dialogue.remarks.values())[: dialogue.told]), dialogue.attended
 
     def close(self, run: Run, now: Instant) -> list[Remark]:
-        """End the dialogue of a run. Return all that its borrower has said to it."""
+        """End a run's dialogue, and return all steering messages that its borrower sent."""
         if (dialogue := self._dialogues.pop(run.name, None)) is None:
             return []
         self._context.timers.cancel(("attended", run.name))
@@ -73,7 +75,7 @@ class Steering:
         return list(dialogue.remarks.values())
 
     def on_steer(self, peer: PeerId, steer: TaskSteer, now: Instant, out: Outbox) -> None:
-        """Pass new remarks on to the agent. An answer does not wait for the attachments of earlier remarks."""
+        """Forward new steering messages to the agent. An answer does not wait for earlier messages' attachments."""
         if (dialogue := self._dialogues.get(run_name(peer, steer.run))) is None:
             return
         for remark in steer.remarks:
@@ -100,9 +102,9 @@ class Steering:
             self._look(dialogue, now, out)
 
     def _tell_words(self, dialogue: _Dialogue, fetched: int, error: str, now: Instant, out: Outbox) -> None:
-        """Give the agent the remarks in order. After an error, the next TASK_STEER tries again.
+        """Deliver the steering messages to the agent in order. After an error, the next TASK_STEER retries.
 
-        An answer is also sent as a plain remark with its id. The agent skips that if its question was still open.
+        An answer is also sent as a plain message with its ID. The agent skips that if its question was still open.
         """
         run, dialogue.fetching = dialogue.run, False
         if error or self._dialogues.get(run.name) is not dialogue:

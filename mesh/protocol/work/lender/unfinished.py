@@ -1,8 +1,8 @@
-"""Runs of coding agents that still owe their borrowers a checkpoint.
+"""Tracks coding agent runs that still owe their borrowers a checkpoint.
 
-Such a run is on disk from its start. When its lease ends, or the node is killed, the run is *stopping*: it has no
-lease, and the runtime still saves its work. The borrower hears nothing of its end until then, so the next attempt
-starts from that work.
+Such a run is persisted when it starts. When its lease ends or the node is killed, the run is *stopping*: it has no
+lease, but the runtime is still saving its work. Its end is reported to the borrower only after that, so the next
+attempt starts from the saved work.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from wire import cbor
 from zenmesh.codes import Code, code_in
 from zenmesh.common.old_sentences import frozen
 
-RESTARTED = "its node was restarted"
+RESTARTED = "the lender's node was restarted"
 BOOKED = frozen("cause", Code.AGENT_BOOKED)  # it reaches the borrower without its code
 
 
 class Turn(Struct, frozen=True, array_like=True, kw_only=True):
     """The data for a run's result after its lease has ended; the body of a TURN record."""
 
-    conversation: Conversation  # without its state. It names the borrower, the run and the agent
+    conversation: Conversation  # without its state. It identifies the borrower, the run and the agent
     lease: Bytes16
     coding_agent: str
     private: bool  # its history stays at this node
@@ -49,7 +49,7 @@ class Turn(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class Unfinished:
-    """Keeps the unfinished turns of coding agents, by the names of their runs."""
+    """Stores coding agents' unfinished turns by run name."""
 
     def __init__(self, roster: Roster) -> None:
         self._roster = roster
@@ -73,12 +73,12 @@ class Unfinished:
         return [self._turns[name] for name in self._roster.stopping]
 
     def open(self, turn: Turn, out: Outbox) -> None:
-        """Persist a turn, before its agent gets it."""
+        """Persist a turn before its agent receives it."""
         self._turns[turn.name] = turn
         out.persist(RecordKind.TURN, cbor.encode_struct(turn))
 
     def count(self, name: str, usage: Usage) -> None:
-        """Record a run's usage, also after its lease has ended, because its last model request may finish later."""
+        """Record a run's usage, even after its lease has ended, because its last model request may finish later."""
         if name in self._turns:
             self._turns[name] = replace(self._turns[name], usage=usage)
 

@@ -1,7 +1,7 @@
 """Decides which work may leave this node, and for which destinations.
 
-MOVE_REQUEST holds the task's input, so the source judges a destination before it asks: by the borrower's permit and
-blocks, the lender's `move_to`, and the destination's features.
+MOVE_REQUEST contains the task's input, so the source checks a destination before asking it: against the borrower's
+permit and blocks, the lender's `move_to`, and the destination's features.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from wire.time import Instant
 Work = Run | Conversation  # a conversation moves alone only between two turns
 
 REASONS_SHOWN = 4
-NOBODY = "no other node that can be reached lends agents of this type to the borrower"
+NOBODY = "no other reachable node lends agents of this type to the borrower"
 
 
 class Departures:
@@ -43,35 +43,37 @@ class Departures:
         self._destinations = parts.destinations
 
     def find(self, name: str) -> Work | Failure:
-        """Resolve `migrate NAME`: an agent's run, else its last conversation; or a conversation by its id."""
+        """Resolve `migrate NAME` to an agent's run or else its last conversation, or to a conversation by ID."""
         agent, idle = self._roster.agents.get(name), self._conversations.between_turns()
         found: list[Work]
         if agent is not None:
             last = [one for one in idle if one.agent == name][-1:]
             found = [agent.run] if agent.run is not None else [*last]
-            why = "it has no task"
+            why = "it is not running a task"
         else:
             runs = [run for run in self._roster.runs.values() if run.order.conversation.startswith(name)]
             found = [*runs, *(one for one in idle if one.id.startswith(name))] if len(name) >= 4 else []
             there = ", ".join(one.name for one in self._roster.present()) or "none"
             why = (
-                "several conversations have this prefix"
+                "multiple conversations match this ID prefix"
                 if found
-                else f"there is no such agent here; there are: {there}"
+                else f"this node has no such agent; available agents: {there}"
             )
         if len(found) != 1:
-            return Failure(kind=FailureKind.REJECTED, message=f"{name} does not move: {why}")
+            return Failure(kind=FailureKind.REJECTED, message=f"cannot migrate {name}: {why}")
         return found[0]
 
     def immobile(self, work: Work) -> str:
-        """Say why the work cannot move anywhere; empty if it can move."""
+        """Return why the work cannot move anywhere, or an empty string if it can."""
         pool = work.pool if isinstance(work, Run) else self._roster.pools.get(work.type)
         if pool is not None and pool.works_on:
-            return "it works on a project of this swarm"
+            return "it works on one of this swarm's projects"
         if not isinstance(work, Run):
             return ""
         if work.pool.mode is Mode.ONCE:
-            return "a plain program cannot go on elsewhere; agents that speak JSON lines can"
+            return (
+                "a plain program cannot be resumed on another node; only agents that use the JSON lines protocol can"
+            )
         return "" if work.started else "its task has not started yet"
 
     def is_current(self, work: Work) -> bool:
@@ -82,16 +84,16 @@ class Departures:
         return unchanged and not self._roster.has_turn(work.borrower, work.id)
 
     def request(self, move: bytes, work: Work, now: Instant, *, asleep: bool = False) -> MoveRequest:
-        """Describe the work for a destination."""
+        """Build the MOVE_REQUEST that describes the work to a destination."""
         request = self._of_run(move, work, now) if isinstance(work, Run) else self._of_conversation(move, work, now)
         return replace(request, asleep=asleep, trusted=self._destinations.trusted_by(work.borrower))
 
     def why_blocked(self, borrower: PeerId, peer: PeerId) -> str:
-        """Say whose block keeps a borrower's work from this node; empty if none does."""
+        """Describe the block that prevents moving a borrower's work to `peer`, or return an empty string."""
         swarm, trusted = self._context.swarm_of(peer), self._destinations.trusted_by(borrower)
         if self._entitlement.blocks.why_distrusted(swarm):
             return f"the lender has blocked {'it' if self._entitlement.is_blocked(swarm) else 'its inviter'}"
-        return "" if trusted is None or swarm in trusted else "the borrower does not let its work go there"
+        return "" if trusted is None or swarm in trusted else "the borrower does not allow its work to move there"
 
     def choose(
         self, request: MoveRequest, offers: Iterable[tuple[PeerId, Offer]], tried: Mapping[PeerId, str], now: Instant
@@ -111,10 +113,14 @@ class Departures:
         pool, swarm = self._roster.pools.get(request.type), self._context.swarm_of(peer)
         names = None if pool is None else pool.move_to
         if names is None:
-            return "the agent has read a lender's project; name the swarm in move_to" if request.confined else ""
+            return (
+                "the agent has read a lender's project, so this swarm must be listed in move_to"
+                if request.confined
+                else ""
+            )
         if "*" in names or (swarm is not None and self._entitlement.is_named(swarm, names)):
             return ""
-        return "move_to does not name it"
+        return "it is not listed in move_to"
 
     def _borrower_objects(self, request: MoveRequest, peer: PeerId, offer: Offer, now: Instant) -> str:
         cost_milli = 0 if peer == request.borrower else offer.cost_milli
@@ -124,11 +130,15 @@ class Departures:
             if why := permit.objection(swarm, cost_milli, at_ms, idle=bool(request.idle_s)):
                 return why
         elif request.order.permit:
-            return "the task has no valid permit of its borrower"
+            return "the task has no valid permit from its borrower"
         elif request.budget_milli is not None and cost_milli > request.budget_milli:
             return "it costs more than the borrower's budget"
         missing = [feature for feature in _needs(request, permit) if not self._direct.knows(peer, feature)]
-        return f"it needs {needed_for(*missing)} for this task (it lacks {', '.join(missing)})" if missing else ""
+        return (
+            f"this task requires {needed_for(*missing)} there (missing features: {', '.join(missing)})"
+            if missing
+            else ""
+        )
 
     def _of_run(self, move: bytes, run: Run, now: Instant) -> MoveRequest:
         lent, order = run.loan, run.order
@@ -140,7 +150,7 @@ class Departures:
             version=lent.agent.version,
             borrower=run.borrower,
             lease=replace(lent.lease, duration_s=lent.left_s(now)),
-            # The copy already has the files and the checkpoint. Remarks must come from the borrower itself.
+            # The copy already contains the files and the checkpoint. Steering messages must come from the borrower.
             order=replace(order, files=None, token=b"", checkpoint=None, remarks=(), attached_s=0, after=after),
             key=run.key,
             preset=run.pool.preset,
@@ -151,7 +161,7 @@ class Departures:
         )
 
     def _of_conversation(self, move: bytes, one: Conversation, now: Instant) -> MoveRequest:
-        """Build the MOVE_REQUEST for an idle conversation. The move's id serves as its lease id and task id."""
+        """Build the MOVE_REQUEST for an idle conversation. The move ID also serves as its lease ID and task ID."""
         left_s = max(1, min(CONVERSATION_S, (one.ends_ms - self._context.wall_ms(now)) // 1000))
         order = TaskOrder(move, one.run, move.hex(), move.hex(), b"", left_s)
         return MoveRequest(

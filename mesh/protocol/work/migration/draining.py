@@ -1,7 +1,7 @@
-"""Draining: moving work away, after `zenmesh drain` and at the end of a pool's hours.
+"""Draining: moves work to other nodes after `zenmesh drain`, and when a pool's scheduled hours end.
 
-A drain is durable, and lasts until `drain --undo`. Runs and conversations that cannot go stay, and the drain says
-why. It tries them again, less and less often: a failed move may have interrupted the agent.
+A drain is durable, and lasts until `drain --undo`. Runs and conversations that cannot move remain here, and the drain
+reports why. It retries them with backoff, because a failed move may have interrupted the agent.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ CONVERSATIONS_AT_ONCE = 8
 @operation("drain/status")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetDrain(ServiceOperation):
-    """The progress of a drain: the work that moves, and the work that stays, with reasons."""
+    """Return the progress of a drain: the work that is moving, and the work that cannot move, with reasons."""
 
 
 class Drained(Struct, frozen=True, array_like=True):
@@ -60,12 +60,12 @@ class _Attempts:
 
     @property
     def cause(self) -> str:
-        """Say why the work stays; empty while it moves or waits for its turn."""
+        """Why the work cannot move; empty while it is moving or queued to move."""
         return self.obstacle or ("" if self.move is None else self.move.cause)
 
 
 class Draining(Service):
-    """Starts the moves that a drain or a closed pool calls for."""
+    """Starts the moves required by a drain or a closed pool."""
 
     name = "draining"
 
@@ -100,7 +100,10 @@ class Draining(Service):
 
     def warnings(self, now: Instant) -> Iterable[str]:
         if self._availability.draining:
-            yield Coded(Code.DRAINING, "this node drains and takes no new work; `zenmesh drain --undo` ends that")
+            yield Coded(
+                Code.DRAINING,
+                "this node is draining and is not accepting new tasks: run `zenmesh drain --undo` to resume",
+            )
 
     def _pools_changed(self, notice: PoolsChanged, now: Instant, out: Outbox) -> None:
         self._lending.reconfigure(notice, now, out)
@@ -178,7 +181,7 @@ class Draining(Service):
             attempts.pause = min(2 * attempts.pause, LAST_RETRY)
 
     def _moving(self) -> int:
-        """Count the moves that are under way in either direction, or that wait for their turn."""
+        """Count the moves that are in progress in either direction, or queued."""
         queued = sum(one.move is None and not one.obstacle for one in self._attempts.values())
         coming = sum(lent.state is LentState.RESERVED for lent in self._lender.roster.leases.values())
         return queued + coming + sum(move.state is MoveState.MOVING for move in self._moves.all())

@@ -1,14 +1,14 @@
 """Bodies of the messages by which a running agent moves from one node to another.
 
 source                                     destination
-  │ MOVE_REQUEST ────────────────────────► │  may it, and is there a free agent of its type and version?
+  │ MOVE_REQUEST ────────────────────────► │  is it allowed, and is an agent of its type and version free?
   │ ◄──────────────────────── MOVE_ANSWER  │  yes: that agent is reserved
-  │ MOVE_COPY ───────────────────────────► │  a copy, made while the agent works on; the destination fetches it
+  │ MOVE_COPY ───────────────────────────► │  a copy, made while the agent is running; the destination fetches it
   │ ◄───────────────────────── MOVE_COPIED │
   │ MOVE_COPY, final ────────────────────► │  the agent has stopped: what changed since
   │ ◄───────────────────────── MOVE_COPIED │  staged on disk
-  │ MOVE_HANDOFF ────────────────────────► │  it is yours: durable at the source before it is sent, and repeated
-  │ ◄───────────────────────── MOVE_ACTIVE │  it works here
+  │ MOVE_HANDOFF ────────────────────────► │  transfers ownership: persisted before it is sent, and repeated
+  │ ◄───────────────────────── MOVE_ACTIVE │  the agent is running at the destination
 
 A conversation between two turns takes the same steps. It needs no free agent, and its first copy is the final one.
 """
@@ -25,7 +25,7 @@ from mesh.protocol.work.messages import Delay, Lease, RunToken, Sentence, TaskOr
 
 
 class MoveRequest(Struct, frozen=True, array_like=True):
-    """Asks the receiver to take over a run. Names its task, borrower and lease."""
+    """Asks the receiver to take over a run, and identifies its task, borrower and lease."""
 
     EARLIER_FIELDS = 14
 
@@ -35,18 +35,18 @@ class MoveRequest(Struct, frozen=True, array_like=True):
     borrower: Annotated[str, Meta(min_length=1, max_length=128)]
     lease: Lease
     order: TaskOrder
-    key: Annotated[str, Meta(max_length=128)] = ""  # as the agent knows it
+    key: Annotated[str, Meta(max_length=128)] = ""  # the key that the agent sees
     preset: Annotated[str, Meta(max_length=64)] = ""
     dependencies: Annotated[tuple[Annotated[str, Meta(max_length=128)], ...], Meta(max_length=64)] = ()
-    state: Bytes32 | None = None  # of the conversation after its last whole turn
-    idle_s: Delay = 0  # not 0: a conversation between two turns, which ends after this time
+    state: Bytes32 | None = None  # the conversation's state after its last complete turn
+    idle_s: Delay = 0  # if not 0: an idle conversation, which expires after this time
     confined: bool = False  # it may quote a lender's project, so it moves only to swarms that `move_to` names
-    asleep: bool = False  # the source does not reach the borrower either
-    budget_milli: Natural | None = None  # of the lease's request, for a run without a permit
-    trusted: Trusted = None  # as the source has last heard from the borrower
+    asleep: bool = False  # the source cannot reach the borrower either
+    budget_milli: Natural | None = None  # from the lease request, for a run without a permit
+    trusted: Trusted = None  # the last list that the source received from the borrower
 
     def directories(self) -> list[bytes]:
-        """Return the directories that the destination fetches beside the copies."""
+        """Return the directories that the destination fetches in addition to the copies."""
         order = self.order
         return [root for root in (self.state, order.input_files, order.personal, *order.attachments) if root]
 
@@ -68,7 +68,7 @@ class MoveCopy(Struct, frozen=True, array_like=True):
 
 
 class MoveCopied(Struct, frozen=True, array_like=True):
-    """Confirms that a copy is stored durably, or says why it could not be fetched."""
+    """Confirms that a copy is stored durably, or reports why it could not be fetched."""
 
     move: Bytes16
     root: Bytes32

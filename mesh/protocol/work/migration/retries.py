@@ -1,9 +1,9 @@
-"""Restarts a move that was aborted because a relayed link broke, once the link is back.
+"""Restarts a move that was aborted by the loss of a relayed connection, once it is restored.
 
-A broken link ends a move before HANDOFF, and the agent goes on at the source. But a relayed link also breaks when its
-relay restarts, which says nothing about the destination. So the source starts a new move, as its operator would. The
-chunks that have arrived are not sent again. The relay's links come back one by one, so the destination may refuse at
-first, for lack of a link to the borrower. Then it is asked again, less and less often.
+A lost connection aborts a move before HANDOFF, and the agent continues at the source. However, a relayed connection
+also drops when its relay restarts, which says nothing about the destination. The source therefore starts a new move,
+as its operator would. Chunks that already arrived are not sent again. The relay's connections are restored one by
+one, so the destination may at first refuse because it cannot reach the borrower. It is then retried with backoff.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from wire.time import Instant, seconds
 
 RETRY_WITHIN = seconds(120)
 LOOK = seconds(1)
-AGAIN = "it begins again if the link is back within two minutes"
+AGAIN = "the migration will be retried if the connection is restored within two minutes"
 
 
 class MoveRetries(Service):
-    """Restarts aborted moves. This service must be told of a lost link before `Moves` is."""
+    """Restarts aborted moves. Must be notified of a lost connection before `Moves` is."""
 
     def __init__(self, context: Context, moves: Moves, departures: Departures) -> None:
         self._context = context
@@ -40,12 +40,12 @@ class MoveRetries(Service):
                 self._context.timers.set(("retry", move.id), now, partial(self._ended, move, move.work))
 
     def _ended(self, move: Move, work: Work, now: Instant, out: Outbox) -> None:
-        if move.state is MoveState.ABORTED:  # else another node was asked
+        if move.state is MoveState.ABORTED:  # otherwise another node was asked
             move.cause = f"{move.cause}; {AGAIN}"
             self._look(move, work, now + RETRY_WITHIN, LOOK, now, out)
 
     def _look(self, move: Move, work: Work, until: Instant, pause: Instant, now: Instant, out: Outbox) -> None:
-        """Start the move once the link is up and the destination's offers have come."""
+        """Start the move once the connection is up and the destination's offers have arrived."""
         if now > until or not self._departures.is_current(work) or any(one.work is work for one in self._moves.all()):
             return
         linked = move.destination is not None and self._context.links.stands(move.destination)

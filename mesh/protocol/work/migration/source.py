@@ -1,21 +1,20 @@
 """Moves: a running agent moves to another node, and resumes there where it stopped.
 
-     step         what happens                                       durable
-    1 REQUEST     the source asks a node with a free agent           –
-    2 VALIDATE    policies, type and version                         –
-    3 ACCEPT      that agent is reserved for a while                 –
-    4 PREPARE     a copy travels while the agent works               chunks
-    5 CHECKPOINT  the agent ends its step, its last process is gone  –
-    6 TRANSFER    what changed since the copy travels                chunks
-    7 CONFIRM     the destination has all of it on disk              chunks
-    8 RELEASE     the source writes HANDOFF, sends it, and forgets   source: HANDOFF
-                  the agent
-    9 ACTIVE      the destination starts the agent                   –
+      step        what happens                                           durable
+    1 REQUEST     the source asks a node with a free agent               –
+    2 VALIDATE    policies, type and version                             –
+    3 ACCEPT      that agent is reserved for a while                     –
+    4 PREPARE     a copy is transferred while the agent works            chunks
+    5 CHECKPOINT  the agent ends its step, and its last process exits    –
+    6 TRANSFER    the changes since the copy are transferred             chunks
+    7 CONFIRM     the destination has everything on disk                 chunks
+    8 RELEASE     the source writes HANDOFF, sends it, drops the agent   source: HANDOFF
+    9 ACTIVE      the destination starts the agent                       –
 
-This is the source's side; `mesh.protocol.work.migration.target` is the destination's. The source decides, and nobody
-coordinates. Until HANDOFF is on its disk, the source owns the agent, and resumes it after any
-failure. After that the source never runs it again, and repeats HANDOFF until the destination answers. If the
-destination never returns, the borrower's lease ends, and its task restarts elsewhere.
+This is the source's side; `mesh.protocol.work.migration.target` is the destination's. The source decides, and there
+is no coordinator. Until HANDOFF is on its disk, the source owns the agent, and resumes it after any failure. After
+that, the source never runs it again, and resends HANDOFF until the destination answers. If the destination never
+returns, the borrower's lease ends, and its task restarts elsewhere.
 """
 
 from __future__ import annotations
@@ -70,11 +69,11 @@ from zenmesh import results
 ANSWER = seconds(10)  # the timeout for MOVE_ANSWER
 PATIENCE = seconds(120)  # the timeout for a silent destination; then the agent resumes at the source
 OWN_COPY = seconds(1200)  # the longest time that the source may need to make a copy
-AGAIN = seconds(2)  # between two HANDOFFs without an answer
-UNSURE = seconds(60)  # without an answer to HANDOFF; then the move is UNCERTAIN
+AGAIN = seconds(2)  # the interval for resending an unanswered HANDOFF
+UNSURE = seconds(60)  # a move becomes UNCERTAIN if HANDOFF is unanswered for this long
 KEEP = 200  # the most ended moves that are remembered
-OVER = "its task has ended meanwhile"
-CONTINUED = "the conversation has gone on, or ended, meanwhile"
+OVER = "the task ended during the migration"
+CONTINUED = "the conversation continued or ended during the migration"
 MAX_EPOCH = (1 << 63) - 1
 
 
@@ -93,7 +92,7 @@ class Step(StrEnum):
 
 
 class MoveState(StrEnum):
-    """The overall state of a move. UNCERTAIN: the agent was handed over, and the other node is silent."""
+    """The overall state of a move. UNCERTAIN: the agent was handed off, but the destination has not answered."""
 
     MOVING = "MOVING"
     DONE = "DONE"
@@ -147,7 +146,7 @@ class Move:
     agent: str
     run: str
     conversation: str = ""  # if it moves between two turns
-    work: Work | None = None  # until it is handed over, or stays
+    work: Work | None = None  # cleared when the work is handed off or the move is aborted
     to: str = ""  # the name of a swarm
     destination: PeerId | None = None
     wanted: str | None = None  # the swarm that was asked for
@@ -158,8 +157,8 @@ class Move:
     sent: int = 0
     root: bytes = b""
     stopped_at: Instant | None = None
-    pause: int = 0  # microseconds in which the agent did not work, as far as the source sees
-    tried: dict[PeerId, str] = field(default_factory=dict)  # nodes that did not take it, and why
+    pause: int = 0  # microseconds for which the agent was stopped, as measured by the source
+    tried: dict[PeerId, str] = field(default_factory=dict)  # the nodes that did not accept it, and why
     offered: list[bytes] = field(default_factory=list)  # copies that the destination may fetch
     handoff: Handoff | None = None
     waiters: list[int] = field(default_factory=list)
@@ -238,7 +237,7 @@ class Moves(Service):
                 self._hand_over(move, now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Repeat unanswered handoffs to this peer at once: nobody works on their tasks until it gets them."""
+        """Resend unanswered handoffs to this peer now, because their tasks stall until it receives them."""
         for move in self._moves.values():
             if move.destination == link.peer:
                 self._hand_over(move, now, out)
@@ -248,11 +247,11 @@ class Moves(Service):
         ask another node first."""
         for move in list(self._moves.values()):
             if move.destination == link.peer and move.state is MoveState.MOVING and move.handoff is None:
-                self._give_up(move, f"the link to {move.to} broke", now, out)
+                self._give_up(move, f"the connection to {move.to} was lost", now, out)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
-        """End the moves of a former member's work, and the moves to it. Nobody is forwarded to or for it."""
-        why = "its borrower or its destination is no longer a member"
+        """End the moves of a former member's work and the moves to that member, and stop forwarding for them."""
+        why = "the borrower or the destination is no longer a member of the federation"
         for move in list(self._moves.values()):
             if borrower_of(move.run) in departed.peers or move.destination in departed.peers:
                 if move.handoff is None:
@@ -261,22 +260,25 @@ class Moves(Service):
                     self._write_off(move, move.handoff, why, now, out)
 
     def under_way(self) -> Iterator[tuple[PeerId | None, str]]:
-        """Yield each move that has not ended: the other node, and a sentence on its state."""
+        """Yield the other node and a status message for each move that has not ended."""
         for move in self._moves.values():
             if move.state in (MoveState.MOVING, MoveState.UNCERTAIN):
-                yield move.destination, f"the move of {move.agent} to {move.to} is {move.state} at {move.step}"
+                yield (
+                    move.destination,
+                    f"the migration of {move.agent} to {move.to} is {move.state} at step {move.step}",
+                )
 
     def all(self) -> list[Move]:
         return list(self._moves.values())
 
     def movable(self) -> list[str]:
-        """Agents whose run can go on elsewhere."""
+        """Return the agents whose run can be resumed on another node."""
         return [run.loan.agent.name for run in self._roster.runs.values() if not self._departures.immobile(run)]
 
     # before HANDOFF
 
     def obstacle(self, work: Work, now: Instant) -> str:
-        """Say why the work cannot move to any node now; empty if there is a candidate."""
+        """Return why the work cannot move to any node now, or an empty string if there is a candidate."""
         request = self._departures.request(bytes(16), work, now)
         return self._departures.immobile(work) or self._choose(request, None, {}, now)[1]
 
@@ -285,14 +287,16 @@ class Moves(Service):
         request = self._departures.request(self._context.rng.bytes(16), work, now)
         agent, run = request.lease.agent, run_name(work.borrower, request.order.run)
         if why := self._departures.immobile(work):
-            return Failure(kind=FailureKind.REJECTED, message=f"{agent} does not move: {why}")
+            return Failure(kind=FailureKind.REJECTED, message=f"cannot migrate {agent}: {why}")
         if wanted is not None and swarm_named(self._context.chain, wanted) == self._context.me.swarm:
-            return Failure(kind=FailureKind.USAGE, message=f"{agent} is at {wanted} already: name another swarm")
+            return Failure(kind=FailureKind.USAGE, message=f"{agent} is already at {wanted}: specify another swarm")
         unknown = wanted is not None and not self._offers(request, wanted)
         if unknown and (refusal := self._borrowing.refusal(request.type, wanted, now)) is not None:
             return refusal
         if any(move.work is work for move in self._moves.values()):
-            return Failure(kind=FailureKind.REJECTED, message=f"{agent} moves already: see `zenmesh migration list`")
+            return Failure(
+                kind=FailureKind.REJECTED, message=f"{agent} is already being migrated: see `zenmesh migration list`"
+            )
         conversation = "" if isinstance(work, Run) else work.id
         move = self._moves[request.move] = Move(request.move, agent, run, conversation, work, wanted=wanted)
         MOVES.step(move.id.hex(), None, Step.REQUEST, out, agent=agent, run=request.order.run)
@@ -345,10 +349,10 @@ class Moves(Service):
         self._send(move, MessageType.MOVE_REQUEST, request, now, out)
 
     def _give_up(self, move: Move, why: str, now: Instant, out: Outbox) -> None:
-        """Handle a silent destination. Ask another node if this one has received nothing yet."""
+        """Handle an unresponsive destination. Try another node if this one has not received any files yet."""
         if move.step is Step.VALIDATE:
-            assert move.destination is not None, "somebody was asked"
-            abort = MoveAbort(move=move.id, reason="another node is asked")
+            assert move.destination is not None, "a destination has been chosen"
+            abort = MoveAbort(move=move.id, reason="the source is trying another node")
             self._direct.send(move.destination, MessageType.MOVE_ABORT, abort, now, out)
             move.tried[move.destination] = why
             self._ask_next(move, now, out)
@@ -360,8 +364,8 @@ class Moves(Service):
         return move is not None and move.destination == peer and move.state is not MoveState.ABORTED
 
     def _repeat_abort(self, peer: PeerId, copied: MoveCopied, now: Instant, out: Outbox) -> None:
-        """Send ABORT to a peer that missed the end of the move, because this node restarted or the link broke."""
-        abort = MoveAbort(move=copied.move, reason="the agent stays where it is")
+        """Send ABORT to a peer that missed the end of the move, because this node restarted or disconnected."""
+        abort = MoveAbort(move=copied.move, reason="the agent remains at the source")
         self._direct.send(peer, MessageType.MOVE_ABORT, abort, now, out)
 
     def _on_answer(self, peer: PeerId, answer: MoveAnswer, now: Instant, out: Outbox) -> None:
@@ -391,12 +395,12 @@ class Moves(Service):
         move = next((one for one in moves if one.step in copying), None)
         if move is not None and copied.error:
             if self._work_or_abort(move, now, out) is not None:
-                self._abort(move, f"its directory cannot be copied: {copied.error}", now, out)
+                self._abort(move, f"failed to copy the agent's directory: {copied.error}", now, out)
         elif move is not None and copied.final == (move.step is Step.CHECKPOINT):
             move.size = copied.size
             self._send_copy(move, copied.root, now, out, final=copied.final)
         elif copied.final and not any(one.step is Step.TRANSFER for one in moves):
-            out.add(Instruct(order=ThawRun(run=copied.run)))  # the move that froze it was given up meanwhile
+            out.add(Instruct(order=ThawRun(run=copied.run)))  # the move that froze it has since been aborted
 
     def _send_copy(self, move: Move, root: bytes, now: Instant, out: Outbox, *, final: bool) -> None:
         move.root = root
@@ -406,7 +410,7 @@ class Moves(Service):
         self._send(move, MessageType.MOVE_COPY, MoveCopy(move=move.id, root=root, final=final), now, out)
 
     def _offer(self, move: Move, root: bytes) -> None:
-        assert move.destination is not None, "somebody was asked"
+        assert move.destination is not None, "a destination has been chosen"
         if root not in move.offered:
             self._files.offer(root, move.destination)
             move.offered.append(root)
@@ -415,7 +419,11 @@ class Moves(Service):
         move = self._moves[copied.move]
         if move.handoff is not None and move.handoff.over:  # the sender has lost its record of the handoff
             self._direct.send(
-                peer, MessageType.MOVE_ABORT, MoveAbort(move=move.id, reason="the move is over"), now, out
+                peer,
+                MessageType.MOVE_ABORT,
+                MoveAbort(move=move.id, reason="the migration has already ended"),
+                now,
+                out,
             )
             return
         if move.step not in (Step.PREPARE, Step.TRANSFER) or (work := self._work_or_abort(move, now, out)) is None:
@@ -470,7 +478,7 @@ class Moves(Service):
         if handoff is None or handoff.over or move.destination is None:
             return
         if move.state is MoveState.MOVING and move.stopped_at is not None and now - move.stopped_at > UNSURE:
-            move.cause = f"{move.to} does not answer"
+            move.cause = f"{move.to} is not responding"
             self._enter(move, MoveState.UNCERTAIN, out)
             self._answer_waiters(move, out)
         message = MoveHandoff(move.id, handoff.root, handoff.epoch, handoff.usage, handoff.token)
@@ -493,7 +501,7 @@ class Moves(Service):
 
     def _abort(self, move: Move, why: str, now: Instant, out: Outbox) -> None:
         """Abort the move, and resume the agent here. Allowed only before HANDOFF."""
-        assert move.handoff is None, "what was handed over is not ours any more"
+        assert move.handoff is None, "a move cannot be aborted after HANDOFF"
         if move.state is not MoveState.MOVING:
             return
         if move.destination is not None:
@@ -520,11 +528,11 @@ class Moves(Service):
                 self._stop_forwarding(handoff)
 
     def _send(self, move: Move, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> None:
-        assert move.destination is not None, "somebody was asked"
+        assert move.destination is not None, "a destination has been chosen"
         if self._direct.send(move.destination, kind, body, now, out):
             self._wait(move, now, ANSWER if move.step is Step.VALIDATE else PATIENCE)
         else:
-            self._give_up(move, f"{kind.name} could not be sent to {move.to}: see the node's log", now, out)
+            self._give_up(move, f"failed to send {kind.name} to {move.to}: see the node's log", now, out)
 
     def _wait(self, move: Move, now: Instant, patience: Instant) -> None:
         """Set a timer that gives up on the destination after `patience`. It restarts while a copy makes progress."""
@@ -534,12 +542,12 @@ class Moves(Service):
             if self._served_in_all(move) > before:
                 self._wait(move, then, patience)
             else:
-                self._give_up(move, f"{move.to}: {move.step} took too long", then, out)
+                self._give_up(move, f"{move.to}: step {move.step} timed out", then, out)
 
         self._context.timers.set(("move", move.id), now + patience, look)
 
     def _served(self, move: Move) -> int:
-        """Return how many bytes of the move's current copy went to the destination."""
+        """Return how many bytes of the move's current copy were sent to the destination."""
         return 0 if move.destination is None else self._files.served(move.root, move.destination)
 
     def _served_in_all(self, move: Move) -> int:
@@ -615,7 +623,7 @@ class Moves(Service):
         found = [move for move in self._moves.values() if move.id.hex().startswith(beginning)]
         if len(found) == 1:
             return found[0]
-        message = f"{len(found) or 'no'} migrations begin with {beginning}: see `zenmesh migration list`"
+        message = f"{len(found) or 'no'} migrations match the ID {beginning}: see `zenmesh migration list`"
         out.reply(request_id, Failure(kind=FailureKind.USAGE, message=message))
         return None
 
@@ -624,10 +632,10 @@ class Moves(Service):
         if move is None:
             return
         if move.state is not MoveState.MOVING or move.handoff is not None:
-            message = f"it cannot be cancelled any more: {move.state} at {move.step}"
+            message = f"the migration can no longer be cancelled: it is {move.state} at step {move.step}"
             out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=message))
             return
-        self._abort(move, "it was cancelled", now, out)
+        self._abort(move, "the migration was cancelled", now, out)
         out.reply(request_id, Success(result=self.row(move)))
 
     def _reclaim(self, request_id: int, operation: ReclaimMove, now: Instant, out: Outbox) -> None:
@@ -636,10 +644,10 @@ class Moves(Service):
         if move is None:
             return
         if move.handoff is None or move.state is not MoveState.UNCERTAIN:
-            message = f"there is nothing to reclaim: {move.state} at {move.step}"
+            message = f"only an UNCERTAIN migration can be reclaimed: this one is {move.state} at step {move.step}"
             out.reply(request_id, Failure(kind=FailureKind.REJECTED, message=message))
             return
-        self._write_off(move, move.handoff, f"{move.to} is lost; its task starts again", now, out)
+        self._write_off(move, move.handoff, f"{move.to} was declared lost, so the task will be restarted", now, out)
         out.reply(request_id, Success(result=self.row(move)))
 
     def _write_off(self, move: Move, handoff: Handoff, why: str, now: Instant, out: Outbox) -> None:

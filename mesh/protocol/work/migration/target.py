@@ -1,12 +1,12 @@
-"""Agents that come here: the destination's side of a move (`mesh.protocol.work.migration.source`).
+"""The destination's side of a move (see `mesh.protocol.work.migration.source`).
 
-    reserved ──the last copy is on disk──► staged ──HANDOFF──► ours, started from that copy ──► its run has ended
-        └─── the link breaks, or ABORT ───────┴──► it does not come
+    reserved ──the last copy is on disk──► staged ──HANDOFF──► taken, started from that copy ──► its run has ended
+       └─── disconnection, or ABORT ─────────┴──► dropped
 
-An agent is reserved first. Until HANDOFF this node asks the source now and then whether the move goes on, since an
-ABORT may be lost with a link. It starts the agent only after HANDOFF, which it stores before the source may forget
-the agent. If HANDOFF comes late, the borrower may have restarted the task elsewhere. Then the agent starts only
-after the borrower has asked for it here.
+An agent is reserved first. Until HANDOFF, this node periodically asks the source whether the move is still active,
+because an ABORT may be lost with a connection. It starts the agent only after HANDOFF, which it persists before the
+source may forget the agent. If HANDOFF arrives late, the borrower may have restarted the task elsewhere. In that
+case, the agent starts only after the borrower has asked for it here.
 
 Every run needs the borrower's authorisation, which its permit gives in advance. A run without a permit (its borrower
 or an earlier lender is too old) starts only when the borrower asks for it here.
@@ -61,7 +61,7 @@ from wire.ids import PeerId
 from wire.time import SECOND, Instant
 from wire.types import MessageType
 
-NO_COPY = bytes(32)  # the root in a MOVE_COPIED that only asks whether the move goes on
+NO_COPY = bytes(32)  # the root in a MOVE_COPIED that only asks whether the move is still active
 
 
 class Stage(StrEnum):
@@ -108,9 +108,9 @@ class Arrival:
     root: bytes = b""
     staged: Staged | None = None
     stage: Stage | None = None
-    has_extras: bool = False  # the directories that the request names are here
+    has_extras: bool = False  # the directories listed in the request have arrived
     fresh_until: Instant = 0  # until then, the borrower cannot have given up the run
-    wanted: bool = False  # the borrower has asked for it on the current link
+    wanted: bool = False  # the borrower has asked for it on the current connection
     state_size: int = 0  # bytes of the history that it brings
 
     @property
@@ -183,7 +183,7 @@ class Arrivals(Service):
                 self._ask_later(arrival, now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Ask this peer whether its pending moves to this node go on."""
+        """Ask this peer whether its pending moves to this node are still active."""
         for arrival in self._arrivals.values():
             if arrival.source == link.peer:
                 self._ask(arrival, now, out)
@@ -193,19 +193,22 @@ class Arrivals(Service):
         for arrival in self._arrivals.values():
             arrival.wanted &= self._context.heir_of(arrival.borrower) != link.peer
         for arrival in [one for one in self._arrivals.values() if one.source == link.peer and one.staged is None]:
-            self._forget(arrival, "the link to its source broke", now, out)
+            self._forget(arrival, "the connection to the source was lost", now, out)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
         """Drop the arrivals of a former member's work, and those that it has not handed off."""
         for arrival in list(self._arrivals.values()):
             if arrival.borrower in departed.peers or (arrival.source in departed.peers and not arrival.ours):
-                self._forget(arrival, "its borrower or its source is no longer a member", now, out)
+                self._forget(arrival, "the borrower or the source is no longer a member of the federation", now, out)
 
     def under_way(self) -> Iterator[tuple[PeerId | None, str]]:
         """Yield the source and a description of each move that has not been handed off to this node yet."""
         for arrival in self._arrivals.values():
             if not arrival.ours:
-                yield arrival.source, f"an agent waits for {arrival.request.order.run}, which has not come"
+                yield (
+                    arrival.source,
+                    f"an agent is reserved for the run {arrival.request.order.run}, which has not arrived",
+                )
 
     # sender checks
 
@@ -237,7 +240,7 @@ class Arrivals(Service):
         return permit.covers(order)
 
     def _not_permitted(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
-        self._answer(peer, request, "the task has no valid permit of its borrower", now, out)
+        self._answer(peer, request, "the task has no valid permit from its borrower", now, out)
 
     def _is_source(self, peer: PeerId, body: Any) -> bool:
         arrival = self._arrivals.get(body.move)
@@ -247,7 +250,7 @@ class Arrivals(Service):
 
     def _on_request(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
         if request.move in self._arrivals:
-            return  # it was repeated
+            return  # a duplicate request
         self._settle(peer, request, now, out)
         agent = self._conflict(peer, request) or self._agent_for(request, now)
         if isinstance(agent, str):
@@ -271,34 +274,34 @@ class Arrivals(Service):
         self._moves.taken(peer, request, now, out)
         for arrival in [one for one in self._arrivals.values() if one.request.lease.id == request.lease.id]:
             if arrival.source == peer and not arrival.ours:
-                self._forget(arrival, "its source began another move", now, out)
+                self._forget(arrival, "the source started another migration", now, out)
 
     def _conflict(self, peer: PeerId, request: MoveRequest) -> str:
         lease, borrower = request.lease.id, PeerId(request.borrower)
         if self._lender.entitlement.blocks.why_distrusted(self._context.swarm_of(peer)):
-            return "it has blocked the swarm that the work comes from, or its inviter"
+            return "it has blocked the source swarm, or the swarm that invited it"
         leaving = any(not handoff.over for handoff in self._moves.handoffs(request))
         if leaving or lease in self._roster.arriving or lease in self._roster.leases:
-            return "an earlier move of this agent is not over here"
+            return "an earlier migration of this agent has not finished there"
         if request.state is not None and self._lender.conversations.held(borrower, request.order.conversation):
-            return "it has this conversation already"
+            return "it already has this conversation"
         if sum(one.source == peer and not one.ours for one in self._arrivals.values()) >= MAX_CONVERSATIONS:
-            return "too many moves are under way"
+            return "too many migrations are in progress"
         if not (self._direct.reaches(self._context.heir_of(borrower)) or (request.asleep and request.order.permit)):
-            return "the swarm that the agent works for cannot be reached from here"
+            return "it cannot reach the borrower"
         return ""
 
     def _agent_for(self, request: MoveRequest, now: Instant) -> Agent | str:
-        """Return an agent that can go on with the work, or why there is none."""
+        """Return an agent that can resume the work, or the reason why there is none."""
         if why := self._refusal(request, now):
             return why
         agents = [agent for agent in self._roster.of_type(request.type) if agent.free or request.idle_s]
-        other = f"of another version than {request.version!r}" if agents else "busy"
+        other = f"running a version other than {request.version!r}" if agents else "busy"
         fitting = [agent for agent in agents if agent.version == request.version]
         return fitting[0] if fitting else f"all agents of type {request.type} are {other}"
 
     def _refusal(self, request: MoveRequest, now: Instant) -> str:
-        """Say why the borrower's permit, or this node's rules for leases, forbid the move. Empty if none does."""
+        """Return why the borrower's permit or this node's lease rules forbid the move, or an empty string."""
         borrower, permit = PeerId(request.borrower), self._permit(request)
         entitlement, availability = self._lender.entitlement, self._lender.availability
         if why := entitlement.refusal(borrower, request.type, request.budget_milli):
@@ -309,17 +312,17 @@ class Arrivals(Service):
             if why := permit.objection(self._context.me.swarm, cost_milli, at_ms, idle=bool(request.idle_s)):
                 return why
         if pool.works_on or request.order.works_on:
-            return f"its agents of type {pool.type} take no work on another project"
+            return f"its agents of type {pool.type} do not accept work on another project"
         if request.order.project and request.order.project.has_commands and not pool.runs_commands:
-            return f"its agents of type {pool.type} run no commands of a project"
+            return f"its agents of type {pool.type} cannot run project commands"
         if lack := unmet_by(pool, request.order):
             return lack
         if pool.preset != request.preset:
-            return f"its agents of type {pool.type} have another preset"
+            return f"its agents of type {pool.type} use a different preset"
         if availability.draining:
             return DRAINS
         if not request.idle_s and entitlement.room(borrower) <= 0:
-            return "the borrower has as many agents there as one member may have at once"
+            return "the borrower has reached the per-member limit on agents there"
         pause = availability.pause(borrower, pool, now)
         return "" if pause is None else pause.reason
 
@@ -327,7 +330,7 @@ class Arrivals(Service):
         arrival = self._arrivals.get(checked.check)
         if arrival is None or arrival.stage is not Stage.RESERVED:
             return
-        why = f"it lacks what the agent needs: {', '.join(checked.missing)}" if checked.missing else ""
+        why = f"it is missing the agent's dependencies: {', '.join(checked.missing)}" if checked.missing else ""
         if why:
             self._forget(arrival, why, now, out)
         self._answer(arrival.source, arrival.request, why, now, out)
@@ -390,7 +393,7 @@ class Arrivals(Service):
         self._fetch(arrival, copy, roots[1:], error, now, out)
 
     def _ask(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
-        """Ask the source whether the move goes on. It answers with ABORT if not."""
+        """Ask the source whether the move is still active. It replies with ABORT if not."""
         if not arrival.ours:
             copied = MoveCopied(arrival.request.move, arrival.root if arrival.stage is Stage.STAGED else NO_COPY)
             self._direct.send(arrival.source, MessageType.MOVE_COPIED, copied, now, out)
@@ -412,7 +415,7 @@ class Arrivals(Service):
         """End an overdue arrival. Keep a staged conversation: its source may have handed it off and deleted it."""
         if arrival.ours:
             return
-        forget = partial(self._forget, arrival, "it did not come in time")
+        forget = partial(self._forget, arrival, "timed out waiting for the handoff")
         if arrival.stage is Stage.STAGED and arrival.request.state is not None:
             self._unreserve(arrival, now, out)
             self._context.timers.set(("arrival", arrival.request.move), now + CONVERSATION_S * SECOND, forget)
@@ -422,7 +425,7 @@ class Arrivals(Service):
     def _on_abort(self, peer: PeerId, abort: MoveAbort, now: Instant, out: Outbox) -> None:
         arrival = self._arrivals[abort.move]
         if not arrival.ours:
-            self._forget(arrival, "its source gave the move up", now, out)
+            self._forget(arrival, "the source aborted the migration", now, out)
 
     # from HANDOFF on
 
@@ -432,7 +435,7 @@ class Arrivals(Service):
         if arrival.staged is not None and not arrival.ours:
             permit = self._permit(arrival.request)
             if arrival.request.order.permit and (permit is None or not permit.is_token(handoff.token)):
-                self._forget(arrival, "its source never had the run", now, out)
+                self._forget(arrival, "the source could not prove that it had the run", now, out)
             else:
                 news = {"epoch": max(1, handoff.epoch), "usage": handoff.usage, "token": handoff.token}
                 self._take(arrival, msgspec.structs.replace(arrival.staged, **news), now, out)
@@ -444,7 +447,7 @@ class Arrivals(Service):
         self._enter(arrival, Stage.TAKEN, out)
         self._context.counters["moves_taken"] += 1
         if request.idle_s:
-            self._forget(arrival, "the conversation is here", now, out)
+            self._forget(arrival, "the conversation has arrived", now, out)
             return
         self._save(arrival, staged, out)
         self._moves.back(request, out)
@@ -518,7 +521,7 @@ class Arrivals(Service):
             self._go_on(arrival, now, out)
 
     def _give_up_later(self, arrival: Arrival, now: Instant) -> None:
-        give_up = partial(self._forget, arrival, "its borrower did not ask for it")
+        give_up = partial(self._forget, arrival, "the borrower did not ask for the run")
         self._context.timers.set(("arrival", arrival.request.move), now + LEASE_TTL + OWNER_GRACE, give_up)
 
     def _has_left(self, arrival: Arrival) -> bool:

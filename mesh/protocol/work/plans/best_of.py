@@ -1,12 +1,12 @@
 """Tasks that compare results: `task submit --best-of` and `task check`.
 
-    it is ready ──► its attempts, as subtasks ──► MeasureResult ──► their checks ──► it ends with the winner's result
+    it is ready ──► its attempts, as subtasks ──► MeasureResult ──► their checks ──► the winner's result
 
-Such a task needs no agent, and is QUEUED until it ends. To a plan and to `--after` it is a task like any other. Its
+Such a task needs no agent, and is QUEUED until it ends. Plans and `--after` treat it like any other task. Its
 comparison is stored in its record, so it continues after a restart.
 
-Attempts cost money, so the set-up must first pass in this node's sandbox.
-An attempt that changes tests is checked twice: with those changes, and without them.
+Attempts cost money, so the setup must first pass in this node's sandbox. An attempt that changes tests is checked
+twice: with and without those changes.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ from zenmesh.codes import Code, Coded
 from zenmesh.common.old_sentences import gaps_in
 from zenmesh.common.settings import Derived
 
-MEASURING = 4  # results at once, each of another comparison, so that slow results delay only their own
-LOOK_AGAIN = seconds(5)  # while the archive cannot be read
+MEASURING = 4  # concurrent measurements, each for a different comparison, so that a slow result delays only its own
+LOOK_AGAIN = seconds(5)  # the retry interval while the archive is unreadable
 NOT_FOUND = (126, 127)  # the exit statuses of a shell that cannot start a program
 EQUIP = f"`zenmesh lend {CHECKER} --tool NAME --allow-host HOST`"
 
@@ -58,17 +58,20 @@ _RESULT = (
 @operation("task/check")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskCheck(ServiceOperation):
-    """Check the results of tasks in this node's closed sandbox, once they have ended. Returns a new task, which ends
-    with the smallest result that passes. If `tasks` names one best-of task, its candidates are checked again."""
+    """Check tasks' results in this node's closed sandbox, once they have ended.
+
+    Returns a new task, which ends with the smallest result that passes. If `tasks` is a single best-of task, its
+    candidates are checked again.
+    """
 
     tasks: Annotated[tuple[Id, ...], Meta(min_length=1, max_length=MAX_BEST_OF)]
-    setup: Command | None = None  # None: as the first task was submitted
-    check: Command | None = None  # None: as the first task was submitted
+    setup: Command | None = None  # None: use the first task's setup command
+    check: Command | None = None  # None: use the first task's check command
     key: Key | None = None  # a repeated key returns the same task
 
 
 class BestOf(Service):
-    """Creates the attempts, has each result checked, and chooses the winner."""
+    """Creates the attempts, runs the check on each result, and chooses the winner."""
 
     def __init__(
         self,
@@ -87,7 +90,7 @@ class BestOf(Service):
         self._checks = checks
         self._waiting: dict[str, dict[str, Task]] = {}  # the comparing tasks, by the attempt or check that they await
         self._to_measure: dict[tuple[str, str], MeasureResult] = {}  # by comparing task and attempt, oldest first
-        self._measuring: set[str] = set()  # the comparing tasks with an order under way
+        self._measuring: set[str] = set()  # the comparing tasks with a measurement in progress
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {TaskCheck: refusable(self._submit_check)}
@@ -116,13 +119,15 @@ class BestOf(Service):
         first, *others = named = list(map(self._answers.find, operation.tasks))
         for one in named:
             if not (one.repo and one.files):
-                raise Refused(FailureKind.USAGE, f"{one.label} got no repository of yours, so it cannot be checked")
+                raise Refused(
+                    FailureKind.USAGE, f"cannot check {one.label}: it was not submitted with one of your repositories"
+                )
             if one.origin != first.origin:
-                raise Refused(FailureKind.USAGE, f"{one.label} is of another repository than {first.label}")
+                raise Refused(FailureKind.USAGE, f"{one.label} and {first.label} belong to different repositories")
         given = {name: value for name in ("setup", "check") if (value := getattr(operation, name)) is not None}
         project = replace(first.project or Project(), **given)
         if not project.check.strip():
-            raise Refused(FailureKind.USAGE, f"{first.label} has no check: name one with --check COMMAND")
+            raise Refused(FailureKind.USAGE, f"{first.label} has no check: specify one with --check COMMAND")
         if first.comparison and first.comparison.candidates and not others:
             comparison = replace(first.comparison.again(), best_of=0)
         else:
@@ -140,7 +145,7 @@ class BestOf(Service):
     # the attempts
 
     def _can_check(self, task: Task, now: Instant, out: Outbox) -> bool:
-        """Return True once the set-up has passed in this node's sandbox. If it fails there, so does the task."""
+        """Return True once the setup has passed in this node's sandbox. If it fails there, so does the task."""
         project = task.project or Project()
         if not (project.setup or project.image or project.hosts or project.tools):
             return True
@@ -148,7 +153,10 @@ class BestOf(Service):
         if not trial.ended:
             self._waiting.setdefault(trial.id, {})[task.id] = task
         elif trial.state is not TaskState.DONE and trial.code != Code.NO_SANDBOX:
-            why = f"no attempt was started, since your own sandbox could not check it: {trial.error or 'cancelled'}"
+            why = (
+                "no attempt was started, because the setup did not pass in your local sandbox:"
+                f" {trial.error or 'cancelled'}"
+            )
             self._tasks.terminate(task, TaskState.FAILED, Coded(Code.NO_WINNER, why), now, out)
         return trial.ended and not task.ended
 
@@ -215,7 +223,10 @@ class BestOf(Service):
     def _take_result(
         self, task: Task, comparison: Comparison, one: Candidate, attempt: Task, now: Instant, out: Outbox
     ) -> None:
-        """Order the measuring of an ended attempt's changes. Skip unfinished work, which could win by being small."""
+        """Request a measurement of an ended attempt's changes.
+
+        Skip unfinished work, which could win by being small.
+        """
         assert task.project is not None, "it has a check"
         one.swarm, one.usage, one.verdict = attempt.at, attempt.usage, Verdict.CHECKING
         if attempt.check is not None and attempt.project == task.project:
@@ -252,7 +263,7 @@ class BestOf(Service):
         one = next(one for one in candidates if one.task == measured.attempt)
         one.size = measured.size
         if measured.error:
-            one.verdict, one.why = Verdict.NO_RESULT, f"its changes cannot be read: {measured.error}"[:SUMMARY]
+            one.verdict, one.why = Verdict.NO_RESULT, f"failed to read its changes: {measured.error}"[:SUMMARY]
         elif not measured.size.files and len(candidates) > 1:
             one.verdict = Verdict.UNCHANGED
         else:
@@ -292,7 +303,7 @@ class BestOf(Service):
             )
 
     def _follow(self, check: Task, winner: Task) -> None:
-        """Derive a `task check` anew from its winner, since a next turn gets the winner's files."""
+        """Derive a `task check` again from its winner, because a next turn continues from the winner's files."""
         project = check.project
         clear_settings(check)
         check.project = project
@@ -305,7 +316,7 @@ def _judge(comparison: Comparison, one: Candidate, checks: list[Task]) -> None:
     if whole.code == Code.NO_SANDBOX:
         comparison.no_sandbox = "".join(gaps_in("error", Code.NO_SANDBOX, whole.error)) or whole.error
         one.verdict = {True: Verdict.PASSED, False: Verdict.FAILED, None: Verdict.NOT_RUN}[one.claimed]
-        one.why = "its lender has not run this check" if one.claimed is None else ""
+        one.why = "the lender did not run this check" if one.claimed is None else ""
     elif whole.state is TaskState.DONE:
         one.verdict = Verdict.PASSED if checks[-1].state is TaskState.DONE else Verdict.OWN_TESTS
     elif whole.check is None:
@@ -318,9 +329,9 @@ def _judge(comparison: Comparison, one: Candidate, checks: list[Task]) -> None:
 def _doubt(comparison: Comparison, winner: Candidate) -> str:
     doubts = []
     if comparison.no_sandbox:
-        doubts.append(f"the lender's word was taken for the check, because {comparison.no_sandbox}")
+        doubts.append(f"the lender's check result was not verified locally, because {comparison.no_sandbox}")
     elif winner.verdict is Verdict.OWN_TESTS:
-        doubts.append(f"task {winner.task[:8]} passes only with its own changes of tests: read those")
+        doubts.append(f"task {winner.task[:8]} passes only with its own changes to the tests: review those changes")
     if winner.size and winner.size.unreadable:
         doubts.append(f"in the change of task {winner.task[:8]}, {winner.size.unreadable[0]}")
     return "; ".join(doubts)
@@ -331,13 +342,17 @@ def _why_none(task: Task, comparison: Comparison) -> str:
     if comparison.could_not_check:
         why = next(one.why for one in comparison.candidates if one.verdict is Verdict.NOT_RUN)
         if comparison.no_sandbox:
-            return f"{why}, and it cannot run here: {comparison.no_sandbox}"
-        again = "run the plan again" if task.in_plan else check_again
-        return f"the check cannot run in your sandbox: {why}. {EQUIP} gives it what it lacks; then {again}"
+            return f"{why}, and the check cannot run locally: {comparison.no_sandbox}"
+        again = "the plan again" if task.in_plan else check_again
+        return f"the check cannot run in your sandbox: {why}. Add what is missing with {EQUIP}, then run {again}"
     if all(one.verdict is Verdict.NO_RESULT for one in comparison.candidates):
         return f"there is no result to check: {first.why}"
-    why = "no attempt has a change that passes the check" if comparison.candidates[1:] else "it fails the check"
+    why = (
+        "no attempt produced a change that passes the check"
+        if comparison.candidates[1:]
+        else "the result fails the check"
+    )
     claims = {one.claimed for one in comparison.candidates if one.verdict is Verdict.FAILED}
     if claims == {True}:
-        why += f". If your sandbox lacks something: {EQUIP}, then {check_again}"
+        why += f". If your sandbox is missing a tool or an allowed host, run {EQUIP}, then {check_again}"
     return why

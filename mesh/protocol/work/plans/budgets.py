@@ -1,4 +1,4 @@
-"""The steps of a plan share its budget. Each gets its part when it is about to start."""
+"""Divides a plan's budget among its steps. Each step is assigned its share when it is about to start."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ LEAST_MICRO_USD = 100  # the smallest budget that a step can start with
 
 
 class Budgets:
-    """Shares out the budgets of `plans`, which the service `Plans` keeps up to date."""
+    """Allocates the budgets of `plans`, which the `Plans` service keeps up to date."""
 
     def __init__(self, store: TaskStore) -> None:
         self.plans: dict[str, Plan] = {}  # by name
         self._store = store
 
     def assign(self, task: Task) -> str:
-        """Give a step its part of the budget. Return why it gets none, or "".
+        """Assign a step its share of the budget. Return an error message if nothing is left, or "".
 
-        Steps that have begun hold their parts. The rest is divided evenly among this step and those that have not
-        begun and can run beside it. So a step gets all that the steps before it have left.
+        Steps that have started keep their shares. The rest is divided evenly among this step and the unstarted steps
+        that can run concurrently with it. A step can therefore use everything that its predecessors left.
         """
         plan = self.plans.get(task.in_plan)
         if plan is None or plan.max_micro_usd is None:
@@ -41,10 +41,10 @@ class Budgets:
             elif not step.merge:
                 beside += 1
         if (free := free - reserved) < LEAST_MICRO_USD:
-            used = f"its plan has used up its {dollars(plan.max_micro_usd)}"
+            used = f"the plan has reached its limit of {dollars(plan.max_micro_usd)}"
             if reserved:
-                used += f", of which {dollars(reserved)} is reserved for attempts that have not reported"
-            return f"{used}: raise max_usd, and run it again"
+                used += f", of which {dollars(reserved)} is reserved for attempts that have not reported their usage"
+            return f"{used}: raise max_usd and run the plan again"
         task.max_micro_usd = min(task.max_micro_usd or free, max(LEAST_MICRO_USD, free // beside))
         return ""
 
@@ -54,11 +54,11 @@ class Budgets:
         return step.earlier_micro_usd + (step.micro_usd if task is None else task.budget.micro_usd_spent)
 
     def reserved_by(self, step: Step) -> int:
-        """Return what the attempts of a step may have spent beyond that, and have not reported."""
+        """Return how much more a step's attempts may have spent without reporting it."""
         task = self._still_counting(step)
         own = step.reserved_micro_usd if task is None else task.budget.micro_usd_reserved
         return step.earlier_reserved_micro_usd + own
 
     def _still_counting(self, step: Step) -> Task | None:
-        """Return a step's task if that may know more than the step: a lender can report after the task's end."""
+        """Return a step's task if its usage may be newer than the step's: a lender can report after the task ends."""
         return self._store.get(step.task) if step.state not in ENDED or step.reserved_micro_usd else None

@@ -1,7 +1,8 @@
-"""Runs a task's set-up and check on some changes, in this node's own closed sandbox.
+"""Runs a task's setup and check on a set of changes, in this node's own closed sandbox.
 
-Each check is a subtask for the built-in pool, which starts with the first of them. So a check waits, restarts and is
-cancelled as any task is, and `task logs` has its output. `zenmesh project check` submits such a task directly.
+Each check is a subtask for the built-in pool, which starts with the first check. A check is therefore queued,
+restarted and cancelled like any task, and `task logs` shows its output. `zenmesh project check` submits such a task
+directly.
 """
 
 from __future__ import annotations
@@ -30,13 +31,13 @@ from zenmesh.common.settings import Derived
 
 
 class Checks(Service):
-    """Creates the tasks that run checks, and has the runtime start their pool."""
+    """Creates the tasks that run checks, and asks the runtime to start their pool."""
 
     def __init__(self, context: Context, store: TaskStore, tasks: Tasks) -> None:
         self._context = context
         self._store = store
         self._tasks = tasks
-        self._unconfirmed: list[Task] = []  # they wait for `CheckerStarted`
+        self._unconfirmed: list[Task] = []  # checks waiting for `CheckerStarted`
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return {
@@ -108,4 +109,4 @@ class Checks(Service):
 
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
         if notice.task.type == CHECKER and notice.task.parent:
-            self._store.mark_fetched(notice.task, now)  # else the archive could never remove it
+            self._store.mark_fetched(notice.task, now)  # otherwise the archive could never remove it

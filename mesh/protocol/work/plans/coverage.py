@@ -1,7 +1,7 @@
-"""Says which branches of a plan will not have passed the checks of all their steps.
+"""Finds the branches of a plan that will not have passed the checks of all their steps.
 
-A check counts for the tree on which it ran, and a branch has the tree of its last step. A merge runs the checks of
-all steps before it. Any other step runs only its own, since it may be meant to change what passes.
+A check applies to the tree on which it ran, and a branch has the tree of its last step. A merge runs the checks of
+all earlier steps. Any other step runs only its own check, because it may be meant to change what passes.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ NAMED = 3  # steps in a warning
 
 
 def unchecked_branches(steps: Sequence[Task]) -> Iterator[str]:
-    """Yield a warning for each such branch. `steps` has each task after those that it needs."""
+    """Yield a warning for each branch that is not fully checked. `steps` must be in dependency order."""
     repositories: dict[str, list[Task]] = {}
     for task in steps:
         if task.repo:
@@ -27,7 +27,7 @@ def unchecked_branches(steps: Sequence[Task]) -> Iterator[str]:
             names = ", ".join(skipped[:NAMED])
             if len(skipped) > NAMED:
                 names += " and others"
-            yield f"{branch} is not checked as a whole: its last step {last.label} does not run the check of {names}"
+            yield f"{branch} is not fully checked: its last step {last.label} does not run the check of {names}"
         elif not runs:
             yield f"{branch} is not checked: none of its steps has a check"
 

@@ -1,12 +1,12 @@
-"""Tasks that run after others (`task submit --after`).
+"""Tasks that depend on other tasks (`task submit --after`).
 
     blocked ──all earlier tasks are DONE──► ready ──CombineResults, if they changed files──► in the queue
-       └──one has failed or was cancelled──► ends likewise, and says why
+       └──one has failed or was cancelled──► ends the same way, with the reason
 
-An earlier task that has changed its lender's project counts once the owner has accepted the change, perhaps that of a
+An earlier task that changed its lender's project counts as done once the owner has accepted the change, or that of a
 later turn. If the owner does not accept it, the task counts as failed.
 
-A client sees all these states as QUEUED. Only `Task.blocked` is stored: a restart computes the rest again.
+A client sees all these states as QUEUED. Only `Task.blocked` is stored: the rest is recomputed after a restart.
 """
 
 from __future__ import annotations
@@ -38,14 +38,14 @@ from wire.ids import PeerId
 from wire.time import Instant, seconds
 from zenmesh.codes import Code, Coded, code_in
 
-COMBINING = 4  # tasks at once
-LOOK_AGAIN = seconds(1)  # while memory has no room for what the ready tasks would get
+COMBINING = 4  # concurrent tasks
+LOOK_AGAIN = seconds(1)  # the retry interval while there is not enough memory for the ready tasks' inputs
 MERGED = b'"The results were merged without a conflict."'
 _ROW = 512  # bytes of an `Earlier` without its texts, at most
 
 
 class Stopped(Exception):
-    """A task can never start."""
+    """Raised when a task can never start."""
 
     def __init__(self, why: str, state: TaskState = TaskState.FAILED, code: str = Code.DEPENDENCY_FAILED) -> None:
         super().__init__(why)
@@ -54,7 +54,7 @@ class Stopped(Exception):
 
 
 class Dependencies(Service):
-    """Holds each task back until its earlier tasks are done, and gives it their outcomes."""
+    """Blocks each task until its dependencies are done, then passes their outcomes to it."""
 
     def __init__(self, context: Context, store: TaskStore, tasks: Tasks, checks: Checks) -> None:
         self._context = context
@@ -133,21 +133,21 @@ class Dependencies(Service):
         return turns
 
     def unaccepted(self, owner: str, review: Review) -> str:
-        """Say why a change will never be accepted, as a clause after "which". Empty if it is or may be accepted."""
+        """Return why a change will never be accepted, as a clause that follows "which". Empty if it is or may be."""
         lender = PeerId(review.lender)
         is_gone = self._context.swarm_of(lender) is None and lender not in self._context.may_follow
         if review.state is ReviewState.WAITING and is_gone:
-            return f"waits for {owner}, who has left the federation"
+            return f"was awaiting review when {owner} left the federation"
         why = {
             ReviewState.REJECTED: f"{owner} has rejected" + (f": {review.comment[:300]}" if review.comment else ""),
             ReviewState.EXPIRED: f"{owner} has not reviewed" + (f": {review.note}" if review.note else " in time"),
             ReviewState.SENT_BACK: f"{owner} has sent back; {review.note or 'the next turn left no change'}",
-            ReviewState.REPLACED: "a later turn has taken back",
+            ReviewState.REPLACED: "a later turn has withdrawn",
         }
         return why.get(review.state, "")
 
     def _outcome(self, id_: str) -> Task:
-        """Return the turn whose outcome counts for this id. Raises Stopped if that has failed or was cancelled."""
+        """Return the turn whose outcome counts for this ID. Raises Stopped if it failed or was cancelled."""
         try:
             task = self._store.get(id_)
             turns = [] if task is None else self._store.with_next_turns(task)
@@ -164,7 +164,7 @@ class Dependencies(Service):
         return task
 
     def _release(self, now: Instant, out: Outbox) -> None:
-        """Give the ready tasks the outcomes of their earlier tasks, as far as memory has room."""
+        """Pass the dependencies' outcomes to the ready tasks, as far as memory allows."""
         while len(self._combining) < COMBINING and (task := self._next_ready()) is not None:
             if self._store.load_in_memory()[1] >= MAX_BYTES and self._tasks.queue:
                 self._context.timers.set("dependencies", now + LOOK_AGAIN, self._release)
@@ -178,7 +178,7 @@ class Dependencies(Service):
         self._tasks.may_begin(now, out)
 
     def _next_ready(self) -> Task | None:
-        """Return the first ready task that needs no result which is being read: a slow one takes one place."""
+        """Return the first ready task that needs no result being read, so that a slow result uses one slot."""
         busy = {id_ for task, _ in self._combining.values() for id_ in task.after}
         return next((task for task in self._ready.values() if busy.isdisjoint(task.after)), None)
 
@@ -209,7 +209,7 @@ class Dependencies(Service):
         try:
             if combined.error:
                 raise Stopped(
-                    f"the changes of the tasks before it cannot be combined: {combined.error}",
+                    f"failed to combine the changes of the earlier tasks: {combined.error}",
                     code=Code.CANNOT_COMBINE,
                 )
             if not task.ended:
@@ -225,7 +225,7 @@ class Dependencies(Service):
         needs_agent = bool(conflicts) or not task.merges
         warnings = combined.left_out
         if task.merges and conflicts:
-            warnings += (f"an agent got the merge, because of a conflict in {some_paths(combined.paths)}",)
+            warnings += (f"the merge was assigned to an agent because of a conflict in {some_paths(combined.paths)}",)
         if not needs_agent and (check := self._check_of_merge(task, combined, now, out)) is not None:
             if not check.ended:  # wait; the task is prepared again when the check ends
                 self._open[task.id], self._waiting[check.id] = {check.id}, {task.id: task}
@@ -236,7 +236,10 @@ class Dependencies(Service):
                 failure = f"{check.error}\n{check.check.output if check.check else ''}".encode()[-room:]
                 told = Earlier(check.id, "the check of the merge", check.at, _beginning(failure, room))
                 earlier = (*earlier[: MAX_AFTER - 1], told)
-                warnings += (f"an agent got the merge, because its check failed: `zenmesh task logs {check.id[:8]}`",)
+                warnings += (
+                    "the merge was assigned to an agent because its check failed: see `zenmesh task logs"
+                    f" {check.id[:8]}`",
+                )
             else:
                 task.check = check.check
         if needs_agent:
@@ -261,12 +264,12 @@ class Dependencies(Service):
         try:
             return self._checks.of(task, "the merge", task, combined.changes, now, out)
         except StoreError as error:
-            raise Stopped(f"its check cannot be read: {error}", code=Code.CANNOT_COMBINE) from error
+            raise Stopped(f"failed to read the merge's check: {error}", code=Code.CANNOT_COMBINE) from error
 
     def _earlier(self, turn: Task, diff: bytes, room: int) -> Earlier:
-        """Return an earlier task's answer and diff, cut to `room` bytes.
+        """Return an earlier task's answer and diff, truncated to `room` bytes.
 
-        Answer and diff get half of the room each, plus what the other does not use.
+        Each gets half of the space, plus whatever the other does not use.
         """
         try:
             whole = self._store.whole(turn)
@@ -293,10 +296,10 @@ def _awaited(turn: Task) -> str:
 
 
 def _room(task: Task) -> int:
-    """The bytes that a TASK message has left for answers and diffs."""
+    """Return how many bytes a TASK message has left for answers and diffs."""
     return max(0, min(MAX_TEXTS, MAX_VALUE - len(task.input) - _ROW * (len(task.after) + MAX_CONFLICTS)))
 
 
 def _beginning(data: bytes, size: int) -> str:
-    """The text of `data`, in at most `size` bytes of UTF-8."""
+    """Decode `data` and truncate it to at most `size` bytes of UTF-8."""
     return data[:size].decode(errors="replace").encode()[:size].decode(errors="ignore")

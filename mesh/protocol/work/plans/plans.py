@@ -1,9 +1,9 @@
-"""Plans: named sets of tasks that run after each other, with one budget (`budgets.py`).
+"""Plans: named sets of interdependent tasks with one budget (`budgets.py`).
 
-The tasks do the waiting (`dependencies.py`). A PLAN record says which task each step has. It is written when the plan
-is run and when it has ended; a restart in between reads the states of the steps from their tasks.
+The tasks themselves wait for their dependencies (`dependencies.py`). A PLAN record maps each step to its task. It is
+written when the plan is run and when it ends; after a restart in between, step states are read from their tasks.
 
-A step that changes a lender's project is RUNNING until the owner has decided, and fails unless she accepts.
+A step that changes a lender's project is RUNNING until the owner decides, and fails unless the change is accepted.
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ from zenmesh.common.coded_rows import warning_fields
 
 KEPT = 100  # the most ended plans that are kept
 MAX_SHARING = 1000  # the most steps under one budget, since the start of each step scans all others
-MAX_WARNINGS = 20  # of a step; its task has all
+MAX_WARNINGS = 20  # per step; its task keeps all of them
 REMOVED = Coded(Code.UNKNOWN_TASK, "its task was removed")
 
 
 class Plans(Service):
-    """Answers the `plan/…` operations, and follows the steps of each plan."""
+    """Handles the `plan/…` operations, and tracks each plan's steps."""
 
     name = "plans"
 
@@ -147,11 +147,14 @@ class Plans(Service):
         self._answers.reply(request_id, row, now, out)
 
     def _is_same(self, before: Plan, operation: RunPlan) -> bool:
-        """Return True if the request runs this plan again. Raises Refused if it would replace one that runs."""
+        """Return True if the request reruns this plan.
+
+        Raises Refused if it would replace a different, running plan.
+        """
         if before.source == (operation.source or "") or self._has_moved(before, operation):
             return True
         if before.open:
-            message = f"a plan {operation.name} from another file is running: give this one another name"
+            message = f"a plan named {operation.name} from another file is already running: use a different name"
             raise Refused(FailureKind.REJECTED, message)
         return False
 
@@ -159,7 +162,9 @@ class Plans(Service):
         """Return the plan, the task of each step, and those of them that are new. Nothing is queued."""
         most = None if operation.max_usd is None else micro_usd(operation.max_usd)
         if most is not None and len(operation.steps) > MAX_SHARING:
-            raise Refused(FailureKind.USAGE, f"at most {MAX_SHARING} steps can share max_usd: give each its own")
+            raise Refused(
+                FailureKind.USAGE, f"at most {MAX_SHARING} steps can share max_usd: set a limit on each step instead"
+            )
         tasks, new = self._submission.plan_tasks(operation.name, operation.steps, most, now)
         plan = Plan(
             name=operation.name,
@@ -178,7 +183,7 @@ class Plans(Service):
         return plan, tasks, new
 
     def _carry_costs(self, before: Plan, plan: Plan, kept: set[str]) -> None:
-        """Count in a new run what the steps that it does not keep have spent, and have reserved."""
+        """Carry over to a new run the spending and reservations of the steps that it does not reuse."""
         earlier = [step for step in (*before.steps, *before.unsettled) if step.task not in kept]
         plan.unsettled = tuple(step for step in earlier if self._budgets.reserved_by(step))
         settled = (step for step in earlier if not self._budgets.reserved_by(step))
@@ -188,7 +193,7 @@ class Plans(Service):
         self._open[plan.name] = {step.task: step for step in plan.open}
         for task in new:
             self._tasks.add(task, now, out)
-        self._stop(dropped, "its plan was run again without it", now, out)
+        self._stop(dropped, "its plan was run again without this task", now, out)
         self._save(plan, now, out)
         self._tasks.may_begin(now, out)
 
@@ -200,7 +205,7 @@ class Plans(Service):
         return has_inherited and steps == [(step.name, step.repository) for step in before.steps]
 
     def _why_again(self, before: Plan, plan: Plan, new: list[Task], now: Instant) -> dict[str, str]:
-        """Say for each step of the last run that gets a new task why it does."""
+        """Return the reason why each step of the last run gets a new task, by step name."""
         old, steps = {step.name: step for step in before.steps}, {step.name: step for step in plan.steps}
         renewed = {task.name for task in new}
 
@@ -212,19 +217,23 @@ class Plans(Service):
                 return "its task was removed"
             needs = steps[task.name].needs
             if changed := changed_inputs(first, task) + ["needs"] * (last.needs != needs):
-                return f"it has other inputs: {', '.join(changed)}"
+                return f"its inputs changed: {', '.join(changed)}"
             if earlier := [need for need in needs if need in renewed]:
-                return f"it needs {earlier[0]}, which gets a new task"
+                return f"it depends on {earlier[0]}, which will run again"
             if last.state in (TaskState.FAILED, TaskState.CANCELLED):
-                return "it has failed" if last.state is TaskState.FAILED else "it was cancelled"
-            return "its last result no longer counts" if self._store.has_files(turn, now) else "it is over 7 days old"
+                return "it failed" if last.state is TaskState.FAILED else "it was cancelled"
+            return (
+                "its last result is no longer valid"
+                if self._store.has_files(turn, now)
+                else "its result is more than 7 days old"
+            )
 
         return {task.name: why(old[task.name], task) for task in new if task.name in old}
 
     def _cancel(self, request_id: int, operation: CancelPlan, now: Instant, out: Outbox) -> None:
         plan = self._find(operation.name)
         if not plan.open:
-            raise Refused(FailureKind.REJECTED, f"the plan {plan.name} has ended already")
+            raise Refused(FailureKind.REJECTED, f"the plan {plan.name} has already ended")
         why = "its plan was cancelled"
         in_review = [step for step in plan.open if step.review is ReviewState.WAITING]
         self._stop(plan.open, why, now, out)
@@ -265,7 +274,7 @@ class Plans(Service):
             steps = (step for step in (*plan.steps, *plan.unsettled) if step.task in notice.tasks)
             if quoting := [step for step in steps if step.error or step.warnings]:
                 for step in quoting:
-                    step.error = step.error and str(REMOVED)  # its code stays
+                    step.error = step.error and str(REMOVED)  # its code is kept
                     step.warn(())
                 self._save(plan, now, out)
 
@@ -317,14 +326,14 @@ class Plans(Service):
         else:
             step.review = turn.review.state
             if turn.is_open:
-                why = f"its change waits for the review of {turn.at}"
+                why = f"its change is awaiting review by {turn.at}"
                 step.enter(TaskState.RUNNING, Coded(Code.WAITS_FOR_REVIEW, why))
 
     # answers
 
     def _find(self, name: str) -> Plan:
         if name not in self._plans:
-            raise Refused(FailureKind.USAGE, f"no plan {name} has run here: see `zenmesh plan list`")
+            raise Refused(FailureKind.USAGE, f"plan {name} not found on this node: see `zenmesh plan list`")
         return self._plans[name]
 
     def _show(self, request_id: int, operation: ShowPlan, now: Instant, out: Outbox) -> None:
@@ -371,7 +380,10 @@ class Plans(Service):
         row["steps"] = [self._step_row(step) for step in plan.steps]
         warnings = [Coded(Code.UNCHECKED, text) for text in plan.warnings]
         if held := sum(map(self._budgets.reserved_by, plan.unsettled)):
-            text = f"earlier runs may have spent {dollars(held)} more than they have reported, so that stays reserved"
+            text = (
+                f"earlier runs may have spent up to {dollars(held)} more than they reported, so that amount remains"
+                " reserved"
+            )
             warnings.append(Coded(Code.LIMIT_RESERVED, text))
         fields = warning_fields(warnings)
         row["warnings"] = fields["warnings"]
@@ -399,7 +411,7 @@ class Plans(Service):
 
 
 def _reason(ended: Task) -> Coded:
-    """Return the error of a step's task. Without one, a merge or a best-of task gives the doubts about its check."""
+    """Return a step task's error. For a merge or best-of task without one, return the warnings about its check."""
     text = ended.error
     if not text and (ended.comparison or ended.merges):
         text = "; ".join(ended.own_warnings)
@@ -409,5 +421,5 @@ def _reason(ended: Task) -> Coded:
 def _warnings(task: Task) -> list[str]:
     warnings = task.warnings
     if (more := len(warnings) - MAX_WARNINGS) > 0:
-        return [*warnings[:MAX_WARNINGS], f"{more:,} more: `zenmesh task show {task.id[:8]}`"]
+        return [*warnings[:MAX_WARNINGS], f"{more:,} more warnings: see `zenmesh task show {task.id[:8]}`"]
     return warnings

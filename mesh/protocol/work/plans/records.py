@@ -1,4 +1,4 @@
-"""What a node stores about a plan."""
+"""The stored records of a plan and its steps."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ from zenmesh.common.coded_rows import warning_fields, warnings_in
 
 
 class Step(Struct, array_like=True, kw_only=True):
-    """One step. The fields from `state` on are set when its task has ended.
+    """One step of a plan. The fields from `state` onward are set when its task ends.
 
-    If a remark came too late for that task, or its change is sent back, the next turn becomes the step's task.
+    If a steering message arrived too late for that task, or its change is sent back, the next turn becomes the step's
+    task.
     """
 
     name: str
@@ -30,9 +31,9 @@ class Step(Struct, array_like=True, kw_only=True):
     swarm: str = ""
     error: str = ""
     micro_usd: Natural = 0
-    earlier_micro_usd: Natural = 0  # of the turns before its task
+    earlier_micro_usd: Natural = 0  # spent by the turns before its task
     change: str = ""  # the last of its turns that has a review
-    review: ReviewState | None = None  # of that turn
+    review: ReviewState | None = None  # that turn's review state
     warnings: tuple[str, ...] = ()
     reserved_micro_usd: Natural = 0  # for attempts that had not reported when it ended
     earlier_reserved_micro_usd: Natural = 0  # the same for the turns before its task
@@ -40,7 +41,7 @@ class Step(Struct, array_like=True, kw_only=True):
     warning_codes: tuple[str, ...] = ()
 
     def enter(self, state: TaskState, why: str) -> None:
-        """Note its state, and the reason with its code."""
+        """Set the step's state, and the reason with its code."""
         self.state = state
         self.error = str(why)
         self.error_code = code_in(why)
@@ -64,9 +65,9 @@ class Plan(Struct, array_like=True, kw_only=True):
     started_ms: Natural
     steps: list[Step]
     max_micro_usd: Natural | None = None
-    earlier_micro_usd: Natural = 0  # spent by tasks that its steps no longer have
+    earlier_micro_usd: Natural = 0  # spent by tasks that no longer belong to its steps
     warnings: tuple[str, ...] = ()  # about the checks of its branches
-    unsettled: tuple[Step, ...] = ()  # of earlier runs, whose attempts may still report what they spent
+    unsettled: tuple[Step, ...] = ()  # steps of earlier runs whose attempts may still report usage
     node: str = ""  # the peer on whose machine `source` is. Earlier versions left it empty
 
     @property

@@ -1,10 +1,11 @@
-"""Asks the user for a yes or a no before this node does something for a running task.
+"""Asks the user for confirmation before this node acts on behalf of a running task.
 
-The question is an event of the turn, so every client shows and answers it like a question of the agent. But this node
-writes it, and keeps the answer. No lender can send an event with its id (`mesh.protocol.task_events.checked`).
+The question is an event of the turn, so every client displays and answers it like a question from the agent. However,
+this node creates it and stores the answer. No lender can send an event with its ID
+(`mesh.protocol.task_events.checked`).
 
-A yes holds for the conversation, and a no for the turn. A yes must name its question, because the lender decides
-which one is open when it arrives.
+A yes applies to the whole conversation, and a no to the current turn. A yes must specify the question's ID, because
+the lender controls which question is open when the answer arrives.
 """
 
 from __future__ import annotations
@@ -24,13 +25,14 @@ from wire.ids import sha256
 from wire.time import Instant
 from zenmesh.common.consent import CONSENT
 
-MAX_CONSENTS = 100  # the newest answers that a conversation keeps
+MAX_CONSENTS = 100  # a conversation keeps only this many of its latest answers
 
-_FIELD = Field(name="allow", text="", options=(Option(label="No"), Option(label="Yes")))  # a stray Enter says no
+# An accidental Enter answers no.
+_FIELD = Field(name="allow", text="", options=(Option(label="No"), Option(label="Yes")))
 
 
 class Consents:
-    """The questions of this node to its user."""
+    """Manages the confirmation questions that this node asks its user."""
 
     def __init__(self, context: Context, store: TaskStore, tasks: Tasks) -> None:
         self._context = context
@@ -46,17 +48,19 @@ class Consents:
         return self._tasks.attendance.left_s(task, now) > 0
 
     def ask(self, task: Task, text: str, now: Instant, out: Outbox, subject: str = "") -> bool | None:
-        """Return the user's answer, or put the question and return None. Raises Refused if nobody is attached.
+        """Return the user's answer, or ask the question and return None. Raises Refused if no client is attached.
 
-        One answer holds for all questions with the same `subject`. The default is the text.
+        One answer applies to all questions with the same `subject`, which defaults to the text.
         """
         id_, is_open = _id_of(subject or text), self._store.live(task).question
         if (answer := self.given(task, subject or text)) is not None:
             return answer
         if not self.can_ask(task, now):
             if is_open is not None and is_open.id == id_:
-                self._show(task, Answered(id=id_, text="nobody is attached"), now, out)
-            raise Refused(FailureKind.REJECTED, "the user has not allowed this, and is not there to be asked")
+                self._show(task, Answered(id=id_, text="no client is attached"), now, out)
+            raise Refused(
+                FailureKind.REJECTED, "this requires the user's permission, and the user is not available to give it"
+            )
         if is_open is None:  # the user sees one question at a time
             self._show(task, Question(id=id_, text=text, fields=(_FIELD,)), now, out)
             out.notify(TaskAsks(task))
@@ -73,7 +77,7 @@ class Consents:
         )
 
     def is_answered_by(self, task: Task, operation: TaskAnswer) -> bool:
-        """Return True if the answer is for a question of this node, and not for one of the agent."""
+        """Return True if the answer is for a question from this node rather than from the agent."""
         return self._id_in(task, operation).startswith(CONSENT)
 
     def _id_in(self, task: Task, operation: TaskAnswer) -> str:
@@ -84,13 +88,13 @@ class Consents:
         """Store the answer to a question of this node. Raises Refused."""
         asked, id_, yes = self._store.question(task), self._id_in(task, operation), _is_yes(operation)
         if yes and not operation.id:
-            raise Refused(FailureKind.USAGE, "a yes to a question of your node must name that question by its `id`")
+            raise Refused(FailureKind.USAGE, "approving a question from your node requires the question's `id`")
         if asked is not None and asked.id == id_:
             task.consents = (*task.consents, (id_, yes))[-MAX_CONSENTS:]
             self._show(task, Answered(id=id_, text="Yes" if yes else "No"), now, out)
             out.notify(Consented(task, asked.text, yes))
         elif (id_, yes) not in task.consents:
-            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} has no longer that question open")
+            raise Refused(FailureKind.REJECTED, f"that question of task {task.id[:8]} is no longer open")
 
     def _show(self, task: Task, event: Question | Answered, now: Instant, out: Outbox) -> None:
         task.set_waiting(isinstance(event, Question), self._context.wall_ms(now))
@@ -102,7 +106,7 @@ def _id_of(subject: str) -> str:
 
 
 def _is_yes(operation: TaskAnswer) -> bool:
-    """Only a plain yes counts: "yes, but not the prices" is a condition that this node cannot keep."""
+    """Accept only a plain yes: this node cannot enforce a condition such as "yes, but not the prices"."""
     given = (operation.answers or {}).get(_FIELD.name) or operation.text or ""
     word = given if isinstance(given, str) else " ".join(given)
     return word.strip().rstrip(".!").lower() in ("y", "yes") if operation.approve is None else operation.approve

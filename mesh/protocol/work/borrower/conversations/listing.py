@@ -28,15 +28,15 @@ from wire.types import MIB
 from zenmesh import results
 
 MAX_TURNS = 10_000  # only this many of a conversation's newest turns are read
-TURNS_BYTES = 16 * MIB  # of prompts and results in one answer
+TURNS_BYTES = 16 * MIB  # the maximum size of the prompts and results in one reply
 TITLE = 80  # characters
-PAGE = 64  # tasks of one search
+PAGE = 64  # tasks per search
 
 
 @operation("conversation/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListConversations(ServiceOperation):
-    """The `limit` conversations with the newest turns. For the page of older ones, pass `next` as `before`."""
+    """List the `limit` most recently active conversations. For the next page, pass `next` as `before`."""
 
     origin: Id | None = None  # as in `task/submit`
     limit: Annotated[int, Meta(ge=1, le=200)] = 50
@@ -46,7 +46,7 @@ class ListConversations(ServiceOperation):
 @operation("conversation/show")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShowConversation(ServiceOperation):
-    """Return one conversation with its turns. `conversation` is a prefix of the id of any of its turns."""
+    """Return one conversation with its turns. `conversation` is an ID prefix of any of its turns."""
 
     conversation: Id
     after: Id | None = None  # only the turns after this one
@@ -56,13 +56,13 @@ class ShowConversation(ServiceOperation):
 @operation("conversation/dismiss")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DismissConversation(ServiceOperation):
-    """Take a conversation off the list of what waits for the user, until its next turn ends. It keeps its work."""
+    """Remove a conversation from the list of those awaiting the user, until its next turn ends. Its work is kept."""
 
     conversation: Id
 
 
 class ConversationList(Service):
-    """Lists, shows and dismisses conversations. A result that it shows does not count as fetched."""
+    """Lists, shows and dismisses conversations. Showing a result does not mark it as fetched."""
 
     def __init__(self, store: TaskStore, answers: Answers) -> None:
         self._store = store
@@ -113,23 +113,29 @@ class ConversationList(Service):
     def _dismiss(self, request_id: int, operation: DismissConversation, now: Instant, out: Outbox) -> None:
         *earlier, last = self._turns_with(operation.conversation)
         if not last.ended:
-            raise Refused(FailureKind.REJECTED, f"task {last.id[:8]} has not ended, so there is nothing to dismiss")
+            raise Refused(FailureKind.REJECTED, f"cannot dismiss task {last.id[:8]}: it has not ended")
         last = self._answers.whole(last)
         last.dismissed = True
         self._store.save(last, now)
         self._answers.reply(request_id, self._row([*earlier, last], now), now, out)
 
     def _turns_with(self, beginning: str) -> list[Task]:
-        """Return a conversation's turns by any task's id. Its full id works even after its first turn is removed."""
+        """Return a conversation's turns, given any turn's ID.
+
+        The full conversation ID works even without a first turn.
+        """
         if turns := self._turns(beginning):
             return turns
         task = self._answers.find(beginning)
         if turns := self._turns(task.turn.conversation_id or task.id):
             return turns
-        raise Refused(FailureKind.USAGE, f"task {task.id[:8]} is in no conversation: see `zenmesh task show`")
+        raise Refused(FailureKind.USAGE, f"task {task.id[:8]} is not part of a conversation: see `zenmesh task show`")
 
     def _turns(self, id_: str) -> list[Task]:
-        """Return a conversation's turns, oldest first. An old version's first turn may lack the conversation id."""
+        """Return a conversation's turns, oldest first.
+
+        A first turn from an old version may lack the conversation ID.
+        """
         turns = self._store.search(Search(conversation=id_), MAX_TURNS)[::-1]
         first = self._store.get(id_) if turns and turns[0].id != id_ else None
         return turns if first is None else [first, *turns]

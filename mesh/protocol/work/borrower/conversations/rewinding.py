@@ -1,7 +1,7 @@
-"""Takes a conversation back to the end of an earlier turn.
+"""Rewinds a conversation to the end of an earlier turn.
 
-The node adds a turn that no agent runs. It continues the earlier turn, and has that one's files and checkpoint. So
-the next turn goes on from there, whoever sends it, and the turns in between stay as they are.
+The node adds a turn that no agent runs. It continues the earlier turn and reuses its files and checkpoint. The next
+turn therefore resumes from there, whichever client sends it, and the turns in between are unchanged.
 """
 
 from __future__ import annotations
@@ -31,8 +31,10 @@ PROMPT = "/rewind"
 @operation("conversation/rewind")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RewindConversation(ServiceOperation):
-    """Go back to the end of the turn `task`. The next turn has its files and its history, and nothing of later turns.
-    The answer is a new last turn, which has ended, and which no agent has run."""
+    """Rewind to the end of the turn `task`. The next turn starts from its files and history, ignoring later turns.
+
+    Returns a new last turn, which has already ended and was not run by an agent.
+    """
 
     task: Id
 
@@ -52,7 +54,7 @@ class Rewinding(Service):
     def _rewind(self, request_id: int, operation: RewindConversation, now: Instant, out: Outbox) -> None:
         target = self._answers.find(operation.task)
         if not target.turn.conversation_id:
-            raise Refused(FailureKind.USAGE, f"task {target.id[:8]} is in no conversation")
+            raise Refused(FailureKind.USAGE, f"task {target.id[:8]} is not part of a conversation")
         last = next(iter(self._store.search(Search(conversation=target.turn.conversation_id), 1)), target)
         self._check(self._tasks.origin(target), last, now)
         turn = self._turn(target, last, now)
@@ -63,14 +65,15 @@ class Rewinding(Service):
         lacks_history = last.keeper and not target.turn.has_history
         rules = {
             f"task {last.id[:8]} has not ended": not last.ended,
-            "it changes a project of its lender": last.works_on,
+            "it works on the lender's project": last.works_on,
             "it is a step of a plan": last.in_plan,
             f"the files of task {target.id[:8]} are older than 7 days": not self._store.has_files(target, now),
-            f"task {target.id[:8]} has left no history: choose another turn": lacks_history and last.turn.has_history,
-            "its history stays with its lender, who has only the newest": lacks_history,
+            f"task {target.id[:8]} has no saved history: choose another turn": lacks_history
+            and last.turn.has_history,
+            "its history is stored at the lender, which keeps only the latest state": lacks_history,
         }
         if why := next((rule for rule, broken in rules.items() if broken), ""):
-            raise Refused(FailureKind.REJECTED, f"this conversation cannot go back: {why}")
+            raise Refused(FailureKind.REJECTED, f"cannot rewind this conversation: {why}")
 
     def _turn(self, target: Task, last: Task, now: Instant) -> Task:
         id_, wall_ms = self._context.rng.bytes(16).hex(), self._context.wall_ms(now)
@@ -82,8 +85,9 @@ class Rewinding(Service):
         turn.first_turn = (target.first_turn or target.id) if target.files else ""
         turn.turn.start_from(self._tasks.origin(target))
         turn.result_files = target.result_files
-        # A record has an outcome only beside the commands that gave it, and this turn has those of the last one.
+        # A check result is valid only for the commands that produced it, and this turn inherits the last turn's
+        # commands.
         turn.check = target.check if turn.project == target.project else None
         turn.state, turn.ended_ms, turn.prompt, turn.summary = TaskState.DONE, wall_ms, PROMPT, PROMPT
-        turn.value = msgspec.json.encode(f"The conversation is back at the end of task {target.id[:8]}.")
+        turn.value = msgspec.json.encode(f"Rewound the conversation to the end of task {target.id[:8]}.")
         return turn

@@ -1,13 +1,14 @@
-"""Sends the user's remarks and answers to a coding agent: `task/say`, `task/answer`, and TASK_STEER.
+"""Sends the user's steering messages and answers to a coding agent: `task/say`, `task/answer` and TASK_STEER.
 
-    task/say ──► a remark of the task, on disk ──TASK, TASK_STEER──► the agent ──TASK_RESULT──► heard
-                                                                                    └──► or the next turn
+    task/say ──► a `Remark` in the task, on disk ──TASK, TASK_STEER──► the agent ──TASK_RESULT──► delivered
+                        └──► or the next turn
 
-A remark is a part of its task. Every attempt, and every lender after a move, gets all remarks. The agent notes their
-ids in its history, so the model gets each once, whichever checkpoint it starts from. The result that ends the task
-names the remarks that were heard. The others become the next turn if the task is done, and fail with it otherwise.
+A steering message is part of its task. Every attempt, and every lender after a move, receives all of them. The agent
+records their IDs in its history, so the model sees each one once, whichever checkpoint it starts from. The final
+result lists the delivered messages. The others become the next turn if the task succeeds, and fail with it otherwise.
 
-An answer is a remark with the id of its question. Its text repeats the question, for an agent that no longer waits.
+An answer is a steering message with its question's ID. It repeats the question, in case the agent is no longer
+waiting.
 """
 
 from __future__ import annotations
@@ -55,15 +56,15 @@ from wire.time import SECOND, Instant, seconds
 from wire.types import MessageType
 from zenmesh.codes import Code
 
-AGAIN = seconds(5)  # while the agent has not heard a remark
-REFRESH = seconds(5)  # the shortest time between two reports of an attached client to a lender
+AGAIN = seconds(5)  # the resend interval for undelivered steering messages
+REFRESH = seconds(5)  # the minimum interval between reports to a lender that a client is attached
 RECENT_TURNS = 20  # the turns in which a repeated `task/say` is recognised
 APPROVED = "The plan is approved. Carry it out."
-REJECTED = "The plan is not approved. Change nothing yet."
+REJECTED = "The plan is not approved. Do not change anything yet."
 
 
 class Steering(Service):
-    """Delivers remarks to the running agent, or makes them the next turn."""
+    """Delivers steering messages to the running agent, or turns them into the next turn."""
 
     def __init__(
         self,
@@ -95,7 +96,7 @@ class Steering(Service):
         return {Attached: self._on_attached, RunMoved: lambda notice, now, out: self._tell(notice.task, now, out)}
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """At startup, create each next turn that an ended task names and that a crash has lost."""
+        """At startup, recreate any next turn that an ended task refers to but that was lost in a crash."""
         for task in self._store.unarchived():
             if task.next_turn and not task.copied:
                 self._carry_over(task, now, out)
@@ -111,11 +112,11 @@ class Steering(Service):
         remark = Remark(BY_OWNER + self._id(task, task.id), comment)
         return self._known(turns, remark.id) or self._take(turns[0], remark, turns[0].plan, now, out)
 
-    # commands of the user
+    # user commands
 
     def _say(self, request_id: int, operation: TaskSay, now: Instant, out: Outbox) -> None:
         if not operation.text.strip():
-            raise Refused(FailureKind.USAGE, "there is nothing to say: the text is empty")
+            raise Refused(FailureKind.USAGE, "the message must not be empty")
         turns = self._turns(operation.task)
         id_ = self._id(turns[0], operation.key)
         remark = Remark(id_, operation.text, tuple(map(bytes.fromhex, operation.attachments)))
@@ -123,7 +124,7 @@ class Steering(Service):
         self._answers.reply(request_id, self._answers.row(task, now, results=False), now, out)
 
     def _known(self, turns: list[Task], id_: str) -> Task | None:
-        """Return the turn that already has the remark with this id, if any."""
+        """Return the turn that already contains the steering message with this ID, if any."""
         known = self._store.with_key(id_) or next((task for task in turns if task.turn.remark(id_)), None)
         if known is not None and known.next_turn and known.turn.remark(id_) and id_ not in known.heard:
             return self._store.get(known.next_turn) or known
@@ -138,7 +139,7 @@ class Steering(Service):
         elif given is not None:
             task, remark = given
             if remark.reply != _reply(remark.id, operation):
-                raise Refused(FailureKind.REJECTED, "this question has another answer already")
+                raise Refused(FailureKind.REJECTED, "this question has already been answered differently")
         elif question is not None and operation.id in (None, question.id):
             reply = _reply(question.id, operation)
             text = _judgement(question, reply) if isinstance(question, Plan) else _answer_text(question, reply)
@@ -154,25 +155,27 @@ class Steering(Service):
         if (known := self._store.with_key(id_)) is not None:
             return known
         if last.state is not TaskState.DONE or not last.plan or (operation.approve is None and not operation.text):
-            what = "no question or plan" if operation.id is None else "no longer that question or plan"
-            message = f"task {short} has {what} open: `zenmesh task say {short} TEXT` talks to its agent"
+            what = (
+                "has no open question or plan" if operation.id is None else "no longer has that question or plan open"
+            )
+            message = f"task {short} {what}: use `zenmesh task say {short} TEXT` to send its agent a message"
             raise Refused(FailureKind.REJECTED, message)
         return self._take(last, Remark(id_, words), not operation.approve, now, out)
 
     def _id(self, turn: Task, key: str | None) -> str:
-        """Return the id for a new remark. The id is also the key of a turn that begins with the remark."""
+        """Return the ID for a new steering message. It is also the key of a turn that starts with the message."""
         unique = f"{turn.conversation or turn.id}/{key}".encode() if key else self._context.rng.bytes(16)
         return sha256(unique)[:16].hex()
 
     def _turns(self, name: str) -> list[Task]:
-        """The last turns of the conversation that a task belongs to, the newest first."""
+        """Return the latest turns of a task's conversation, newest first."""
         task = self._answers.find(name)
         if task.batch:
-            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} is one of a batch, and has no conversation")
+            raise Refused(FailureKind.REJECTED, f"task {task.id[:8]} is part of a batch, so it has no conversation")
         return self._store.search(Search(conversation=task.conversation or task.id), RECENT_TURNS) or [task]
 
     def _take(self, turn: Task, remark: Remark, plan: bool, now: Instant, out: Outbox) -> Task:
-        """Add a remark to the last turn, or make it the next one. Raises Refused."""
+        """Add a steering message to the last turn, or start the next turn with it. Raises Refused."""
         if turn.ended:
             turn = self._submission.next_turn(turn, [remark], plan, now, out)
             self._tasks.may_begin(now, out)
@@ -189,29 +192,32 @@ class Steering(Service):
         return turn
 
     def _check(self, task: Task, remark: Remark) -> None:
-        """Raise Refused if the remark exceeds a limit, or if the task's agent cannot receive it."""
+        """Raise Refused if the steering message exceeds a limit, or if the task's agent cannot receive it."""
         short, size = task.id[:8], sum(len(cbor.encode_struct(one)) for one in (*task.remarks, remark))
         room = MAX_VALUE - len(task.input + task.news) - (len(cbor.encode_struct(task.chat)) if task.chat else 0)
-        later = f"wait for its end, then use `zenmesh task submit --continue {short}`"
+        later = f"wait for it to finish, then use `zenmesh task submit --continue {short}`"
         if blocked := self._why_blocked(task):
-            cancel = f"`zenmesh task cancel {short}` ends it"
-            raise Refused(FailureKind.REJECTED, f"{blocked}, so task {short} gets no more words there: {cancel}")
+            cancel = f"run `zenmesh task cancel {short}` to cancel it"
+            raise Refused(
+                FailureKind.REJECTED, f"{blocked}, so no more messages can be sent to task {short}: {cancel}"
+            )
         if task.works_on and remark.attachments:
             raise Refused(FailureKind.REJECTED, f"the agent of task {short} {ONLY_WORDS}")
         if len(task.remarks) >= MAX_REMARKS or size > min(MAX_REMARKS_BYTES, room):
-            limit = f"{MAX_REMARKS} words and answers, with {MAX_REMARKS_BYTES // 1024} KiB in all"
-            raise Refused(FailureKind.REJECTED, f"task {short} takes no more than {limit}: {later}")
+            limit = f"{MAX_REMARKS} messages and answers, or {MAX_REMARKS_BYTES // 1024} KiB in total"
+            raise Refused(FailureKind.REJECTED, f"task {short} is limited to {limit}: {later}")
         if len(task.order(0).attachments) + len(remark.attachments) > MAX_ATTACHED:
-            raise Refused(
-                FailureKind.REJECTED, f"task {short} takes no more than {MAX_ATTACHED} attachments: {later}"
-            )
+            raise Refused(FailureKind.REJECTED, f"task {short} is limited to {MAX_ATTACHED} attachments: {later}")
         lenders = dict(self._offers.matching(requirements_of(task)))
         if task.state is TaskState.RUNNING:
             lenders = {peer: offer for peer, offer in lenders.items() if peer == task.lender}
         coders = (peer for peer, offer in lenders.items() if offer.coding_agent)
         listens = any(self._direct.knows(peer, Feature.STEERING) for peer in coders)
         if lenders and not listens and (task.files or remark.attachments):
-            raise Refused(FailureKind.REJECTED, f"the agent of task {short} takes no words while it works: {later}")
+            raise Refused(
+                FailureKind.REJECTED,
+                f"the agent of task {short} does not accept messages while it is running: {later}",
+            )
 
     def _why_blocked(self, task: Task) -> str:
         if task.state is not TaskState.RUNNING:
@@ -227,7 +233,10 @@ class Steering(Service):
             self._tell(task, now, out)
 
     def _tell(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Send all remarks to the lender. Repeat until they are heard: the run or an attachment may arrive later."""
+        """Send all steering messages to the lender.
+
+        Repeat until delivered: the run or an attachment may arrive later.
+        """
         attached_s = self._tasks.attendance.left_s(task, now)
         if task.state is not TaskState.RUNNING or not (task.remarks or attached_s) or self._why_blocked(task):
             return
@@ -241,13 +250,13 @@ class Steering(Service):
     # to the next turn
 
     def _carry_over(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Move the undelivered remarks of an ended task to its next turn, before anybody is told of the end."""
+        """Move an ended task's undelivered steering messages to its next turn, before the end is reported."""
         self._context.timers.cancel(("steer", task.id))
         late = [remark for remark in task.remarks if remark.id not in task.heard]
         why = "" if task.state is TaskState.DONE else "the task ended first"
         try:
             if late and not why:
-                if late[0].reply is not None:  # the lender chose its id, which must not become a key here
+                if late[0].reply is not None:  # the lender chose its ID, which must not become a key here
                     late[0] = replace(late[0], id=self._id(task, late[0].id))
                 known = self._store.with_key(late[0].id)
                 task.next_turn = (known or self._submission.next_turn(task, late, task.plan, now, out)).id
@@ -267,7 +276,9 @@ def _reply(id_: str, operation: TaskAnswer) -> Reply:
 
 def _judgement(plan: Plan, reply: Reply) -> str:
     if reply.answers or (reply.approve is None and not reply.text.strip()):
-        raise Refused(FailureKind.USAGE, "a plan waits: approve it, reject it, or say what must change")
+        raise Refused(
+            FailureKind.USAGE, "a plan is awaiting approval: approve it, reject it, or describe what to change"
+        )
     verdict = APPROVED if reply.approve else REJECTED
     return "\n\n".join(filter(None, (f"You proposed this plan:\n\n{plan.text}", verdict, reply.text)))
 
@@ -275,12 +286,12 @@ def _judgement(plan: Plan, reply: Reply) -> str:
 def _answer_text(question: Question, reply: Reply) -> str:
     fields, answers = {field.name: field for field in question.fields}, dict(reply.answers)
     if reply.approve is not None:
-        raise Refused(FailureKind.USAGE, "a question waits, and no plan: answer it with a text")
+        raise Refused(FailureKind.USAGE, "the agent is waiting for an answer, not for plan approval: reply with text")
     if unknown := sorted(answers.keys() - fields.keys()):
         there = ", ".join(fields) or "none"
-        raise Refused(FailureKind.USAGE, f"the question has no field {unknown[0]!r}; its fields: {there}")
+        raise Refused(FailureKind.USAGE, f"the question has no field {unknown[0]!r}; available fields: {there}")
     if several := [name for name, values in answers.items() if len(values) > 1 and not fields[name].multiple]:
-        raise Refused(FailureKind.USAGE, f"the field {several[0]!r} takes one answer")
+        raise Refused(FailureKind.USAGE, f"the field {several[0]!r} accepts only one answer")
     if not reply.text.strip() and not any(value.strip() for values in answers.values() for value in values):
         raise Refused(FailureKind.USAGE, "the answer is empty")
     parts = [f"{field.text}: {', '.join(answers[name])}" for name, field in fields.items() if name in answers]

@@ -1,1 +1,1 @@
-"""The borrower's side of a negotiation: offers, bookings, and what they mean for the tasks that wait."""
+"""The borrower's side of booking negotiation: offers, bookings, and their effect on queued tasks."""

@@ -1,7 +1,7 @@
-"""The bookings that this swarm holds. Each is on disk before the user hears of it.
+"""This swarm's bookings. Each is persisted before it is reported to the user.
 
-The lender's list decides when a booking starts, and whether it still holds. This node releases each booking on that
-list that it does not know: one that was released while the lender was away, or whose answer came too late.
+The lender's list is authoritative for when a booking starts and whether it is still valid. This node releases any
+listed booking that it has no record of: one that was released while the lender was offline, or confirmed too late.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ from wire.time import MILLISECOND, Instant
 from wire.types import MessageType
 from zenmesh import results
 
-UNKNOWN = "its lender no longer has it"
-WITHHELD = "its lender drains, and gives out no agent until that ends"
+UNKNOWN = "the lender no longer has this booking"
+WITHHELD = "the lender is draining and will not provide agents until it resumes"
 
 
 class HeldBookings(Service):
-    """Keeps the bookings until their windows are over. `Borrowing` asks for their agents."""
+    """Stores bookings until their time windows end. `Borrowing` requests their agents."""
 
     name = "bookings"
 
@@ -102,10 +102,10 @@ class HeldBookings(Service):
         out.notify(AgentsMayBeFree())
 
     def _release(self, operation: ReleaseBooking, now: Instant, out: Outbox) -> Outcome:
-        """Give a booking back. A lender that is away learns of it on the next link."""
+        """Release a booking. An offline lender is informed when it reconnects."""
         found = [one for one in self._bookings.values() if one.id.hex().startswith(operation.booking)]
         if len(found) != 1:
-            message = f"{'several bookings begin' if found else 'no booking begins'} with {operation.booking}"
+            message = f"{'multiple bookings match' if found else 'no booking matches'} the ID {operation.booking}"
             return Failure(kind=FailureKind.USAGE, message=f"{message}: see `zenmesh leases`")
         booking = found[0]
         self._save(replace(booking, ends_ms=0), out)
@@ -134,7 +134,7 @@ class HeldBookings(Service):
             out.notify(AgentsMayBeFree())
 
     def _as_told(self, booking: HeldBooking, state: BookingState | None, now: Instant) -> HeldBooking:
-        """Follow the lender's clock. The length, the number and the cost stay as they were agreed."""
+        """Adjust a booking to the lender's clock. The agreed duration, agent count and cost do not change."""
         if state is None or state.ended:
             return replace(booking, ended=UNKNOWN if state is None else state.ended)
         wall_ms = self._context.wall_ms(now)

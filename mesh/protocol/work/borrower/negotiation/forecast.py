@@ -1,4 +1,4 @@
-"""Knows when the lenders will have an agent for this node: from its bookings, and from their last refusals."""
+"""Estimates when a lender will have an agent for this node, from bookings and from recent refusals."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from wire.time import Instant
 
 
 class HeldBooking(Struct, frozen=True, array_like=True, kw_only=True):
-    """The body of a BOOKING record, with times by this node's clock. `ends_ms` 0 means that it is forgotten."""
+    """The body of a BOOKING record. Times use this node's clock. An `ends_ms` of 0 deletes the booking."""
 
     id: Bytes16
     lender: PeerId
@@ -29,7 +29,7 @@ class HeldBooking(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class Forecast:
-    """All times are by this node's wall clock. `HeldBookings` writes `bookings`."""
+    """Estimates when agents become available. Times use this node's wall clock. `HeldBookings` writes `bookings`."""
 
     def __init__(self, context: Context, offers: ReceivedOffers) -> None:
         self._context = context
@@ -37,19 +37,20 @@ class Forecast:
         self._free_ms: dict[PeerId, dict[str, int]] = {}  # by lender and type
         self._memo: tuple[Instant, dict[Requirements, int | None]] = 0, {}  # a list may ask for thousands of tasks
         self.bookings: dict[bytes, HeldBooking] = {}
-        self.denied: set[tuple[PeerId, str]] = set()  # lenders and types that have just not given a booked agent
+        # The lenders and types for which a booked agent was just refused.
+        self.denied: set[tuple[PeerId, str]] = set()
 
     def free_ms(self, peer: PeerId, refusal: LeaseRefusal, now: Instant) -> int | None:
-        """Return when a lender that has refused has an agent at the latest, if it says so."""
+        """Return the latest time at which a lender that refused will have an agent, if the refusal states one."""
         if refusal.window is not None:
             return self._context.wall_ms(now) + max(0, refusal.window.starts_in_ms)
         return self._by_own_clock(peer, refusal.resumes_ms) if refusal.resumes_ms else None
 
     def refused(self, peer: PeerId, type_: str, refusal: LeaseRefusal, now: Instant) -> bool:
-        """Note the time that a refusal names. Return True if it is news."""
+        """Record the time stated in a refusal. Return True if the estimate changed."""
         times = self._free_ms.setdefault(peer, {})
         before, free_ms = times.get(type_, 0), self.free_ms(peer, refusal, now) or 0
-        if free_ms < self._context.wall_ms(now) + BOOKING_SLACK_MS:  # an agent starts, or tidies up
+        if free_ms < self._context.wall_ms(now) + BOOKING_SLACK_MS:  # an agent is starting or cleaning up
             free_ms = 0
         if is_news := abs(free_ms - before) > BOOKING_SLACK_MS:
             times[type_], self._memo = free_ms, (0, {})
@@ -62,7 +63,7 @@ class Forecast:
         self._free_ms.pop(peer, None)
 
     def expected_ms(self, want: Requirements, now: Instant) -> int | None:
-        """Return when the next agent that meets these requirements is free at the latest. None if nobody says."""
+        """Return the latest time at which the next matching agent will be free, or None if unknown."""
         if self._memo[0] != now:
             self._memo = now, {}
         if want not in (memo := self._memo[1]):
@@ -70,7 +71,7 @@ class Forecast:
         return memo[want]
 
     def is_withheld(self, booking: HeldBooking) -> bool:
-        """Return True if the lender of a booking offers none of its agents now, because it drains."""
+        """Return True if a booking's lender currently offers no agents because it is draining."""
         offer = self._offers.of(booking.lender, booking.type)
         return offer is not None and not offer.total
 

@@ -1,9 +1,9 @@
-"""The command `booking/request`: it collects the offers of all lenders, and books the best.
+"""The `booking/request` operation: collects offers from all lenders and books the best.
 
     ask each lender ──all have answered──► ask the best again, binding ──booked, or taken meanwhile──► the next best
 
-An offer holds nothing, so the lenders that lose need no message. Among the offers that start in time, the best has
-the most agents, then the longest window, the lowest cost, and the earliest start.
+An offer reserves nothing, so the other lenders need no notification. Offers that start in time are ranked by most
+agents, then longest window, lowest cost and earliest start.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ from wire.time import Instant, seconds
 from wire.types import MessageType
 from zenmesh import results
 
-LATE_MS = 60_000  # a start that has passed by less means "now": people type whole minutes
-LAST_TRY = seconds(30)  # after the command; no further lender is asked
+LATE_MS = 60_000  # a start time less than this far in the past means "now", because users type whole minutes
+LAST_TRY = seconds(30)  # no further lender is asked this long after the command
 
 
 class Quote(NamedTuple):
@@ -76,7 +76,7 @@ class _Asked(NamedTuple):
 
 
 class BookingOrders(Service):
-    """Negotiates with the lenders, and hands what it books to `HeldBookings`."""
+    """Negotiates with the lenders, and passes the resulting bookings to `HeldBookings`."""
 
     def __init__(self, context: Context, direct: Direct, offers: ReceivedOffers, borrowing: Borrowing) -> None:
         self._context = context
@@ -84,7 +84,7 @@ class BookingOrders(Service):
         self._offers = offers
         self._borrowing = borrowing
         self._held = borrowing.bookings
-        self._asked: dict[bytes, _Asked] = {}  # by the id of the request
+        self._asked: dict[bytes, _Asked] = {}  # by request ID
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {BookAgents: self._book}
@@ -98,7 +98,7 @@ class BookingOrders(Service):
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         for id_ in [id_ for id_, asked in self._asked.items() if asked.lender == link.peer]:
-            self._give_up(id_, "the link to it broke", now, out)
+            self._give_up(id_, "the connection was lost", now, out)
 
     def _book(self, request_id: int, operation: BookAgents, now: Instant, out: Outbox) -> None:
         wall_ms = self._context.wall_ms(now)
@@ -114,7 +114,7 @@ class BookingOrders(Service):
             if self._direct.knows(lender, Feature.BOOKINGS):
                 self._ask(order, lender, None, now, out)
             else:
-                order.refusals[lender] = f"it needs {needed_for(Feature.BOOKINGS)} to take bookings"
+                order.refusals[lender] = f"bookings require {needed_for(Feature.BOOKINGS)}"
         self._go_on(order, now, out)
 
     def _ask(self, order: _Order, lender: PeerId, quote: Quote | None, now: Instant, out: Outbox) -> None:
@@ -134,7 +134,7 @@ class BookingOrders(Service):
         )
         self._asked[request.id] = _Asked(order, lender, request, wall_ms)
         self._direct.send(lender, MessageType.BOOKING_REQUEST, request, now, out)
-        silent = partial(self._give_up, request.id, "it did not answer")
+        silent = partial(self._give_up, request.id, "the request timed out")
         self._context.timers.set(("booking", request.id), now + REQUEST_ENDS, silent)
 
     def _give_up(self, id_: bytes, why: str, now: Instant, out: Outbox) -> None:
@@ -150,7 +150,7 @@ class BookingOrders(Service):
         window = answer.window
         if window is None or not request.allows(window) or (answer.booked and not request.accepts(window)):
             order.quotes.pop(peer, None)
-            order.refusals[peer] = escaped(answer.reason) or "its offer does not fit the request"
+            order.refusals[peer] = escaped(answer.reason) or "its offer does not match the request"
             self._too_late(peer, answer, now, out)
         else:
             quote = order.quotes[peer] = Quote(peer, sent_ms + max(0, window.starts_in_ms), window)
@@ -171,7 +171,7 @@ class BookingOrders(Service):
             out.reply(order.request_id, self._outcome(order, quotes, now))
 
     def _rank(self, order: _Order, quote: Quote) -> tuple[int, ...]:
-        """Return a sort key. Times count in whole minutes, so that the delay of a message decides nothing."""
+        """Return a sort key. Times are rounded to minutes so that network latency does not affect the order."""
         window, late = quote.window, not order.is_in_time(quote)
         minutes, wait = round(window.duration_ms / 60_000), round((quote.starts_ms - order.earliest_ms) / 60_000)
         is_foreign = quote.lender != self._context.me.peer
@@ -190,12 +190,12 @@ class BookingOrders(Service):
         said += [f"{name(peer)}: {why}" for peer, why in order.refusals.items()]
         why = "; ".join(said[:NAMED_AT_MOST]) or self._borrowing.why_waiting(_wanted(order.operation))
         if quotes:
-            why += ". To take a later window, give a longer --within"
+            why += ". To accept a later start, increase --within"
         late_ms = min((one.starts_ms - order.latest_ms for one in quotes), default=None)
         return Failure(
             kind=FailureKind.REJECTED,
             message=f"no agent of type {order.operation.type} can be booked for that time: {why}",
-            # A fixed time does not come nearer to an offer by waiting.
+            # With a fixed start time, retrying later does not help.
             retry_after_s=None if late_ms is None or order.operation.at_ms is not None else max(1.0, late_ms / 1000),
         )
 
@@ -229,8 +229,11 @@ def _booking(request: BookingRequest, quote: Quote) -> HeldBooking:
 
 def _out_of_range(earliest_ms: int, latest_ms: int) -> Failure | None:
     if latest_ms < -LATE_MS:
-        return Failure(kind=FailureKind.USAGE, message="that time has passed by this node's clock: name a later one")
+        return Failure(
+            kind=FailureKind.USAGE,
+            message="the start time is in the past according to this node's clock: specify a later time",
+        )
     if earliest_ms > BOOKING_AHEAD_MS:
-        message = f"a booking starts within {BOOKING_AHEAD_MS // 86_400_000} days: name an earlier time"
+        message = f"a booking must start within {BOOKING_AHEAD_MS // 86_400_000} days: specify an earlier time"
         return Failure(kind=FailureKind.USAGE, message=message)
     return None

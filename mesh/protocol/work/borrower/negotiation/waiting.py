@@ -1,4 +1,4 @@
-"""Passes on to the tasks what has changed about their agents: a decided priority of a lease, or the forecast."""
+"""Updates tasks when a lease's priority is decided or the agent availability forecast changes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class WaitingTasks(Service):
             self._tasks.waiters.many_changed(now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Give the priority of a lease to the tasks that run on it or wait for it, unless they have their own."""
+        """Apply a lease's priority to the tasks that run on it or wait for it, unless they have their own."""
         chain, queue = self._context.chain, self._tasks.queue
         if (decided := chain.standing.priorities) is self._decided:
             return

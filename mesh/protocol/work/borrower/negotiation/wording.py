@@ -1,4 +1,4 @@
-"""Describes offers and bookings for people. Times are relative, since the node does not know its user's zone."""
+"""Formats offers and bookings for users. Times are relative, because the user's time zone is unknown."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def offer_text(window: Window, starts_in_ms: int) -> str:
 def yield_text(promised_ms: int) -> str:
     """Return the warning for a run whose agent is promised only until another swarm's booking."""
     span = span_text(promised_ms)
-    return f"another swarm has booked the agent: if this attempt takes over {span}, it may start again"
+    return f"another swarm has booked the agent: if this attempt takes longer than {span}, it may be restarted"
 
 
 def span_text(ms: int) -> str:

@@ -2,8 +2,8 @@
 
     TASK_CALL ──► ExecuteCall ──the control API parses it──► ForTask ──its Reply──► CallExecuted ──► CALL_ANSWER
 
-A call passes the same checks of its fields as a local request. It then comes back as `ForTask`, and this service
-decides whether the task may do that. It acts for the borrower, and only while its run is the current one.
+A call's fields are validated like those of a local request. It then comes back as `ForTask`, and this service checks
+the task's permissions. A call acts on behalf of the borrower, and is accepted only from the task's current run.
 """
 
 from __future__ import annotations
@@ -51,16 +51,16 @@ from zenmesh.codes import code_in
 MAX_CALLS = 64  # concurrent calls, limited to leave room for local requests; lenders resend dropped calls
 MAX_CALLS_OF_A_RUN = 16
 ANSWER_BYTES = 8 * MIB  # bytes of recent answers that are kept for repeated calls
-READS = ("shared/get", "shared/list")  # all that a task in plan mode may do with the memory
+READS = ("shared/get", "shared/list")  # the only memory operations allowed in plan mode
 
 CallId = tuple[PeerId, str, int]  # lender, run, number
-OnCall = Callable[[int, Any, Instant, Outbox, Task], None]  # it checks the rights of the task itself
+OnCall = Callable[[int, Any, Instant, Outbox, Task], None]  # the handler checks the task's permissions itself
 
-_BLOCKED = "the borrower answers no more calls of this task"
+_BLOCKED = "the borrower no longer accepts calls from this task"
 
 
 class Calls(Service):
-    """Executes each call once, with the rights of its task."""
+    """Executes each call once, with its task's permissions."""
 
     def __init__(
         self,
@@ -126,7 +126,9 @@ class Calls(Service):
         call, failure = executed.call, executed.failure
         answer = CallAnswer(run=call.run, number=call.number, result=executed.result)
         if len(executed.result) > MAX_VALUE:
-            failure = Refused(FailureKind.FAILED, "the answer has more than 1 MiB: ask for less at once").failure
+            failure = Refused(
+                FailureKind.FAILED, "the response exceeds the limit of 1 MiB: request less data per call"
+            ).failure
         if failure is not None:
             kind, code = failure.kind.name.lower(), code_in(failure.message)
             answer = CallAnswer(call.run, call.number, failure=kind, message=failure.message[:512], error_code=code)
@@ -145,7 +147,7 @@ class Calls(Service):
             answer = CallAnswer(run=answer.run, number=answer.number, failure=kind, message=_BLOCKED)
         self._direct.send(peer, MessageType.CALL_ANSWER, answer, now, out)
 
-    # the rights of a task
+    # task permissions
 
     def _execute(self, request_id: int, call: ForTask, now: Instant, out: Outbox) -> None:
         task, operation = self._caller(call.run), call.operation
@@ -175,7 +177,9 @@ class Calls(Service):
             case _ if type(operation) in self._memory:
                 _check_key(task, str(getattr(operation, "key", getattr(operation, "prefix", ""))))
                 if task.plan and type(operation) not in map(SERVICE_OPERATIONS.get, READS):
-                    raise Refused(FailureKind.REJECTED, "nothing was written: no plan is approved yet")
+                    raise Refused(
+                        FailureKind.REJECTED, "cannot write to the shared memory until the plan is approved"
+                    )
                 self._memory[type(operation)](request_id, operation, now, out)
             case _:
                 raise Refused(
@@ -184,16 +188,18 @@ class Calls(Service):
         self._deadlocks.watch(request_id, task, now)
 
     def _check_subtasks(self, parent: Task, *ids: str) -> None:
-        """Raise Refused unless all ids are subtasks of `parent`. Foreign and unknown ids get the same error."""
+        """Raise Refused unless all IDs are subtasks of `parent`. Foreign and unknown IDs produce the same error."""
         keys = subtask_keys(parent)
         for id_ in ids:
             task = self._store.get(id_)
             if task is None or not task.key.startswith(keys):
-                raise Refused(FailureKind.USAGE, f"this task has no subtask with the full id {id_}")
+                raise Refused(
+                    FailureKind.USAGE, f"subtask {id_} not found: specify the full ID of one of this task's subtasks"
+                )
 
 
 def _check_key(task: Task, key: str) -> None:
     if task.memory_prefix is None:
-        raise Refused(FailureKind.REJECTED, "this task may not use the shared memory")
+        raise Refused(FailureKind.REJECTED, "this task is not allowed to use the shared memory")
     if not task.may_use_key(key):
         raise Refused(FailureKind.REJECTED, f"this task may only use keys that begin with {task.memory_prefix!r}")

@@ -1,9 +1,10 @@
-"""Finds tasks that wait for subtasks while they hold every agent that could run them.
+"""Detects tasks that wait for subtasks while holding every agent that could run them.
 
-The search starts with all tasks that wait in a call, and drops each one whose wait may still end. What remains is a
-deadlock. The queued subtasks of its youngest task fail, so that this task gets an error and the others can go on.
+The search starts with all tasks that are blocked in a call, and drops each one whose wait can still end. What remains
+is a deadlock. The youngest task's queued subtasks are failed, so that it receives an error and the others can
+continue.
 
-This node sees only its own tasks. It does not find a deadlock among the tasks of several borrowers.
+This node sees only its own tasks, so it cannot detect a deadlock among the tasks of several borrowers.
 """
 
 from __future__ import annotations
@@ -53,7 +54,10 @@ class Deadlocks:
             blocked = {id_: parent for id_, parent in blocked.items() if id_ not in free}
         youngest = max(blocked.values(), key=lambda parent: parent.number, default=None)
         for task in () if youngest is None else awaited[youngest.id]:
-            why = f"deadlock: every {task.type} agent that could run it is held by a task that waits for a subtask"
+            why = (
+                f"deadlock: every {task.type} agent that could run this task is held by a task that is waiting for a"
+                " subtask"
+            )
             self._tasks.terminate(task, TaskState.FAILED, Coded(Code.DEADLOCK, why), now, out)
 
     def _is_stuck(self, task: Task, blocked: dict[str, Task]) -> bool:

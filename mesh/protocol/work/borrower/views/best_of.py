@@ -1,4 +1,4 @@
-"""A task that makes several attempts and takes the best. Each attempt is a task of its own."""
+"""A task that runs several attempts and picks the best. Each attempt is a separate task."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from mesh.protocol.work.comparison import Candidate, Comparison
 
 
 class Record(Protocol):
-    """The part of a task that a best-of uses."""
+    """The task fields that `BestOf` uses."""
 
     id: str
     type: str
@@ -61,7 +61,7 @@ class BestOf:
         task.comparison = None
 
     def begin(self, attempts: Sequence[Record]) -> None:
-        """Note its attempts. The deadline moves to them, so that one slow attempt does not fail the task."""
+        """Record the attempts. The deadline moves to them, so that one slow attempt does not fail the task."""
         task = self._task
         assert task.comparison is not None, "only a best-of has attempts"
         task.comparison.candidates = tuple(Candidate(task=one.id, type=one.type) for one in attempts)

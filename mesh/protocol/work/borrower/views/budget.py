@@ -17,9 +17,9 @@ from zenmesh.codes import Code, Coded
 
 
 class Reservation(Struct, frozen=True, array_like=True):
-    """The amount that a run was allowed to spend, and has not reported. It lasts until the run's final count.
+    """An amount that a run may spend but has not reported. It is held until the run reports its final usage.
 
-    A turn also has one for each change that it has requested. Then `run` is the id of that task.
+    A turn also has one for each change that it has requested. In that case, `run` is the ID of the request's task.
     """
 
     run: str
@@ -32,7 +32,7 @@ class Reservation(Struct, frozen=True, array_like=True):
 
 
 class ConversationLimit(Struct, frozen=True, array_like=True):
-    """The limit of all turns of a conversation, and what the turns before this one have taken of it."""
+    """The spending limit for a whole conversation, and how much of it earlier turns have used."""
 
     micro_usd: Natural
     spent: Natural = 0
@@ -40,7 +40,7 @@ class ConversationLimit(Struct, frozen=True, array_like=True):
 
 
 class Record(Protocol):
-    """The part of a task that its budget uses."""
+    """The task fields that `Budget` uses."""
 
     id: str
     state: TaskState
@@ -138,16 +138,18 @@ class Budget:
             if one.is_for_request:
                 continue
             if task.state is TaskState.CANCELLED and (one.run == task.run or task.comparison):
-                continue  # its final count is on the way
+                continue  # its final usage report is on the way
             attempt = task.attempt_of(one.run)
             where = "an attempt" if attempt is None else f"the attempt at {attempt.swarm}"
-            text = f"{where} may have spent {_amount(one)} more than it has reported, so that stays reserved"
+            text = (
+                f"{where} may have spent up to {_amount(one)} more than it reported, so that amount remains reserved"
+            )
             yield Coded(Code.LIMIT_RESERVED, text)
         if (limit := task.conversation_limit) and self._conversation_left == 0:
-            text = f"the conversation has used its {dollars(limit.micro_usd)}"
+            text = f"the conversation has reached its limit of {dollars(limit.micro_usd)}"
             if limit.reserved:
-                text += f", with {dollars(limit.reserved)} reserved for an earlier turn"
-            yield Coded(Code.CONVERSATION_LIMIT, f"{text}: raise --conversation-usd to go on")
+                text += f", including {dollars(limit.reserved)} reserved for an earlier turn"
+            yield Coded(Code.CONVERSATION_LIMIT, f"{text}: raise --conversation-usd to continue")
 
     # reservations
 
@@ -160,7 +162,7 @@ class Budget:
 
     @property
     def allowance(self) -> Allowance | None:
-        """All that the current run may spend, with what it has reported. None if the task has no limit."""
+        """The total that the current run may spend, including its reported usage. None if the task has no limit."""
         free, attempt = self.free, self._task.attempt_of(self._task.run)
         if free == Allowance() or attempt is None:
             return None
@@ -171,10 +173,10 @@ class Budget:
         )
 
     def reserve(self, *, in_parts: bool = True, shared: Sequence[Limits] = ()) -> None:
-        """Reserve half of what is free for the current run, so that another lender can go on if its own is lost.
+        """Reserve half of the free budget for this run, so that another lender can continue if it is lost.
 
-        `shared` has what other runs leave of the limits that the task shares with them. A run still gets enough to
-        start one request: a parent that only waits would otherwise starve its subtasks.
+        `shared` is what remains of the limits that the task shares with other runs. A run always gets enough to start
+        one request, because a parent that is only waiting would otherwise starve its subtasks.
         """
 
         def part(free: int | None, others_leave: list[int | None]) -> int:
@@ -189,14 +191,14 @@ class Budget:
         self._keep(Reservation(own.run, max(own.tokens, tokens), max(own.micro_usd, cost)))
 
     def count(self, attempt: Attempt, more: Usage) -> None:
-        """Add newly reported usage, and take it from the run's reservation."""
+        """Add newly reported usage, and deduct it from the run's reservation."""
         attempt.usage += more
         self._task.usage += more
         own = self._reservation(attempt.run)
         self._keep(Reservation(own.run, max(0, own.tokens - more.total), max(0, own.micro_usd - more.micro_usd)))
 
     def release(self, run: str) -> bool:
-        """End the reservation of a run that has reported all. Return False if it had none."""
+        """Release the reservation of a run that has reported its final usage. Return False if it had none."""
         before = self._task.reserved
         self._keep(Reservation(run))
         return self._task.reserved != before
@@ -211,7 +213,7 @@ class Budget:
 
     @property
     def _held(self) -> list[Reservation]:
-        """The reservations of all runs but the one that works now."""
+        """The reservations of all runs except the currently running one."""
         task = self._task
         working = task.run if task.state is TaskState.RUNNING else None
         return [one for one in task.reserved if one.run != working]
@@ -228,7 +230,7 @@ class Budget:
     # the limit of its conversation
 
     def count_turns(self, earlier: Sequence[Record]) -> None:
-        """Take the earlier turns from the conversation's limit. Turns that were removed since still count."""
+        """Deduct the earlier turns from the conversation's limit, including turns that have since been removed."""
         if (limit := self._task.conversation_limit) is None:
             return
         spent = max(limit.spent, _spent_by(earlier))
@@ -244,7 +246,7 @@ class Budget:
         self._task.conversation_limit = replace(limit, spent=spent)
 
     def count_removed(self, turns: Sequence[Record], removed: Container[str]) -> None:
-        """Count all other turns as spent before this one. What removed turns have reserved is never reported."""
+        """Count all other turns as spent, including removed turns' reservations, which never settle."""
         if (limit := self._task.conversation_limit) is None:
             return
         unreported = _reserved_by([turn for turn in turns if turn.id in removed])
@@ -252,7 +254,7 @@ class Budget:
 
 
 def _spent_by(turns: Sequence[Record]) -> int:
-    """Return the cost of these turns, and of the removed ones that they know of."""
+    """Return the cost of these turns, including the removed turns that they account for."""
     spent = sum(Budget(turn).micro_usd_spent for turn in turns)
     for turn in turns:
         if turn.conversation_limit is not None:

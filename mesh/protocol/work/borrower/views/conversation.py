@@ -1,4 +1,4 @@
-"""A task as a turn of a conversation: its prompt, the user's remarks, and the saved work of its agent."""
+"""A task as a conversation turn: its prompt, the user's steering messages, and its agent's saved work."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MAX_PROMPT = 32_000  # bytes of its input that an ended turn keeps
 
 
 class Record(Protocol):
-    """The part of a task that its conversation uses."""
+    """The task fields that `Turn` uses."""
 
     id: str
     state: TaskState
@@ -55,7 +55,7 @@ class Turn:
 
     @property
     def conversation_id(self) -> str:
-        """The id of its conversation, if any. A task with a repository starts one, unless in a batch or a subtask."""
+        """The conversation ID, if any. A task with a repository starts one, unless it is in a batch or a subtask."""
         task = self._task
         if task.conversation:
             return task.conversation
@@ -68,15 +68,15 @@ class Turn:
         self._task.conversation = self._task.conversation or self._task.id
 
     def stay_with(self, lender: str) -> None:
-        """Note that this lender has its conversation."""
+        """Record that this lender stores the conversation."""
         self.open_conversation()
         self._task.keeper = lender
 
-    # the user's words
+    # the user's messages
 
     @property
     def whole_prompt(self) -> str:
-        """The task's input as text, cut at MAX_PROMPT bytes."""
+        """The task's input as text, truncated to MAX_PROMPT bytes."""
         task = self._task
         return task.input[:MAX_PROMPT].decode(errors="replace") or task.prompt or task.summary
 
@@ -93,7 +93,7 @@ class Turn:
 
     @property
     def has_history(self) -> bool:
-        """True if this node holds its agent's history, so that any lender of that agent can go on."""
+        """True if this node has the agent's history, so that any lender of that agent can continue."""
         checkpoint = self._task.checkpoint
         return checkpoint is not None and checkpoint.state is not None
 

@@ -1,4 +1,4 @@
-"""A task as a step that runs after other tasks: what it waits for, and what it gets from them."""
+"""A task as a step that depends on other tasks: what it waits for, and what it receives from them."""
 
 from __future__ import annotations
 
@@ -14,15 +14,16 @@ from zenmesh.codes import Code, Coded
 
 
 class Combination(Struct, frozen=True, array_like=True, kw_only=True):
-    """The open ends of the merged changes that a task starts from."""
+    """The conflicts and warnings from merging the changes that a task starts from."""
 
     changes: Bytes32 | None = None
     conflicts: tuple[str, ...] = ()  # until a result has resolved them all
-    warnings: tuple[str, ...] = ()  # the earlier changes that the task's result lacks, and why a merge has an agent
+    # The earlier changes missing from the task's result, and why a merge needed an agent.
+    warnings: tuple[str, ...] = ()
 
 
 class Record(Protocol):
-    """The part of a task that its plan uses."""
+    """The task fields that `Step` uses."""
 
     after: tuple[str, ...]
     blocked: bool
@@ -33,7 +34,7 @@ class Record(Protocol):
 
 
 class Step:
-    """A task's view of the tasks before it."""
+    """A task's view of its dependencies."""
 
     def __init__(self, task: Record) -> None:
         self._task = task
@@ -45,7 +46,7 @@ class Step:
         self._task.merges = merges
 
     def unblock(self, given: After, conflicts: tuple[str, ...], warnings: tuple[str, ...]) -> None:
-        """Give it the outcomes of the earlier tasks. Their merged changes are its result so far."""
+        """Unblock the task with its dependencies' outcomes. Their merged changes become its initial result."""
         task = self._task
         task.blocked = False
         task.given = given
@@ -54,7 +55,7 @@ class Step:
             task.combination = Combination(changes=given.changes, conflicts=conflicts, warnings=warnings)
 
     def resolve(self, warnings: Sequence[str]) -> None:
-        """Note that a result has resolved all conflicts."""
+        """Record that a result has resolved all conflicts."""
         if (open_ := self._task.combination) is not None:
             self._task.combination = replace(open_, conflicts=(), warnings=(*open_.warnings, *warnings))
 

@@ -30,7 +30,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
     branch: str = ""
     commit: str = ""
     note: str = ""  # why no new turn started after the change was sent back
-    warnings: tuple[str, ...] = ()  # of the lender's node
+    warnings: tuple[str, ...] = ()  # from the lender's node
 
 
 class Proposed(Struct, frozen=True, array_like=True):
@@ -41,7 +41,7 @@ class Proposed(Struct, frozen=True, array_like=True):
 
 
 class Record(Protocol):
-    """The part of a task that its review uses."""
+    """The task fields that `Change` uses."""
 
     state: TaskState
     conversation: str
@@ -66,7 +66,7 @@ class Change:
 
     @property
     def waits(self) -> bool:
-        """True while the change waits for its owner."""
+        """True while the change is waiting for the owner's review."""
         review = self._task.review
         return review is not None and review.state is ReviewState.WAITING
 
@@ -85,18 +85,18 @@ class Change:
         return tuple(one.conversation for one in task.builds_on if task.admits(one.swarm))
 
     def begin_at(self, owner: bytes) -> None:
-        """Note that its agent works on a project of this swarm. The task and its later turns stay there."""
+        """Record that the agent works on this swarm's project, which pins the task and later turns there."""
         self._task.works_on = True
         self._task.swarms = (owner,)
 
     def build_on(self, turns: Sequence[Record]) -> None:
-        """Note the conversations with a change to a lender's project among `turns` and the tasks before them."""
+        """Record the conversations that changed a lender's project, among `turns` and their dependencies."""
         proposed = [one for turn in turns for one in turn.builds_on]
         proposed += [Proposed(turn.swarms[0], turn.conversation) for turn in turns if turn.review is not None]
         self._task.builds_on = tuple(dict.fromkeys(proposed))[-MAX_BUILDS_ON:]
 
     def propose(self, lender: str, proposal: Proposal) -> None:
-        """Note that the lender has opened a review."""
+        """Record that the lender has opened a review."""
         self._task.diff = proposal.diff
         self._task.review = Review(
             id=proposal.review,

@@ -1,1 +1,1 @@
-"""The lender's record of who ran what on her key, and of what each agent did."""
+"""The lender's audit log: who ran what with its API key, and what each agent did."""

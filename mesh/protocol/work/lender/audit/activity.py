@@ -1,6 +1,6 @@
-"""The commands, the changed files and the questions of the runs in the lender's history.
+"""The commands, changed files and questions of the runs in the lender's history.
 
-They are appended in records of their own, because a run's entry is written anew after each request to its model.
+They are appended as separate records, because a run's entry is rewritten after each model request.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from wire.types import MIB
 COMMANDS, FILES, QUESTION = "commands", "files", "question"
 MAX_TEXT = 1000  # characters of a command or a path
 MAX_KEPT = 4 * MIB  # for each borrower; beyond it, the oldest runs keep only their counts
-_OVERHEAD = 64  # the memory of a text beside its characters
+_OVERHEAD = 64  # the memory overhead of each stored text
 
 
 class Texts(Struct, frozen=True, array_like=True):
@@ -30,12 +30,12 @@ class Texts(Struct, frozen=True, array_like=True):
     swarm: bytes
     entry: Natural
     kind: str
-    first: Natural  # the place of `texts` in their list, so that a repeated record adds nothing
+    first: Natural  # the offset of `texts` in their list, which makes replaying a record idempotent
     texts: tuple[str, ...]
 
 
 class Activity:
-    """The lists of each borrower, by the number of their entry and their kind."""
+    """Stores each borrower's activity lists, by entry number and kind."""
 
     def __init__(self) -> None:
         self._lists: defaultdict[bytes, dict[int, dict[str, list[str]]]] = defaultdict(dict)
@@ -72,7 +72,7 @@ class Activity:
 
 
 def in_parts(text: str) -> list[str]:
-    """Split a text into parts that are kept whole."""
+    """Split a text into parts that are short enough not to be truncated."""
     text = escaped(text)
     return [text[start : start + MAX_TEXT] for start in range(0, len(text), MAX_TEXT)]
 
@@ -82,6 +82,6 @@ def _size(texts: Sequence[str]) -> int:
 
 
 def _fitted(text: str) -> str:
-    """Cut the middle of a long text. A script often writes a file first, and runs it at its end."""
+    """Truncate a long text in the middle, because a script often writes a file first and runs it at the end."""
     text, half = escaped(text), MAX_TEXT // 2
     return text if len(text) <= MAX_TEXT else f"{text[:half]}‹{len(text) - MAX_TEXT:,} more characters›{text[-half:]}"

@@ -1,7 +1,7 @@
-"""The record of the runs on the lender's API key and projects: borrower, task, time, models, activity and cost.
+"""The history of runs that used the lender's API key or projects: borrower, task, time, models, activity and cost.
 
 Only runs with a gateway or a project are recorded. Other agents spend nothing, and may run thousands of tasks a
-second. An entry is written whenever it changes, so a crash loses no cost that the ledger has.
+second. An entry is written whenever it changes, so a crash loses no cost that the ledger has recorded.
 """
 
 from __future__ import annotations
@@ -46,11 +46,11 @@ SUMMARY = 200  # characters of an input, and of an error
 @operation("lent/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LentList(ServiceOperation):
-    """List the runs on this node's agents, newest last: all current runs, and the recorded ones of 90 days."""
+    """List the runs on this node's agents, newest last: all current runs, and those recorded in the last 90 days."""
 
     swarm: Type | None = None
     type: Type | None = None
-    task: Key | None = None  # the beginning of its id
+    task: Key | None = None  # a task ID prefix
     limit: Annotated[int, Meta(ge=1, le=1000)] = 50
     before: Cursor | None = None
 
@@ -58,23 +58,23 @@ class LentList(ServiceOperation):
 @operation("lent/show")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LentShow(ServiceOperation):
-    """List the last runs of a task as `lent/list` does, each with its commands and its changed files."""
+    """List a task's latest runs like `lent/list`, including each run's commands and changed files."""
 
-    task: Key  # the beginning of its id
+    task: Key  # a task ID prefix
 
 
 @operation("lent/stop")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LentStop(ServiceOperation):
-    """Stop a task that works on this node's agents. It fails, and its borrower reads `reason`."""
+    """Stop a task that is running on this node's agents. The task fails, and its borrower sees `reason`."""
 
-    task: Key  # the beginning of its id
+    task: Key  # a task ID prefix
     reason: Annotated[str, Meta(max_length=SUMMARY)] = ""
-    swarm: Type | None = None  # its borrower, if two have the same id
+    swarm: Type | None = None  # the borrower, if two tasks have the same ID
 
 
 class Counts(Struct, frozen=True, array_like=True):
-    """The amount of a run's activity, also where the texts are cut or deleted."""
+    """Counts of a run's activity, which remain when the texts are truncated or deleted."""
 
     commands: Natural = 0
     files: Natural = 0
@@ -101,12 +101,12 @@ class Entry(Struct, frozen=True, array_like=True, kw_only=True):
     hosts: tuple[str, ...] = ()
     refused_hosts: tuple[str, ...] = ()
     counts: Counts = Counts()
-    deleted: bool = False  # its borrower has removed the task, so it keeps none of his texts
+    deleted: bool = False  # the borrower removed the task, so none of its texts are kept
     read_only: bool = False  # it is a question
 
 
 class History(Service):
-    """Keeps the entries of the last 90 days, and answers `lent/list` and `lent/show`."""
+    """Stores the run history of the last 90 days, and handles `lent/list` and `lent/show`."""
 
     name = "lent"
 
@@ -164,7 +164,7 @@ class History(Service):
             self._change(entry, now, out, usage=run.spent, models=models)
 
     def saw(self, run: Run, events: Iterable[Pair], out: Outbox) -> None:
-        """Record the commands among a run's events, and follow its edits and its check."""
+        """Record the commands in a run's events, and track its edits and its check."""
         commands = []
         for kind, text in events:
             match decode(kind, text) if kind in ("tool_start", "wait", "diff") else None:
@@ -192,7 +192,7 @@ class History(Service):
             self._keep(replace(entry, counts=replace(entry.counts, **{kind: count})))
 
     def ended(self, run: Run, outcome: str, error: str, now: Instant, out: Outbox) -> None:
-        """Note how a run left this node."""
+        """Record how a run ended on this node."""
         if (entry := self._entries.get(run.entry)) is not None:
             self._change(entry, now, out, outcome=outcome, error=error[:SUMMARY])
 
@@ -201,7 +201,7 @@ class History(Service):
         return [entry for entry in self._entries.values() if entry.outcome == "stopped"]
 
     def delete_texts(self, swarm: bytes, is_named: Callable[[str], bool], out: Outbox) -> None:
-        """Delete the input, error and activity of a swarm's named tasks. Their counts and cost stay on record."""
+        """Delete the input, error and activity of a swarm's selected tasks. Their counts and cost are kept."""
         for entry in [self._entries[number] for number in self._of_swarm.get(swarm, ())]:
             if is_named(entry.task) and not entry.deleted:
                 self._write(replace(entry, counts=_counts(entry), deleted=True), out)
@@ -292,7 +292,7 @@ class History(Service):
 
 
 def _summary(order: TaskOrder) -> str:
-    """Return the beginning of the input, without its news. If the input is a JSON string, decode it first."""
+    """Return the start of the input, without the appended request outcomes. A JSON string is decoded first."""
     has_news = order.input.endswith(f"</{news_tag(order.task)}>".encode())
     words = order.input.rsplit(b"\n\n", 1)[0] if has_news else order.input
     text = words[: 4 * SUMMARY].decode(errors="replace")
@@ -307,7 +307,7 @@ def _joined(known: tuple[str, ...], more: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _counts(entry: Entry) -> Counts:
-    """Return an entry's counts. An older version has stored its hosts without their number."""
+    """Return an entry's counts. Older versions stored the hosts without a count."""
     return replace(entry.counts, hosts=max(entry.counts.hosts, len(entry.hosts)))
 
 

@@ -1,1 +1,1 @@
-"""The lender's side of a negotiation: when its agents are free, and the windows that it has promised."""
+"""The lender's side of booking negotiation: when its agents are free, and the time windows it has promised."""

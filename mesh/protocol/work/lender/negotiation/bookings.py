@@ -1,10 +1,11 @@
-"""The bookings that this node has given: it offers windows, keeps its promises on disk, and ends them.
+"""The bookings that this node has granted: it offers time windows, persists bookings, and ends them.
 
     BOOKING_REQUEST ──binding──► booked ──its start──► open ──its end──► forgotten
-                                    └── released, unused, or no longer allowed ──► ended
+                                   └── released, unused, or no longer allowed ──► ended
 
-Only this node knows for sure what it has promised. It sends a swarm's queen the whole list after each change and on
-each new link, and she releases what she does not know. So a lost message blocks no agent for long.
+This node is the authority on what it has promised. It sends a swarm's queen the whole list after each change and on
+each new connection, and the queen releases any unknown booking. A lost message therefore never blocks an agent for
+long.
 """
 
 from __future__ import annotations
@@ -47,13 +48,13 @@ from wire.types import MessageType
 from zenmesh import results
 from zenmesh.codes import Code, Coded
 
-UNUSED = f"it expired, because no task used it in its first {UNUSED_MS // 60_000} minutes"
-NOT_LENT = "its agents are no longer lent on these terms"
-CANCELLED = "its lender has cancelled it"
+UNUSED = f"the booking expired because no task used it in its first {UNUSED_MS // 60_000} minutes"
+NOT_LENT = "the booked agents are no longer lent on these terms"
+CANCELLED = "the lender cancelled the booking"
 
 
 class LentBookings(Service):
-    """Answers BOOKING_REQUEST and BOOKING_RELEASE. `Lending` gives out the booked agents."""
+    """Handles BOOKING_REQUEST and BOOKING_RELEASE. `Lending` grants the booked agents."""
 
     name = "lent-bookings"
 
@@ -64,7 +65,7 @@ class LentBookings(Service):
         self._entitlement = parts.entitlement
         self._calendar = parts.calendar
         self._bookings = parts.calendar.bookings
-        self._open: set[bytes] = set()  # as the borrowers were told
+        self._open: set[bytes] = set()  # as last reported to the borrowers
         self._policies: object = None  # at the last check
 
     def messages(self) -> Mapping[MessageType, Inbound]:
@@ -105,7 +106,7 @@ class LentBookings(Service):
             self._check(now, out)
 
     def _check(self, now: Instant, out: Outbox) -> None:
-        """End the bookings that the policy or the pools no longer allow. Older bookings go first."""
+        """End the bookings that the policy or the pools no longer allow. Older bookings have priority."""
         self._policies = self._context.chain.standing.policies
         kept: list[Booking] = []
         for booking in [one for one in self._bookings.values() if not one.ended]:
@@ -118,7 +119,7 @@ class LentBookings(Service):
     def _fits(self, booking: Booking, older: list[Booking]) -> bool:
         peer = self._queen_of(booking.swarm)
         if peer is None:
-            return True  # `Departed` follows, or this node's chain is still short
+            return True  # `Departed` will follow, or this node's chain is still catching up
         if self._entitlement.refusal(peer, booking.type, None):
             return False
         uses = [(one.type, Use(one.starts_ms, one.ends_ms, one.count, one.swarm)) for one in (*older, booking)]
@@ -149,12 +150,13 @@ class LentBookings(Service):
         if (booking := self._bookings.get(notice.booking)) is not None and not booking.used:
             self._save(replace(booking, used=True), out)
 
-    # for people
+    # status and commands
 
     def warnings(self, now: Instant) -> Iterable[str]:
         if self._lender.availability.draining and (given := self._given()):
             yield Coded(
-                Code.DRAINING, f"{len(given)} booking(s) get no agent while this node drains: see `zenmesh leases`"
+                Code.DRAINING,
+                f"{len(given)} booking(s) cannot be served while this node is draining: see `zenmesh leases`",
             )
 
     def rows(self) -> list[results.Booking]:
@@ -167,7 +169,7 @@ class LentBookings(Service):
     def _cancel(self, operation: CancelBooking, now: Instant, out: Outbox) -> Outcome:
         found = [one for one in self._given() if one.id.hex().startswith(operation.booking)]
         if len(found) != 1:
-            message = f"{'several bookings begin' if found else 'no booking begins'} with {operation.booking}"
+            message = f"{'multiple bookings match' if found else 'no booking matches'} the ID {operation.booking}"
             return Failure(kind=FailureKind.USAGE, message=f"{message}: see `zenmesh leases`")
         return Success(result=self._row(self._end(found[0], CANCELLED, now, out)))
 
@@ -224,8 +226,8 @@ class LentBookings(Service):
             if window is not None and request.accepts(window):
                 return BookingAnswer(request.id, window)
             late = late or window
-        hours = f": it is lent {pool.available}" if pool.available else ""
-        return BookingAnswer(request.id, late, reason="" if late else f"no window of that length is free{hours}")
+        hours = f": the pool is available only {pool.available}" if pool.available else ""
+        return BookingAnswer(request.id, late, reason="" if late else f"no time window of that length is free{hours}")
 
     def _window(self, peer: PeerId, pool: Pool, request: BookingRequest, count: int, now: Instant) -> Window | None:
         longest_ms = 1000 * self._entitlement.longest_s(peer, request.duration_s)
@@ -239,9 +241,9 @@ class LentBookings(Service):
         if self._queen_of(swarm) != peer:
             return "only the queen of a swarm can book agents"
         if self._entitlement.most(peer) <= 0:
-            return "the policy allows your swarm no agents"
+            return "the federation's policy does not allow your swarm to borrow agents"
         if len(self._of(swarm)) >= MAX_BOOKINGS:
-            return f"your swarm has {MAX_BOOKINGS} bookings there, which is the limit"
+            return f"your swarm has reached the limit of {MAX_BOOKINGS} bookings at this lender"
         return DRAINS if self._lender.availability.draining else ""
 
     def _on_release(self, peer: PeerId, release: BookingRelease, now: Instant, out: Outbox) -> None:
@@ -265,7 +267,7 @@ class LentBookings(Service):
     # the table
 
     def _end(self, booking: Booking, why: str, now: Instant, out: Outbox) -> Booking:
-        """End a booking early, and tell its borrower why. Its running tasks go on."""
+        """End a booking early, and send its borrower the reason. Running tasks continue."""
         self._save(ended := replace(booking, ended=why), out)
         self._tell(self._queen_of(booking.swarm), booking.swarm, now, out)
         self._publish(now, out)
@@ -284,7 +286,7 @@ class LentBookings(Service):
         self._context.timers.set(self.name, self._next_change(now), self._look)
 
     def _look_at(self, booking: Booking, now: Instant, out: Outbox) -> None:
-        """Note that an open booking is used, end it if it has expired unused, or say that it has just opened."""
+        """Mark an open booking as used, end it if it expired unused, or announce that it has just opened."""
         if not booking.used and self._is_in_use(booking):
             self._save(replace(booking, used=True), out)
         elif not booking.used and self._expires_ms(booking) <= self._context.wall_ms(now):
@@ -302,14 +304,14 @@ class LentBookings(Service):
         return now + (min(later) - wall_ms) * MILLISECOND
 
     def _is_in_use(self, booking: Booking) -> bool:
-        """Return True if an earlier lease of its borrower has gone on into the booking."""
+        """Return True if one of the borrower's earlier leases has continued into the booking."""
         leases = (
             one for one in self._lender.roster.leases.values() if self._calendar.booking_of(one.agent) == booking
         )
         return any(self._entitlement.swarm_of(one.borrower) == booking.swarm for one in leases)
 
     def _expires_ms(self, booking: Booking) -> int:
-        """Return when an unused booking expires. The time in which this node was down or drained does not count."""
+        """Return when an unused booking expires. Time during which this node was down or draining does not count."""
         availability = self._lender.availability
         if availability.draining:
             return booking.ends_ms

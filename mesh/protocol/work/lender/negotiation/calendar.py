@@ -1,9 +1,9 @@
-"""The lender's calendar: when the agents of a pool are leased or booked, and when some are free.
+"""The lender's calendar: when a pool's agents are leased, booked or free.
 
-A booking is offered only for a time that nothing else needs. A later lease is promised only until a booking needs its
-agent. While a booking is open, its agents are set aside, and only its swarm gets a lease on them.
+A booking is offered only for a time when the agents are otherwise free. A later lease is promised only until a
+booking needs its agent. While a booking is open, its agents are set aside, and only its swarm can lease them.
 
-All times are by this node's wall clock, since bookings outlive a restart.
+All times use this node's wall clock, because bookings survive a restart.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from mesh.protocol.work.messages import BOOKING_AHEAD_MS, BOOKING_SLACK_MS, Wind
 from wire.ids import PeerId, SwarmId
 from wire.time import MILLISECOND, Instant
 
-SHORTEST_MS = 1000  # of a lease
+SHORTEST_MS = 1000  # the shortest lease
 
 
 class Booking(Struct, frozen=True, array_like=True, kw_only=True):
-    """The body of a LENT_BOOKING record. `ends_ms` 0 means that it is forgotten."""
+    """The body of a LENT_BOOKING record. An `ends_ms` of 0 deletes the booking."""
 
     id: Bytes16
     swarm: SwarmId  # not a node, so that a backup inherits it
@@ -38,7 +38,7 @@ class Booking(Struct, frozen=True, array_like=True, kw_only=True):
     ends_ms: Natural
     cost_milli: Natural
     used: bool = False
-    ended: str = ""  # why it has ended early. It is kept until its borrower knows that
+    ended: str = ""  # why it ended early. The record is kept until the borrower has been informed
     context: str = ""  # from the request
 
     def is_open(self, wall_ms: int) -> bool:
@@ -50,7 +50,7 @@ class Booking(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class Use(NamedTuple):
-    """A time in which a swarm has agents."""
+    """A time interval during which a swarm uses a number of agents."""
 
     starts_ms: int
     ends_ms: int
@@ -59,7 +59,7 @@ class Use(NamedTuple):
 
 
 class Calendar:
-    """Answers questions about the future from the leases and the bookings. `LentBookings` writes `bookings`."""
+    """Computes future availability from the leases and bookings. `LentBookings` writes `bookings`."""
 
     def __init__(
         self, context: Context, roster: Roster, entitlement: Entitlement, availability: Availability
@@ -99,7 +99,7 @@ class Calendar:
         return None
 
     def promise(self, agent: Agent, duration_s: int, now: Instant) -> int:
-        """Return for how many of these seconds no later booking needs the agent, at least one."""
+        """Return how much of `duration_s` passes before a later booking needs the agent, but at least one second."""
         if not self.bookings:
             return duration_s
         wall_ms, type_ = self._context.wall_ms(now), agent.pool.type
@@ -138,7 +138,7 @@ class Calendar:
         return None if agent.booked is None else self.bookings.get(agent.booked[0])
 
     def set_aside(self, now: Instant) -> None:
-        """Choose the agents of each open booking anew. Call it after each change of the leases or the bookings."""
+        """Reassign agents to each open booking. Call this after every change to the leases or bookings."""
         while self._aside:
             self._aside.pop().booked = None
         wall_ms = self._context.wall_ms(now)
@@ -156,7 +156,7 @@ class Calendar:
                 self._aside.append(agent)
 
     def _rank(self, agent: Agent, booking: Booking, now: Instant) -> tuple[int, int]:
-        """Return a sort key. An agent with another's lease comes last, and the longer its promise, the later."""
+        """Return a sort key. Agents leased to another swarm come last, ordered by when their promised time ends."""
         if (lent := agent.loan) is None:
             return 1, bool(agent.problem)
         is_own = self._entitlement.swarm_of(lent.borrower) == booking.swarm

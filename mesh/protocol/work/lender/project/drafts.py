@@ -1,7 +1,7 @@
-"""Drafts: the work of a borrower's conversation on a project of this node (`Pool.works_on`).
+"""Drafts: the work of a borrower's conversation on one of this node's projects (`Pool.works_on`).
 
 The borrower sends only text. This node adds the files: the base that the runtime packed for the first turn, and all
-changes since. Neither they nor the agent's history ever go to the borrower.
+changes since. Neither the files nor the agent's history are ever sent to the borrower.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ MAX_REQUESTS = 64_000  # characters of all requests together; the first one and 
 LOOK_FOR_OLD = seconds(600)
 SENT_BACK = b"The owner of this project has reviewed your change, and sends it back with this comment:\n\n"
 ASKED_BEFORE = b"You have changed the files in your working tree, because of these requests:\n\n"
-ANEW = "it no longer had the earlier changes of this conversation, so this turn began from its project"
+ANEW = "this conversation's earlier changes were no longer available, so this turn started from the current project"
 
 
 class Request(Struct, frozen=True, array_like=True):
-    """A message to the agent: the prompt of a turn, or a remark."""
+    """A message to the agent: a turn's prompt or a steering message."""
 
     id: str
     text: str
@@ -47,7 +47,7 @@ class Request(Struct, frozen=True, array_like=True):
 
 
 class Needed(NamedTuple):
-    """The changes of earlier tasks that an order needs. `warning` names those that it cannot get."""
+    """The changes from earlier tasks that an order needs. `warning` lists those that are unavailable."""
 
     accepted: tuple[Accepted, ...] = ()
     warning: str = ""
@@ -96,7 +96,7 @@ class Draft(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class Drafts(Service):
-    """The drafts that this node keeps."""
+    """Stores the drafts on this node."""
 
     name = "drafts"
 
@@ -126,7 +126,7 @@ class Drafts(Service):
         self._expire(now, out)
 
     def working(self, borrower: PeerId) -> set[str]:
-        """The conversations of a borrower that an agent works on."""
+        """Return a borrower's conversations that have a running turn."""
         return {one.conversation for one in self._of(borrower) if self._roster.has_turn(*one.key)}
 
     def of_run(self, run: Run) -> Draft | None:
@@ -173,7 +173,7 @@ class Drafts(Service):
         )
 
     def told(self, run: Run, remarks: Iterable[Remark], out: Outbox) -> None:
-        """Add the borrower's remarks during a run to the requests of its draft."""
+        """Add the steering messages that the borrower sent during a run to its draft's requests."""
         if (before := self.of_run(run)) is None:
             return
         draft = before
@@ -185,7 +185,7 @@ class Drafts(Service):
     def ended(
         self, draft: Draft, ended: RunEnded, result: TaskResult, now: Instant, out: Outbox
     ) -> tuple[Draft, TaskResult]:
-        """Keep the work of a run. Return the new draft, and the result without this node's files."""
+        """Store a run's work. Return the updated draft, and the result without this node's files."""
         counts = draft.base is not None and (draft.coding_agent or not (result.error or result.lost))
         changes = ended.files if counts and ended.files is not None else draft.changes
         size = draft.size if changes == draft.changes else ended.files_size

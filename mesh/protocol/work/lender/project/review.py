@@ -44,13 +44,14 @@ REVIEWS = Transitions[ReviewState](
             ReviewState.EXPIRED,
             ReviewState.REPLACED,
         ),
-        ReviewState.ACCEPTING: (ReviewState.ACCEPTED, ReviewState.WAITING),  # WAITING: git made no branch
+        # WAITING: git failed to create the branch.
+        ReviewState.ACCEPTING: (ReviewState.ACCEPTED, ReviewState.WAITING),
     },
 )
 
 
 class Review(Struct, frozen=True, array_like=True, kw_only=True):
-    """The body of a REVIEW record. The fields before `state` describe the change, and stay until it is deleted."""
+    """The body of a REVIEW record. The fields before `state` describe the change, and are fixed until deletion."""
 
     id: Bytes16
     swarm: str  # the borrower's name at that time
@@ -70,10 +71,11 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
     next_task: str = ""  # the turn that replaced it
     replaced_by: Bytes16 | None = None  # the review of that turn
     note: str = ""  # from the borrower's node, or the error of a failed branch
-    start: str = ""  # the commit below the accepted change
-    moved: str = ""  # the commit of the base at the time of the accept, if that had moved on
-    inherited: bool = False  # its borrower has a new queen, who may lack a decision that the last one acknowledged
-    inert: bool = False  # as the accept has asked
+    start: str = ""  # the commit that the accepted change is based on
+    moved: str = ""  # the base's commit at the time of acceptance, if the base had moved
+    # The borrower has a new queen, which may be missing a decision that its predecessor acknowledged.
+    inherited: bool = False
+    inert: bool = False  # as specified in `review/accept`
 
     @property
     def is_open(self) -> bool:
@@ -99,14 +101,16 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         return self.draft.requests[0].text.strip().partition("\n")[0][:200]
 
     def outcome_only(self) -> Review:
-        """Return a decided review without all that its borrower and the agent have written."""
+        """Return a decided review without any content written by the borrower or the agent."""
         draft, change = replace(self.draft, changes=None, requests=(), comment="", size=0), self.change
         counts = Change(change.files, added=change.added, removed=change.removed, commits=change.commits)
-        owed = self.result and TaskResult(self.result.run, None, "its change was deleted when a membership ended")
+        owed = self.result and TaskResult(
+            self.result.run, None, "the change was deleted because the borrower or the lender left the federation"
+        )
         return replace(self, draft=draft, change=counts, answer="", check=None, result=owed)
 
     def proposal(self, beside: TaskResult) -> Proposal:
-        """Build the message for the borrower. The diff is cut to the room that the agent's answer leaves."""
+        """Build the message for the borrower. The diff is truncated to the space left by the agent's answer."""
         change, room = self.change, MAX_VALUE - len(beside.value or b"") - len(beside.output or b"")
         diff = clipped(change.diff, room)
         counts = change.files, change.added, change.removed
@@ -118,7 +122,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
     def _about_withheld(self, *, named: bool) -> str:
         if not (self.check and (paths := self.draft.start.withheld)):
             return ""
-        warning = "the check ran without the files that agents do not get"
+        warning = "the check ran without the files that are withheld from agents"
         return f"{warning}: {paths}" if named else warning
 
     def _about_base(self, moved: str) -> str:
@@ -126,7 +130,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
             return ""
         base = clipped(self.draft.start.branch, 255) or "the base"
         if moved == NO_ANSWER:
-            return f"git has not said in time whether {base} has moved on"
+            return f"git timed out while checking whether {base} has new commits"
         lacks = f"{base} has moved on to {moved[:8]}, which the change lacks"
         return Coded(Code.UNCHECKED, f"{lacks}. The check did not run on a merge of both") if self.check else lacks
 
@@ -186,11 +190,11 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
 def first_of(warnings: Sequence[str], most: int) -> list[str]:
     """Return at most `most` warnings. If there are more, the last one counts them."""
     more = len(warnings) - most + 1
-    return list(warnings) if more <= 1 else [*warnings[: most - 1], f"there are {more:,} more warnings"]
+    return list(warnings) if more <= 1 else [*warnings[: most - 1], f"{more:,} more warnings are not shown"]
 
 
 def digest_of(change: Change, files: bytes) -> bytes:
-    """Hash a change. The times of its files do not count."""
+    """Hash a change, ignoring file timestamps."""
     return files if change.cut else sha256(change.diff.encode())
 
 

@@ -1,11 +1,11 @@
-"""Reviews: changes to this node's projects wait for their owner.
+"""Reviews: changes to this node's projects wait for the owner's decision.
 
     a turn ends with a change ──► waiting ──review/accept──► accepting ──MakeBranch──► accepted
                                      └──► rejected, sent back, expired, or replaced by a later turn
 
-The change in a review is immutable, so the owner accepts exactly what she saw. Only her local commands decide.
-`accepting` is saved before git runs, and a restart runs git again, so a crash neither loses nor doubles the branch.
-REVIEW_DECISION is repeated until the borrower has it on his disk.
+The change in a review is immutable, so the owner accepts exactly what was shown. Only local commands can decide a
+review. `accepting` is saved before git runs, and git runs again after a restart, so a crash neither loses nor
+duplicates the branch. REVIEW_DECISION is resent until the borrower has persisted it.
 """
 
 from __future__ import annotations
@@ -49,13 +49,13 @@ from zenmesh.codes import plain
 MAX_WAITING = 20  # open reviews per borrower; further tasks of that borrower wait
 MAX_DECIDED = 100  # decided reviews that are kept per borrower
 MAX_KEPT = 64 * 1024  # bytes; a review stores answers up to this size in full, to resend them
-MAX_NOTES = 100  # of one change
-TELL_AGAIN = seconds(2)  # the first pause before a decision is repeated; it doubles each time
+MAX_NOTES = 100  # per change
+TELL_AGAIN = seconds(2)  # the initial delay before a decision is resent; it doubles each time
 LOOK_AT_CLOCK = seconds(600)
 
 
 class Reviews(Service):
-    """Keeps the reviews, and answers the `review/…` operations."""
+    """Stores reviews and handles the `review/…` operations."""
 
     name = "reviews"
 
@@ -116,7 +116,9 @@ class Reviews(Service):
         """Return a refusal if the order must not run, or its task's stored result if there is one; else None."""
         me, later = self._context.me.name, partial(TaskResult, order.run, None, lost=True, trouble=True)
         if order.works_on != bool(pool.works_on):
-            return later(f"its {pool.type} agents {'now' if pool.works_on else 'no longer'} work on its project")
+            return later(
+                f"the lender's {pool.type} agents {'now' if pool.works_on else 'no longer'} work on its own project"
+            )
         if not pool.works_on:
             return None
         if order.brings_files or not order.conversation:
@@ -127,13 +129,14 @@ class Reviews(Service):
                 return replace(review.result, run=order.run, proposal=review.proposal(review.result))
         taken = {one.draft.conversation for one in reviews if one.is_open} | self._drafts.working(borrower)
         if len(taken - {order.conversation}) >= MAX_WAITING and not order.read_only:
-            return later(f"{MAX_WAITING} changes that you asked for wait for the review of {me}")
+            return later(f"{MAX_WAITING} changes that you requested are already awaiting review by {me}")
         return None
 
     def needed_by(self, borrower: PeerId, order: TaskOrder, pool: Pool) -> Needed:
         """Return the accepted changes that an order starts from: only those of its borrower, at its project."""
         reviews, found, lacking = self._of(borrower), list[Review](), list[str]()
-        needed = {one.task for one in order.after.earlier} if order.after else set()  # an old borrower names no more
+        # An old borrower lists only its direct dependencies.
+        needed = {one.task for one in order.after.earlier} if order.after else set()
         direct = (one.draft.conversation for one in reviews if one.draft.task in needed)
         for conversation in dict.fromkeys((*order.builds_on, *direct)):
             own = [one for one in reviews if one.draft.conversation == conversation]
@@ -141,7 +144,7 @@ class Reviews(Service):
             if accepted := [one for one in here if one.state is ReviewState.ACCEPTED]:
                 found.append(accepted[-1])  # it includes the turns before it
             elif here or not own:
-                why = "is not accepted" if here else "is no longer on record"
+                why = "has not been accepted" if here else "is no longer stored"
                 lacking.append(f"the change of task {escaped(conversation[:8])}, which {why}")
         found.sort(key=lambda review: review.decided_ms)
         changes = (change for one in found for change in (*one.draft.start.builds_on, one.accepted))
@@ -176,7 +179,7 @@ class Reviews(Service):
         return replace(result, proposal=new.proposal(result))
 
     def _open(self, new: Review, now: Instant, out: Outbox) -> None:
-        """Store a new review, and tell the owner."""
+        """Store a new review, and notify the owner."""
         draft = new.draft
         REVIEWS.step(new.id.hex(), None, new.state, out, task=draft.task, borrower=new.swarm)
         self._drafts.reviewed(draft.key, True, "", now, out)
@@ -218,7 +221,7 @@ class Reviews(Service):
         )
 
     def is_accepting(self, covers: Covers) -> bool:
-        """Return True while git makes the branch of a change from one of these conversations."""
+        """Return True while git is creating the branch for a change from one of these conversations."""
         return any(review.state is ReviewState.ACCEPTING for review in self._covered(covers))
 
     def delete(self, covers: Covers) -> list[bytes]:
@@ -227,23 +230,23 @@ class Reviews(Service):
         return [review.draft.changes for review in found if review.draft.changes]
 
     def close_all(self, covers: Covers, now: Instant, out: Outbox) -> list[bytes]:
-        """End a former member's reviews, and return their changes. Only each outcome stays on record.
+        """End a former member's reviews, and return their changes. Only each review's outcome is kept.
 
-        If this swarm is the one that has gone, the open reviews stay: their owner can still decide on them.
+        If it is this swarm that left, the open reviews remain, because their owner can still decide on them.
         """
         found = [one for one in self._covered(covers) if not (one.is_open and self._context.is_out())]
         for review in found:
             if review.is_open:
-                note = f"the membership of {review.swarm} has ended, so the change is deleted"
+                note = f"the change was deleted because {review.swarm} is no longer a member"
                 self._save(self._step(review, ReviewState.EXPIRED, now, out, note=note).outcome_only(), out)
-            elif review.id in self._reviews:  # else the newly expired ones have pushed it out
+            elif review.id in self._reviews:  # otherwise the newly expired reviews have evicted it
                 self._save(review.outcome_only(), out)
         return [review.draft.changes for review in found if review.draft.changes]
 
     def _covered(self, covers: Covers) -> list[Review]:
         return [one for one in self._reviews.values() if covers(one.draft.borrower, "", one.draft.conversation)]
 
-    # commands of the owner
+    # owner commands
 
     def _list(self, request_id: int, asked: ListReviews, now: Instant, out: Outbox) -> None:
         reviews = [review for review in self._reviews.values() if asked.all or review.is_open]
@@ -266,7 +269,7 @@ class Reviews(Service):
     def _compare(
         self, request_id: int, reviews: list[Review], answer: Callable[[Mapping[Based, str]], Outcome], out: Outbox
     ) -> None:
-        """Answer a request once git has said which bases of the open `reviews` have moved on."""
+        """Answer a request once git has reported which bases of the open `reviews` have new commits."""
         if changes := tuple(dict.fromkeys(self._based(review) for review in reviews if review.is_open)):
             self._comparing[request_id] = answer
             out.add(Instruct(order=CompareBases(request=request_id, changes=changes)))
@@ -322,7 +325,10 @@ class Reviews(Service):
         outcome: Outcome
         if made.error:
             self._step(review, ReviewState.WAITING, now, out, branch="", comment="", note=clipped(made.error, 512))
-            outcome = Failure(kind=FailureKind.FAILED, message=f"the change still waits: {made.error}")
+            outcome = Failure(
+                kind=FailureKind.FAILED,
+                message=f"failed to accept the change, so it is still awaiting review: {made.error}",
+            )
         else:
             fields = {name: getattr(made, name) for name in ("branch", "commit", "start", "moved")}
             done = self._step(review, ReviewState.ACCEPTED, now, out, note="", **fields)
@@ -341,19 +347,33 @@ class Reviews(Service):
         if state is ReviewState.SENT_BACK:
             pool = self._roster.pools.get(review.draft.type)
             if not comment.strip():
-                return Failure(kind=FailureKind.USAGE, message="say what must change: the comment is empty")
+                return Failure(
+                    kind=FailureKind.USAGE, message="the comment must not be empty: describe what should change"
+                )
             borrower = review.draft.borrower
             if borrower != self._context.me.peer and self._context.is_out():
-                why = f"this swarm is no longer in a federation with {review.swarm}: accept or reject it"
+                why = (
+                    f"this swarm is no longer in a federation with {review.swarm}: accept or reject the change"
+                    " instead"
+                )
                 return Failure(kind=FailureKind.REJECTED, message=why)
             if borrower != self._context.me.peer and not self._context.swarm_behind(borrower):
-                why = f"the node of {review.swarm} that asked for it is no longer a member: accept or reject it"
+                why = (
+                    f"the node of {review.swarm} that requested the change is no longer a member: accept or reject"
+                    " the change instead"
+                )
                 return Failure(kind=FailureKind.REJECTED, message=why)
             if pool is None or pool.works_on != review.draft.repo:
-                why = f"no {review.draft.type} agent works on {review.draft.repo} any more: accept or reject it"
+                why = (
+                    f"no {review.draft.type} agent works on {review.draft.repo} any more: accept or reject the change"
+                    " instead"
+                )
                 return Failure(kind=FailureKind.REJECTED, message=why)
             if not self._entitlement.may_borrow(borrower, pool):
-                why = f"{review.swarm} may no longer borrow {pool.type}, so no turn would follow: accept or reject it"
+                why = (
+                    f"{review.swarm} is no longer allowed to borrow {pool.type}, so no new turn can start: accept or"
+                    " reject the change instead"
+                )
                 return Failure(kind=FailureKind.REJECTED, message=why)
         return Success(result=self._step(review, state, now, out, comment=comment, note="").row())
 
@@ -361,8 +381,8 @@ class Reviews(Service):
         found = [review for id_, review in self._reviews.items() if id_.hex().startswith(beginning)]
         if len(found) == 1:
             return found[0]
-        several = f"several reviews begin with {beginning}: give more of the id"
-        message = several if found else f"there is no review {beginning}: see `zenmesh review`"
+        several = f"review ID {beginning} is ambiguous: specify more characters"
+        message = several if found else f"review {beginning} not found: see `zenmesh review`"
         return Failure(kind=FailureKind.USAGE, message=message)
 
     # the borrower
@@ -401,7 +421,7 @@ class Reviews(Service):
         return review
 
     def _expire(self, now: Instant, out: Outbox) -> None:
-        """Expire the reviews whose time is over, unless this node's clock seems to be wrong."""
+        """Expire overdue reviews, unless this node's clock appears to be wrong."""
         wall_ms = self._context.wall_ms(now)
         for review in list(self._reviews.values()):
             if review.state is ReviewState.WAITING and review.expires_ms <= wall_ms and self._context.clock_agrees():
@@ -434,13 +454,13 @@ class Reviews(Service):
 
 
 def _too_late(review: Review) -> Failure:
-    newer = review.replaced_by and f"look at review {review.replaced_by.hex()[:8]}"
+    newer = review.replaced_by and f"see review {review.replaced_by.hex()[:8]}"
     why = {
         ReviewState.ACCEPTING: "is being accepted",
-        ReviewState.ACCEPTED: f"is accepted already, as the branch {review.branch}",
-        ReviewState.REJECTED: "is rejected already",
-        ReviewState.SENT_BACK: "was sent back already",
+        ReviewState.ACCEPTED: f"was already accepted as the branch {review.branch}",
+        ReviewState.REJECTED: "was already rejected",
+        ReviewState.SENT_BACK: "was already sent back",
         ReviewState.EXPIRED: "has expired",
-        ReviewState.REPLACED: f"was replaced by a later turn: {newer or 'that left no new change'}",
+        ReviewState.REPLACED: f"was replaced by a later turn: {newer or 'that turn made no new change'}",
     }[review.state]
     return Failure(kind=FailureKind.REJECTED, message=f"review {review.id.hex()[:8]} {why}")
