@@ -1,6 +1,6 @@
-"""The socket of a task. It uses the protocol of the control socket, and hands each call to the borrower's node.
+"""A task's socket. It uses the control socket's protocol, and forwards each call to the borrower's node.
 
-Nothing is decided or executed here, so an agent never acts with the lender's rights.
+Nothing is authorized or executed here, so an agent never acts with the lender's permissions.
 """
 
 from __future__ import annotations
@@ -51,11 +51,11 @@ class TaskSocket:
 
     async def serve(self) -> None:
         """Serve calls until cancelled. All connections close then, so none reaches the next borrower."""
-        assert self._listener is not None, "it is open"
+        assert self._listener is not None, "the socket is open"
         await self._server.serve(self._listener, self._call)
 
     def close(self) -> None:
-        """Stop listening. This can be repeated."""
+        """Stop listening. This is idempotent."""
         if self._listener is not None:
             self._listener.socket.close()
             self._listener = None
@@ -63,7 +63,7 @@ class TaskSocket:
                 self._path.unlink()
 
     def answer(self, answer: AnswerCall) -> None:
-        """Hand the borrower's answer to the call that waits for it."""
+        """Pass the borrower's answer to the waiting call."""
         if waiting := self._waiting.pop(answer.call, None):
             waiting.send_nowait(answer)
 

@@ -1,15 +1,15 @@
 """The context of agents: `Host` for all, `PoolContext` for one pool, `AgentContext` for one agent.
 
-agents/NAME/                   the agent's directories (`workspaces/workspace.py`)
-agents/NAME.log
-agents/.private/agents/NAME/   the node's private files for the agent's workspace
-agents/.private/pools/         copies for `knows`, kept trees, private files of standbys; emptied at each start
-agents/.private/interrupted/   what tasks saved for their next attempt
-agents/.private/workspaces/    what stays between the turns of conversations, and the results of set-ups
-agents/.private/images/        unpacked images, within a limit of their own (`sandbox/images/store.py`)
-agents/.private/trash/
+    agents/NAME/                   the agent's directories (`workspaces/workspace.py`)
+    agents/NAME.log
+    agents/.private/agents/NAME/   the node's private files for the agent's workspace
+    agents/.private/pools/         copies for `knows`, kept trees, standbys' private files; emptied at each start
+    agents/.private/interrupted/   what tasks saved for their next attempt
+    agents/.private/workspaces/    files kept between the turns of conversations, and setup results
+    agents/.private/images/        unpacked images, with their own size limit (`sandbox/images/store.py`)
+    agents/.private/trash/
 
-Kept trees, `interrupted` and `workspaces` have one owner, the cache (`workspaces/cache.py`).
+Kept trees, `interrupted` and `workspaces` are all managed by the cache (`workspaces/cache.py`).
 """
 
 from __future__ import annotations
@@ -58,9 +58,9 @@ from zenmesh.presets import PRESETS
 
 LOGGER = logging.getLogger("zenmesh.agents")
 
-MAX_VALUE = 1024 * 1024  # bytes of a result; what is larger belongs into files
+MAX_VALUE = 1024 * 1024  # the maximum size of a result in bytes; anything larger belongs in files
 MAX_ERROR = 8000  # characters
-MAX_REQUESTS = 4  # that a pool shows to its lender
+MAX_REQUESTS = 4  # how many unmet project requirements a pool shows to its lender
 STOP_S = 5.0  # between SIGTERM and SIGKILL
 QUIET_S = 0.02  # the pause for an agent that floods its output, so that the node can do other things
 SPARE_DISK = 256 * 1024 * 1024  # bytes that agents leave free
@@ -75,7 +75,7 @@ class Notifier:
         self._waiting = trio.lowlevel.ParkingLot()
 
     def notify(self) -> None:
-        """Have all waiting tasks check their conditions."""
+        """Wake all waiting tasks to recheck their conditions."""
         self._waiting.unpark_all()
 
     async def until(self, condition: Callable[[], object]) -> None:
@@ -91,7 +91,7 @@ class Notifier:
 
 
 class Host:
-    """The resources that all agents of a node share. `report` tells the node; it never waits."""
+    """The resources that all agents of a node share. `report` sends a notice to the node without blocking."""
 
     def __init__(self, directory: Path, chunks: ChunkStore, report: Report, call_server: CallServer | None) -> None:
         self.directory = directory
@@ -113,7 +113,7 @@ class Host:
         return Workspace(self.directory / name, side, self.chunks, self.trash, keeps)
 
     def clean_up(self, recovering: Container[str] = ()) -> None:
-        """Remove the files that tasks left before the node restarted, also those of removed pools. This blocks.
+        """Remove the files that tasks left before the node restarted, including those of removed pools. This blocks.
 
         The agents in `recovering` save the work of an interrupted run themselves.
         """
@@ -172,7 +172,7 @@ class PoolContext:
             self.setup.knows.mkdir(parents=True, exist_ok=True)
 
     def note_request(self, lack: Lack) -> None:
-        """Tell the lender what a project needs."""
+        """Record and log a project requirement that this pool does not meet."""
         if lack not in self.requests:
             self.requests = [*self.requests, lack][-MAX_REQUESTS:]
             LOGGER.warning("%s", request_text(self.setup.pool.type, lack))
@@ -192,8 +192,8 @@ class PoolContext:
                 await self.watch.look()
                 return self.watch.seen.commit
         except (OSError, ZenmeshError) as error:
-            LOGGER.error("agents of type %s cannot get a copy of %s: %s", setup.pool.type, setup.pool.knows, error)
-            raise ZenmeshError("the lender's project cannot be copied: the lender's log says why") from error
+            LOGGER.error("agents of type %s: failed to copy %s: %s", setup.pool.type, setup.pool.knows, error)
+            raise ZenmeshError("failed to copy the lender's project: the cause is in the lender's log") from error
 
     async def pack_knows(self) -> bytes:
         """Update the copy of the lender's project and pack it for a remote agent. Raises ZenmeshError."""
@@ -214,19 +214,19 @@ class AgentContext:
         self.view = self.setup.view(self.workspace)
         self.log = AgentLog(self.host.directory / f"{name}.log")
         self.changes = Notifier()  # notified by this context, its agent, its process and its run
-        self.retired = False  # it takes no more runs
-        self.is_loading = False  # its process starts while a run's files are written
+        self.retired = False  # it accepts no more runs
+        self.is_loading = False  # its process is starting while a run's files are being written
 
     @property
     def trust(self) -> dict[str, str]:
-        """The variables by which its processes trust the lender's and the gateway's certificates."""
+        """The environment variables that make its processes trust the lender's and the gateway's CA certificates."""
         pool, is_remote = self.setup.pool, self.shared.has_remote_gateway
         return trust_variables(self.pool.index_tokens, GATEWAY_DIR, pool.indexes, pool.allow_hosts, is_remote)
 
     async def meet_needs(self, project: Project, sent: bytes | None) -> tuple[Lack, str] | None:
-        """Give all later processes what `project` needs, until `leave_image`. `sent` is the root of its files.
+        """Apply the requirements of `project` to all later processes, until `leave_image`. `sent` is its files' root.
 
-        If the pool lacks something, return that and the error for the borrower.
+        If the pool cannot meet a requirement, return what is missing and the error for the borrower.
         """
         setup = self.shared.setup
         if project.hosts or project.tools:
@@ -243,7 +243,7 @@ class AgentContext:
         return None
 
     def _consent(self, project: Project, sent: bytes | None) -> consent.Consent | None:
-        """Return what the user has allowed for the repository that she has sent. An image brings its own tools."""
+        """Return the user's consent for the repository that was sent. An image provides its own tools."""
         origin = read_root(self.host.chunks.get(sent)).origin if sent else b""
         tools = () if project.image else project.tools
         return consent.given(consent.consent_file(self.host.directory, origin, project.hosts, tools))
@@ -254,7 +254,7 @@ class AgentContext:
         self.setup = replace(self.setup, image=root)
 
     def leave_image(self) -> None:
-        """Start all later processes on the lender's system, with nothing of a project."""
+        """Start all later processes on the lender's system, without any project settings."""
         self.host.images.release(self.name)
         self.setup = self.shared.setup
 
@@ -268,9 +268,10 @@ class AgentContext:
         await self.changes.within(seconds, lambda: self.retired)
 
     async def until_loaded(self) -> None:
-        """Wait until the agent's home may be filled.
+        """Wait until it is safe to populate the agent's home.
 
-        A process that starts could load the borrower's code from there. No such code may run while files are written.
+        A starting process could load the borrower's code from there, and no such code may run while files are being
+        written.
         """
         await self.changes.until(lambda: not self.is_loading)
 
@@ -283,7 +284,7 @@ class AgentContext:
         return await self.start((), ZENMESH_EPOCH="1", **({PRELOAD: str(self.view.task)} if preloads else {}))
 
     async def start(self, prefix: tuple[str, ...] = (), **variables: str) -> Process:
-        """Start the pool's command here, behind `prefix`. Raises OSError."""
+        """Start the pool's command, wrapped in the command `prefix`. Raises OSError."""
         variables |= self.trust
         command = prefix and self.setup.launch(command=(*prefix, *self.pool.command)).command
         program = self.setup.program(self.workspace, {"ZENMESH_AGENT": self.name, **variables}, command)
@@ -300,7 +301,7 @@ class AgentContext:
 
 
 def first_error(group: BaseException) -> BaseException:
-    """The first error in a group of groups."""
+    """Return the first error in a possibly nested exception group."""
     while isinstance(group, BaseExceptionGroup):
         group = group.exceptions[0]
     return group

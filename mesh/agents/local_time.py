@@ -1,4 +1,4 @@
-"""Reads the machine's time zone for the core, which decides by it when a pool is open."""
+"""Reads the machine's time zone for the core, which uses it to evaluate pool schedules."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from bisect import bisect_left
 from mesh.protocol.agent_io import LocalTime
 from mesh.protocol.schedule import DAY_S, WEEK_S
 
-AHEAD_S = 400 * DAY_S  # a zone with summer time is read again twice in that time
+AHEAD_S = 400 * DAY_S  # a zone with daylight saving time is reread twice within this period
 
 
 def local_time(now_s: int) -> LocalTime:
-    """Return the UTC offset at `now_s`, and its coming shifts. No zone shifts twice in a week."""
+    """Return the UTC offset at `now_s` and its upcoming changes. Assumes that no zone changes twice in a week."""
     weeks = (range(start, start + WEEK_S + 1) for start in range(now_s, now_s + AHEAD_S, WEEK_S))
     shifts = (_shift(week) for week in weeks if _offset_s(week[0]) != _offset_s(week[-1]))
     return LocalTime(utc_offset_s=_offset_s(now_s), shifts=tuple(shifts))
 
 
 def _shift(seconds: range) -> tuple[int, int]:
-    """Return the first second that has the offset of the last one, and that offset."""
+    """Return the first second in the range with the same UTC offset as the last second, and that offset."""
     offset_s = _offset_s(seconds[-1])
     return seconds[bisect_left(seconds, True, key=lambda at_s: _offset_s(at_s) == offset_s)], offset_s
 

@@ -1,7 +1,7 @@
-"""The log of one agent: a file of bounded size, and its tail for the result of a task.
+"""One agent's log: a file of bounded size, and its tail for the task's result.
 
-Agents write what they like, so control characters are escaped: their output cannot control a terminal.
-In the file, a heading says whose work the next lines are from, so that `delete_lines` can find them.
+Agent output is untrusted, so control characters are escaped to keep it from controlling a terminal. In the file, a
+heading records whose work the following lines belong to, so that `delete_lines` can find them.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from pathlib import Path
 from mesh.protocol.task_events import escaped as escaped
 from zenmesh.common.old_sentences import NOTE_TAG
 
-FILE_BYTES = 1024 * 1024  # then it becomes `NAME.log.1`, and a new one begins
-LINE_BYTES = 4096  # a line that is longer may be cut
+FILE_BYTES = 1024 * 1024  # at this size the log is rotated to `NAME.log.1`
+LINE_BYTES = 4096  # longer lines may be split
 TAIL_CHARS = 8 * 1024
 LAST_CHARS = 200
 
 _HEADING = "[zenmesh] work of "
 _HEADINGS = re.compile(rf"^{re.escape(_HEADING)}(.*)\n", re.MULTILINE)
-_STYLE = re.compile(rb"\x1b\[[0-?]*[ -/]*[@-~]")  # colours, and moves of the cursor
+_STYLE = re.compile(rb"\x1b\[[0-?]*[ -/]*[@-~]")  # colours and cursor movements
 
 
 def plain(line: bytes) -> str:
@@ -31,7 +31,7 @@ def plain(line: bytes) -> str:
 
 
 def _seen(line: bytes) -> str:
-    """Shorten a long line in its middle: an error often has its cause behind a path."""
+    """Shorten a long line in the middle, because an error's cause often follows a path."""
     text, half = plain(line).strip(), LAST_CHARS // 2
     return text if len(text) <= LAST_CHARS else f"{text[: half - 1]}…{text[-half:]}"
 
@@ -49,11 +49,11 @@ class AgentLog:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._begun = b""  # a line whose end has not come
+        self._begun = b""  # an incomplete line
         self._tail = ""
-        self.owner = ""  # of the present or last task (`RunTask.owner`)
+        self.owner = ""  # the owner of the current or last task (`RunTask.owner`)
         self.headed = ""  # the owner in the last heading of the file
-        self.last = ""  # the last line that was not the node's
+        self.last = ""  # the last line written by the agent
         self._size = path.stat().st_size if path.exists() else 0
 
     def write(self, data: bytes) -> None:
@@ -67,7 +67,7 @@ class AgentLog:
             self.last = _seen(whole.rpartition(b"\n")[2]) or self.last
 
     def note(self, line: str) -> None:
-        """Add a line of the node's own."""
+        """Append a line written by the node itself."""
         self.flush()
         self._keep(f"{NOTE_TAG}{escaped(line)}\n")
 
@@ -83,19 +83,22 @@ class AgentLog:
 
     @property
     def now(self) -> str:
-        """The line that the agent is writing now."""
+        """The line that the agent is currently writing, or else its last line."""
         return _seen(self._begun) or self.last
 
     def without_quotes(self, failure: str) -> str:
-        """Return a failure for the node's log, which no deletion reaches. One that may quote a task stays here."""
+        """Return a failure message that is safe for the node's log, which deletions do not cover.
+
+        A message that may quote a task is written only to this log.
+        """
         if not self.owner:
             return failure
         self.flush()
         self._append(f"{NOTE_TAG}{escaped(failure)}\n")
-        return f"it has failed (see {self._path.name})"
+        return f"the agent failed (see {self._path.name})"
 
     def tail(self) -> str:
-        """The end of what was written since `begin`."""
+        """Return the end of what was written since `begin`."""
         return self._tail + escaped(self._begun.decode(errors="replace"))
 
     def _keep(self, text: str) -> None:

@@ -1,13 +1,12 @@
-"""All agents of a node: it hands them orders, and starts and ends their processes.
+"""Manages all of a node's agents: dispatches orders to them, and starts and stops their processes.
 
     agents = Agents(pools, home / "agents", lambda body: loop.post(Notice(body=body)), chunks)
     loop = NodeLoop(…, workers=agents.workers)
     nursery.start_soon(agents.run)
 
-The node assigns the work; this module only carries out its orders.
-
-`change` replaces the pools while the node runs. An agent whose settings changed is retired: it finishes its run with
-the old ones, and starts again with the new.
+The node assigns the work; this module only executes its orders. `change` replaces the pools while the node is
+running. An agent whose settings changed is retired: it finishes its run with the old settings, and restarts with the
+new ones.
 """
 
 from __future__ import annotations
@@ -89,11 +88,11 @@ from zenmesh.codes import Code
 from zenmesh.common import own_files
 
 DISK_S = 0.25  # the interval between checks of the machine, such as its free disk
-AMPLE_DISK = 4 << 30  # free bytes that no agent fills within a second. With more, one check a second is enough
-ROOM = SPARE_DISK * 5 // 4  # free space needed before agents take work again
+AMPLE_DISK = 4 << 30  # more free bytes than an agent can fill in a second. Above this, one check a second is enough
+ROOM = SPARE_DISK * 5 // 4  # the free space needed before agents accept work again
 INODE_BYTES = 64 * 1024  # each free inode counts as this many free bytes, so agents leave 4,096 inodes
-FULL = "the disk of its machine is nearly full"
-OUTDATED = "its node was upgraded, and waits for a restart"
+FULL = "the lender's disk is nearly full"
+OUTDATED = "the lender's node was upgraded and must be restarted"
 RETIRED = "it starts again with new settings"
 _LOG = re.compile(r".+-\d+\.log(\.1)?")  # the log of an agent, also of a removed pool
 
@@ -104,7 +103,7 @@ RunOrder = StopRun | LimitRun | TellRun | AnswerCall | AnswerEffect | CopyRun | 
 class _Generation:
     """One pool with one set of settings, for as long as an agent uses them."""
 
-    settings: object  # all that a running process depends on
+    settings: object  # everything that a running process depends on
     shared: PoolContext
     standbys: Standbys | None
     cluster: Cluster | None
@@ -112,9 +111,10 @@ class _Generation:
 
 
 class Agents:
-    """Runs the agents of `pools` below `directory`. `report` sends notices to the node, `chunks` stores the
-    directories of tasks, `sandbox` isolates the agents, and `call_server` serves tasks' sockets. A Ray worker has its
-    own `make_shared`.
+    """Runs the agents of `pools` under `directory`.
+
+    `report` sends notices to the node, `chunks` stores tasks' directories, `sandbox` isolates the agents, and
+    `call_server` serves tasks' sockets. A Ray worker provides its own `make_shared`.
     """
 
     def __init__(
@@ -143,8 +143,8 @@ class Agents:
         self._agents: dict[str, OnceAgent | LinesAgent | RayAgent] = {}
         self._gone: dict[str, AgentGone] = {}  # agents that cannot work
         self._epochs: dict[str, int] = {}  # the highest epoch in the orders for each agent
-        self._full = False  # the disk is full: no agent takes work
-        self._outdated = False  # zenmesh's files have changed: no agent takes work
+        self._full = False  # the disk is full, so no agent accepts work
+        self._outdated = False  # zenmesh's files have changed, so no agent accepts work
         self._covered: list[int] = []  # the inodes that the sandboxes of running processes hide
         self._utc_offset_s = time.localtime().tm_gmtoff
 
@@ -181,13 +181,13 @@ class Agents:
                 await self._host.launcher.close()
 
     def change(self, pools: Sequence[Pool], sandbox: Sandbox, blocked: tuple[str, ...] = ()) -> None:
-        """Replace the pools. Running tasks go on, except those of `blocked` swarms."""
+        """Replace the pools. Running tasks continue, except those of `blocked` swarms."""
         self.pools, self.sandbox = tuple(pools), sandbox
         if own_files.look():
             self._heed_upgrade()
         self._apply()
         self._host.warm.recall_all()
-        self._tell(local_time(int(time.time())))  # a node that began without pools has not asked for it
+        self._tell(local_time(int(time.time())))  # a node that started without pools has not requested it
         self._tell(PoolsChanged(pools=self.pools, blocked=blocked))
         for agent in self._agents.values():
             if isinstance(agent, RayAgent) and self._nursery is not None:
@@ -199,7 +199,7 @@ class Agents:
         return {type_: one.trouble for type_, one in gateways.items() if one and one.trouble}
 
     def refused_packages(self) -> dict[str, UpstreamError]:
-        """Return the latest refusal of an index for each type, unless a later task has downloaded without one."""
+        """Return each type's latest package index refusal, unless a later task has downloaded without one."""
         gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}
         return {type_: one.refused_package for type_, one in gateways.items() if one and one.refused_package}
 
@@ -209,16 +209,16 @@ class Agents:
         return [project.problem for project in projects if project and project.problem]
 
     def refused_hosts(self, type_: str) -> list[str]:
-        """Return the hosts that the tasks of a pool were refused."""
+        """Return the hosts that the gateway blocked for a pool's tasks."""
         gateway = self._current[type_].shared.gateway if type_ in self._current else None
         return gateway.refused.hosts if gateway else []
 
     def requests(self, type_: str) -> list[Lack]:
-        """Return what projects have needed in vain since the pool was last changed."""
+        """Return the project requirements that the pool could not meet since it was last changed."""
         return self._current[type_].shared.requests if type_ in self._current else []
 
     def gateway_notes(self, type_: str) -> list[str]:
-        """Return what the gateway of a pool has removed, or could not count."""
+        """Return notes on what a pool's gateway removed or could not count."""
         gateway = self._current[type_].shared.gateway if type_ in self._current else None
         return gateway.omissions.notes if gateway else []
 
@@ -227,14 +227,14 @@ class Agents:
         return self._host.images.rows(pool)
 
     def on_ray(self, type_: str) -> list[RayAgent]:
-        """The agents of a pool that have a Ray worker now."""
+        """Return a pool's agents that currently have a Ray worker."""
         agents = (agent for agent in self._agents.values() if isinstance(agent, RayAgent))
         return [agent for agent in agents if agent.started and agent.context.pool.type == type_]
 
     # pools
 
     def _apply(self) -> None:
-        """Start the agents that the pools lack, and retire those with outdated settings."""
+        """Start the pools' missing agents, and retire those with outdated settings."""
         if self._nursery is None or self._outdated:
             return
         self._covered = self._hidden_inodes()
@@ -255,7 +255,7 @@ class Agents:
         self._changes.notify()
 
     def _generation(self, pool: Pool, nursery: trio.Nursery) -> _Generation:
-        """The running generation of `pool` if it still fits, or a new one."""
+        """Return the running generation of `pool` if its settings are unchanged, or else a new one."""
         sandbox, directory = self.sandbox, self._host.directory
         if not is_below(directory, sandbox.hidden):  # no agent sees another's files
             sandbox = replace(sandbox, hidden=(*sandbox.hidden, directory))
@@ -291,7 +291,10 @@ class Agents:
         self._changes.notify()
 
     async def _keep(self, name: str) -> None:
-        """Keep an agent running while a pool has it. A disk error restarts the agent, and does not stop the node."""
+        """Keep an agent running while it belongs to a pool.
+
+        A disk error restarts the agent without stopping the node.
+        """
         backoff = Backoff()
         while generation := self._wanted.get(name):
             generation.users.add(name)
@@ -325,11 +328,11 @@ class Agents:
                     self._agents[name] = LinesAgent(context, generation.standbys, nursery)
                 await self._agents[name].live()
         except* (OSError, ZenmeshError) as group:
-            reason = f"its directory cannot be used: {first_error(group)}"
-        except* Exception as group:  # agents are untrusted, and nothing that one does may end the node
-            LOGGER.error("agent %s met an unexpected error", name, exc_info=group)
+            reason = f"cannot use the agent's directory: {first_error(group)}"
+        except* Exception as group:  # agents are untrusted, and must never be able to crash the node
+            LOGGER.error("unexpected error in agent %s", name, exc_info=group)
             kind = type(first_error(group)).__name__
-            reason = f"an unexpected error ({kind}): see the node's log"
+            reason = f"unexpected error ({kind}): see the node's log"
         return reason
 
     # deleting what borrowers have left
@@ -339,7 +342,7 @@ class Agents:
             try:
                 done = await self._delete_kept(order)
             except (OSError, ZenmeshError) as error:
-                LOGGER.warning("the files of a borrower cannot be deleted: %s", error)
+                LOGGER.warning("failed to delete a borrower's files: %s", error)
                 done = False
             self._tell(KeptDeleted(done=done))
 
@@ -412,18 +415,25 @@ class Agents:
             if full:
                 self._host.warm.recall_all()
                 mib, directory = SPARE_DISK >> 20, self._host.directory
-                LOGGER.error("agents take no work: less than %d MiB are free on the disk of %s", mib, directory)
+                LOGGER.error(
+                    "agents are not accepting tasks: less than %d MiB is free on the disk that holds %s",
+                    mib,
+                    directory,
+                )
             self._report_agents(ReportAgents())
 
     def _heed_upgrade(self) -> None:
-        """Refuse tasks after an upgrade, since their processes would be of another version. Running tasks go on."""
+        """Refuse tasks after an upgrade, because their processes would run another version.
+
+        Running tasks continue.
+        """
         if not self._outdated:
             self._outdated = True
             self._host.warm.recall_all()
             self._report_agents(ReportAgents())
 
     def _refusal(self) -> str:
-        """Return why no agent takes work, or an empty string."""
+        """Return why agents are not accepting work, or an empty string."""
         if self._outdated:
             return OUTDATED
         return FULL if self._full else ""
@@ -489,18 +499,19 @@ class Agents:
 
     def _run_task(self, order: RunTask) -> None:
         agent = self._agents.get(order.agent)
-        if agent is not None and agent.context.pool.coding_agent and own_files.look():  # its adapter needs them
+        # Its adapter needs zenmesh's files.
+        if agent is not None and agent.context.pool.coding_agent and own_files.look():
             self._heed_upgrade()
         if agent is None:
-            error = f"there is no agent {order.agent}"
+            error = f"agent {order.agent} not found"
         elif refusal := self._refusal():
             error = refusal
         elif not order.raw and order.input_files is None and not is_json(order.input):
-            error = "its input is not valid JSON"
+            error = "the task's input is not valid JSON"
         elif not agent.ready:
             error = f"agent {order.agent} is not free"
         elif order.epoch < self._epochs.get(order.agent, 0):
-            error = f"agent {order.agent} has moved: this order comes from an earlier owner"
+            error = f"agent {order.agent} has moved: this order is from a previous owner"
         else:
             self._epochs[order.agent] = order.epoch
             agent.context.log.flush()
@@ -557,9 +568,10 @@ def _has_files(agent: OnceAgent | LinesAgent | RayAgent, order: DeleteKept) -> b
 
 
 def _until_next_check(free: int, hidden: Sequence[Path]) -> float:
-    """Return the seconds until the next check of the machine. Agents can read a replaced key file until then.
+    """Return the seconds until the next machine check. Until then, agents can read a replaced key file.
 
-    Without such a file, and with an ample disk, it is the next whole second, at which the node's loop wakes anyway.
+    If there is no such file and plenty of disk space, wait for the next whole second, when the node's loop wakes
+    anyway.
     """
     if free <= AMPLE_DISK or not all(map(os.path.isdir, hidden)):
         return DISK_S

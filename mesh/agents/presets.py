@@ -1,4 +1,4 @@
-"""Tells the preset of a pool what the pool and its gateway need. The presets are in `zenmesh.presets`."""
+"""Applies a pool's and its gateway's settings to the pool's preset. The presets are in `zenmesh.presets`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from zenmesh.presets.preset import Environment, Preset, Terms
 
 
 def variables_of(preset: Preset, pool: Pool) -> Environment:
-    """Return the variables of a preset's agent in this pool, as templates with $url and $model."""
+    """Return the environment variables for a preset's agent in this pool, as templates with $url and $model."""
     terms = Terms(
         models=pool.models,
         model_api=pool.model_api,

@@ -1,4 +1,4 @@
-"""Runs the slow work on agents' files outside of the event loop."""
+"""Runs slow operations on agents' files outside the event loop."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def in_thread(work: Callable[..., Result], *arguments: object) -> Result:
 
 @asynccontextmanager
 async def joining_threads() -> AsyncIterator[None]:
-    """Wait at the end of the block for the threads that it has abandoned, so that their files can be removed."""
+    """On exit, wait for the threads abandoned inside the block, so that their files can be removed."""
     limiter = trio.CapacityLimiter(trio.to_thread.current_default_thread_limiter().total_tokens)
     before = _limiter.set(limiter)
     try:

@@ -1,1 +1,1 @@
-"""One task on one agent, from its files to the report of its end, for agents in JSON lines and plain programs."""
+"""Runs one task on one agent, from receiving its files to reporting its end, for JSON lines and plain programs."""

@@ -1,4 +1,4 @@
-"""Finds the cause of a failed set-up in its output. The last line often names only a log file in the sandbox."""
+"""Finds the cause of a failed setup in its output. The last line often only points to a log file in the sandbox."""
 
 from __future__ import annotations
 
@@ -19,20 +19,29 @@ _GIT_LOGIN = re.compile(r"\bssh: |cannot run ssh|Could not read from remote repo
 
 
 def cause_of(output: str, refused: Sequence[str]) -> str:
-    """Return the lines with the cause, and a remedy if one is known, to follow the sentence about the failure."""
+    """Return the lines that show the cause, and a remedy if one is known, to append to the failure message."""
     lines = [line for line in map(str.strip, output.splitlines()) if not _NOISE.search(line)]
     errors = [line for line in lines[:-LAST_LINES] if _ERROR.search(line)]
     chosen = dict.fromkeys(shortened(line, MAX_LINE) for line in (*errors[:FIRST_ERRORS], *lines[-LAST_LINES:]))
     text = f": {' | '.join(chosen)}".rstrip(".") if chosen else ""
     if _SYSTEM.search(output):
-        return f"{text}. A set-up cannot install system packages: in .zenmesh.toml, name an `image` that has them"
+        return (
+            f"{text}. The setup cannot install system packages: set `image` in .zenmesh.toml to an image that"
+            " includes them"
+        )
     if refused:
-        return f"{text}. It was refused {', '.join(refused)}: if it needs that, add it to `hosts` in .zenmesh.toml"
+        return (
+            f"{text}. Access to {', '.join(refused)} was blocked: if the setup needs it, add it to `hosts` in"
+            " .zenmesh.toml"
+        )
     if _GIT_LOGIN.search(output):
         return (
-            f"{text}. The sandbox has no SSH and no login for git. It fetches git@HOST addresses with HTTPS,"
-            " if HOST is among the `hosts` in .zenmesh.toml and the repository needs no login"
+            f"{text}. The sandbox has no SSH access or git credentials. It fetches git@HOST addresses over HTTPS,"
+            " provided that HOST is listed in `hosts` in .zenmesh.toml and the repository requires no login"
         )
     if _NO_NETWORK.search(output):
-        return f"{text}. The sandbox reaches only allowed hosts, by its proxy: name them as `hosts` in .zenmesh.toml"
+        return (
+            f"{text}. The sandbox can reach only allowed hosts, through its proxy: list them in `hosts` in"
+            " .zenmesh.toml"
+        )
     return text

@@ -4,9 +4,9 @@
     node  → {"op": "start", "resume": false, "agent": "indexer-1"}
     node  → {"op": "task", "id": "t1", "key": "k1", "input": {…}, "dir": "…", "out": "…", "state": "…"}
     agent → {"op": "progress", "task": "t1", "value": 0.4, "note": "…"}  value from 0 to 1
-    agent → {"op": "output", "task": "t1", "kind": "tool", "text": "…"}  the borrower sees it at once
+    agent → {"op": "output", "task": "t1", "kind": "tool", "text": "…"}  shown to the borrower immediately
     agent → {"op": "event", "task": "t1", "kind": "todos", "value": {…}} the same for `mesh.protocol.task_events`
-    agent → {"op": "effect", "key": "mail-17"}                           may I do this once-only thing?
+    agent → {"op": "effect", "key": "mail-17"}                           requests a once-only effect
     node  → {"op": "effect", "key": "mail-17", "granted": true}          else "before": "done" or "unknown"
     agent → {"op": "done", "key": "mail-17"}
     agent → {"op": "result", "task": "t1", "value": {…}}
@@ -14,7 +14,7 @@
     node  → {"op": "cancel", "task": "t1"}                               end this task soon
     node  → {"op": "drain", "within_s": 10}                              write what you need, exit with 0
 
-The adapter of coding agents also gets the borrower's choices with `task`, and more (`talk.py`):
+The adapter of coding agents also receives the borrower's options with `task`, and more (`talk.py`):
 
     node  → {"op": "tell", "task": "t1", "words": {…}}                   or "reply", or "attended"
     agent → {"op": "planning", "task": "t1", "value": true}              no plan is approved yet
@@ -22,8 +22,8 @@ The adapter of coding agents also gets the borrower's choices with `task`, and m
 `drain` is the node's last line. An effect is either answered before it, or never asked of the borrower. So an agent
 that exits when it reads `drain` leaves no effect granted and undone.
 
-Unknown members and operations are ignored; a line that is no such object is a line of its log. Libraries print,
-too. So a message may follow other text on its line, and a task's last message may lack its newline.
+Unknown fields and operations are ignored, and any other line is written to the agent's log. Because libraries also
+print, a message may follow other text on its line, and a task's last message may lack its newline.
 """
 
 from __future__ import annotations
@@ -48,21 +48,21 @@ from mesh.protocol.task_events import LINES, OF_AGENTS, TALK, Answered, Said, as
 from wire.errors import ZenmeshError
 from zenmesh.codes import plain
 
-MAX_RESULT = 16 << 20  # bytes of a result that travels as a file; the node holds it in memory
-AROUND_RESULT = 4096  # bytes that a line may have beside its result
-NOISY = 100  # lines at once, after which the agent must wait, so that the node can do other things
-PROGRESS_S = 0.1  # between two reports of how far a run is
+MAX_RESULT = 16 << 20  # the maximum bytes of a result that is sent as a file; the node holds it in memory
+AROUND_RESULT = 4096  # the bytes that a line may contain in addition to its result
+NOISY = 100  # after this many lines in one read, reading pauses so that the node can do other work
+PROGRESS_S = 0.1  # the minimum interval between progress reports
 NOTE_CHARS = 500
 EFFECT_CHARS = 256
-MAX_ASKED = 1000  # effects that wait for their answers
-MAX_UNREAD = 32 << 20  # bytes of the node that wait for the agent to read them
+MAX_ASKED = 1000  # unanswered effect requests
+MAX_UNREAD = 32 << 20  # bytes written to the agent that it has not read yet
 MAX_RETRY_AFTER_S = 24 * 3600
 MAX_DEPENDENCIES = 16  # of each kind
-KINDS = LINES  # of `output`
+KINDS = LINES  # the valid kinds of an `output` message
 
 
 class _Line(msgspec.Struct):
-    """Any line of an agent. Values of the wrong type are checked where they are used."""
+    """Any message from an agent. Field types are checked where the fields are used."""
 
     op: str
     version: Any = ""
@@ -84,7 +84,7 @@ class _Line(msgspec.Struct):
 _ONE_LINE = bytes.maketrans(b"\r\n", b"  ")  # in JSON, line ends occur only between tokens
 _MESSAGE = re.compile(rb'\{\s*"op"\s*:')
 _ANSWER = re.compile(rb"""["']op["']\s*:\s*["'](result|error)["']""")  # also as Python prints a dictionary
-_NO_JSON = "is not valid JSON, which has no NaN, no single quotes, and is UTF-8 on one line"
+_NO_JSON = "is not valid JSON: it must be UTF-8 on a single line, without NaN or single-quoted strings"
 _decoder = msgspec.json.Decoder(_Line)
 
 
@@ -123,15 +123,15 @@ def _text(value: object) -> str:
 
 
 class Dialogue:
-    """The dialogue with one process. `listen` reads its messages, and the attributes hold the current state."""
+    """The JSON lines session with one agent process. `listen` reads its messages and updates the attributes."""
 
     def __init__(self, place: AgentContext, process: Process, nursery: trio.Nursery) -> None:
         self.process = process
         self.ready: AgentReady | None = None  # None while it loads
         self.uses_state = False  # it keeps a task's progress in `state`, so `work` need not move
-        self.ended: Ended | None = None  # set once all that it wrote is read
+        self.ended: Ended | None = None  # set once all of its output has been read
         self.fault = ""  # why the node killed it
-        self.asked: list[str] = []  # effects that wait for their answers
+        self.asked: list[str] = []  # unanswered effect requests
         # how many `done` messages may still be forwarded: one per answer, and some for an earlier process
         self._dones_left = 0
         self.leaving = False  # it was told to drain
@@ -154,13 +154,13 @@ class Dialogue:
     # messages to the agent
 
     def say(self, op: str, **members: object) -> None:
-        """Write one line; never waits."""
+        """Write one message to the agent without blocking."""
         self.process.write(msgspec.json.encode({"op": op, **members}, enc_hook=plain) + b"\n")
         if self.process.unsent > MAX_UNREAD:
-            self._kill("it does not read its standard input")
+            self._kill("the agent is not reading its standard input")
 
     def give(self, run: Run, value: bytes) -> None:
-        """Hand over a task with its input, which is JSON text."""
+        """Send the agent a task with its input, which is JSON text."""
         self._last_task = self._given.order.task if self._given else None
         self._given, self._told_at, self.asked, self._dones_left = run, 0.0, [], MAX_ASKED
         order, view = run.order, self._context.view
@@ -176,7 +176,7 @@ class Dialogue:
         run.notes, run.feedback = [], ""
 
     async def _forward(self, run: Run, members: object) -> None:
-        """Forward the borrower's messages until the agent has answered or the task is handed over again."""
+        """Forward the borrower's messages until the agent has answered or the task is sent to it again."""
 
         def is_over() -> object:
             return self._run is not run or self.leaving or run.talk.members is not members
@@ -184,7 +184,7 @@ class Dialogue:
         try:
             await run.talk.forward(partial(self.say, "tell", task=run.order.task), is_over)
         except (ZenmeshError, OSError) as error:
-            run.stop(f"an attached file cannot be used: {self._context.workspace.without_paths(str(error))}")
+            run.stop(f"cannot use an attached file: {self._context.workspace.without_paths(str(error))}")
 
     def take_back(self) -> None:
         """Ignore further messages about the answered task, because a failed check may reopen its run."""
@@ -237,7 +237,7 @@ class Dialogue:
 
     async def _read(self, heard: bytes) -> None:
         begun = bytearray()
-        whole = False  # the last message came without the end of its line, which may follow
+        whole = False  # the last message arrived without its newline, which may follow
         part = heard or await self.process.output.receive_some()
         while part and not self.fault:
             *lines, rest = (part.lstrip(b"\r\n") if whole else part).split(b"\n")
@@ -250,7 +250,7 @@ class Dialogue:
             if len(lines) > NOISY:
                 await trio.sleep(QUIET_S)
             if len(begun) > (most := self._max_result + AROUND_RESULT):
-                self._kill(f"it wrote a line of more than {most} bytes: write files instead")
+                self._kill(f"the agent wrote a line longer than {most} bytes: write large results to files instead")
                 return
             part = await self.process.output.receive_some()
         if begun:
@@ -267,7 +267,7 @@ class Dialogue:
                 texts = []
                 HANDLERS[said.op](self, said)
             elif said is None and self._run is not None and (meant := _broken_answer(line)):
-                self._run.fail(f"its {meant} {_NO_JSON}")
+                self._run.fail(f"the agent's {meant} message {_NO_JSON}")
         self._log("stdout", b"".join(texts))
 
     def _log(self, kind: str, data: bytes) -> None:
@@ -314,7 +314,7 @@ class Dialogue:
         event = decode(said.kind, bytes(said.value)) if may else None
         if event is None:
             self._context.log.note(
-                f"ignored: an event of kind {_text(said.kind)[:32]} is unknown or has wrong fields"
+                f"ignored an event of kind {_text(said.kind)[:32]}: the kind is unknown or its fields are invalid"
             )
             return
         if isinstance(event, Said):
@@ -338,7 +338,7 @@ class Dialogue:
         with suppress(msgspec.MsgspecError):
             done = msgspec.json.decode(said.value, type=float)
             if done > 1:
-                done /= 100  # it counts in per cent
+                done /= 100  # the agent reports a percentage
             permille = round(1000 * min(1.0, max(0.0, done)))
             waiting, note = self._progress is not None, _text(said.note)[:NOTE_CHARS]
             self._progress = RunProgress(run=self._run.order.run, permille=permille, note=note)
@@ -361,10 +361,10 @@ class Dialogue:
     def _on_effect(self, said: _Line) -> None:
         key = _text(said.key)
         if len(key) > EFFECT_CHARS:  # a truncated key could collide with another
-            self._context.log.note(f"refused: the key of an effect has at most {EFFECT_CHARS} characters")
+            self._context.log.note(f"refused an effect: its key exceeds the limit of {EFFECT_CHARS} characters")
             self.say("effect", key=key, granted=False, before="unknown")
         elif len(self.asked) + len(self._held or ()) >= MAX_ASKED:
-            self._kill(f"it asked for more than {MAX_ASKED} effects without waiting for the answers")
+            self._kill(f"the agent requested more than {MAX_ASKED} effects without waiting for the answers")
         elif self._held is not None:
             self._held.append(key)
         else:
@@ -385,9 +385,12 @@ class Dialogue:
             return
         value = bytes(said.value)
         if len(value) > self._max_result:
-            run.fail(f"its result has more than {self._max_result} bytes: write files instead")
+            run.fail(
+                f"the agent's result exceeds the limit of {self._max_result} bytes: write large results to files"
+                " instead"
+            )
         elif len(value) <= MAX_VALUE and not is_json(value):  # no node decodes a larger one
-            run.fail("its result has a number that is out of range")
+            run.fail("the agent's result contains a number that is out of range")
         else:
             run.is_command = bool(said.command)
             run.end(RunEnded(run=run.order.run, value=value, warning=_text(said.warning or "")[:NOTE_CHARS]))
@@ -395,14 +398,14 @@ class Dialogue:
     def _on_error(self, said: _Line) -> None:
         if (run := self._ended_by(said)) is not None:
             wait_s = said.retry_after_s if isinstance(said.retry_after_s, int | float) else 0
-            message = _text(said.message) or "it reported a failure without a reason"
+            message = _text(said.message) or "the agent reported a failure without a message"
             run.fail(message, retry_after_s=float(min(MAX_RETRY_AFTER_S, max(0, wait_s))))
 
     def _ended_by(self, said: _Line) -> Run | None:
         """Return the run that this answer ends.
 
-        An answer that names no task of the agent fails the run. Otherwise the agent would wait for the next task, and
-        the node for this one.
+        An answer without a matching task ID fails the run. Otherwise the agent would wait for the next task while the
+        node waits for this one.
         """
         run = self._run
         if run is None or (self._last_task and said.task == self._last_task != run.order.task):
@@ -410,7 +413,7 @@ class Dialogue:
         with suppress(OSError):  # read pending stderr now, so that it is logged for this run
             self._log("stderr", os.read(self.process.errors.fileno(), READ_BYTES))
         if said.task != run.order.task:
-            run.fail(f'its {said.op} does not say "task": "{run.order.task}", the id of its task')
+            run.fail(f'the agent\'s {said.op} message must include its task ID: expected "task": "{run.order.task}"')
         return self._run
 
 

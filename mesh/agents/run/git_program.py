@@ -1,11 +1,11 @@
-"""Runs in the sandbox, at the top of a task's repository. It turns git data into that repository, and back.
+"""Converts between git data and a task's repository. Runs in the sandbox, in the repository's top directory.
 
-    restore   makes the history, the base, and the agent's earlier commits, branches, stashes and worktrees
-    update    makes a used repository what it is in a new tree, except for its objects and its index, and restores it
-    collect   writes down what the agent did with git. It takes no lock and changes nothing that git reads
+    restore   recreates the history, the base, and the agent's earlier commits, branches, stashes and worktrees
+    update    resets a used repository to its state in a new tree, except for its objects and index, and restores it
+    collect   records what the agent did with git. It takes no lock and changes nothing that git reads
 
 The data is in `.git/zenmesh`; `zenmesh.files.git.commits` describes it. This program imports only the standard
-library, so that it starts at once. Bytes are Latin-1 texts throughout.
+library, so that it starts quickly. Bytes are represented as Latin-1 strings throughout.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ MAX_COMMITS, MAX_SIZE = 1000, 1 << 30
 
 _IMPORT = "refs/zenmesh/import"
 _SUBMODULE, _LINK, _GONE = "160000", "120000", "000000"
-_EMPTY = "e69de29bb2d1d6434b8b29ae775ad8c2e48c5391"  # the id of an empty file
+_EMPTY = "e69de29bb2d1d6434b8b29ae775ad8c2e48c5391"  # the object ID of an empty file
 _SETTINGS = "core.hooksPath=/dev/null", "core.fsmonitor=", "core.splitIndex=false", "log.showSignature=false"
 _FIXED = {"NAME": "agent", "EMAIL": "agent@localhost", "DATE": "946684800 +0000"}
 
@@ -34,11 +34,11 @@ Record = dict[str, Any]
 
 
 class GitFailed(Exception):
-    """A git command failed. The message is for people."""
+    """A git command failed. The message is shown to users."""
 
 
 def _git(*arguments: str, stdin: str = "", check: bool = True, **variables: str) -> str:
-    """Run git, and return what it printed without the last line end. Without `check` a failure gives no text."""
+    """Run git and return its output without the final newline. Without `check`, a failure returns an empty string."""
     command = ["git", *(word for setting in _SETTINGS for word in ("-c", setting)), *arguments]
     done = subprocess.run(
         [word.encode("latin-1") for word in command],
@@ -127,7 +127,7 @@ def _add_work(work: Record, base: str) -> None:
     for one, message in work["stashes"]:
         _git("stash", "store", "-m", message, now(one))
     for tree in work["worktrees"]:
-        if (_on_disk(path := tree["path"]) / ".git").is_file():  # its ignored directory stayed from the last turn
+        if (_on_disk(path := tree["path"]) / ".git").is_file():  # its ignored directory remains from the last turn
             shutil.rmtree(_on_disk(path))
         _git("worktree", "add", "-f", "--", path, now(tree["head"]).removeprefix("refs/heads/"))
         if tree["uncommitted"]:
@@ -154,7 +154,7 @@ def _adjust_index(history: Record) -> None:
 
 
 def _import_commits(commits: list[Record], base: str) -> dict[str, str]:
-    """Recreate the commits, and return the new id of each. An id stays the same if nothing has changed."""
+    """Recreate the commits, and return each one's new ID. An ID stays the same if nothing has changed."""
     marks: dict[str, str] = {}
     base_tree = _git("rev-parse", f"{base}^{{tree}}")
 
@@ -180,7 +180,7 @@ def _import_commits(commits: list[Record], base: str) -> dict[str, str]:
 
 
 def _content(path: str, mode: str, file: str) -> str:
-    """Return what a change writes: a `file` of the git data, or else what the working tree has."""
+    """Return a change's file content: from `file` in the git data, or else from the working tree."""
     if not file and mode == _LINK:
         return os.readlink(path.encode("latin-1")).decode("latin-1")
     return (DATA / file if file else _on_disk(path)).read_bytes().decode("latin-1")
@@ -198,7 +198,7 @@ def _quoted(path: str) -> str:
 
 
 def _update() -> None:
-    """Follow `update.json`. The working tree has the new files already, and `changes` take `commit` to them."""
+    """Apply `update.json`. The working tree already has the new files, and `changes` is their diff from `commit`."""
     orders, top, packs = _read("update.json"), Path(".git"), Path(".git/objects/pack")
     used = [path for path in top.iterdir() if path.name not in ("objects", "index", DATA.name)]
     used += [path for name in (*orders["dropped"], "multi-pack-index") for path in packs.glob(f"{name}*")]
@@ -225,7 +225,7 @@ def _update() -> None:
 
 
 def _collect() -> None:
-    """Replace `work.json`, and keep just the contents that it names."""
+    """Rewrite `work.json`, and keep only the blobs that it refers to."""
     with tempfile.TemporaryDirectory() as scratch:
         os.environ["GIT_ALTERNATE_OBJECT_DIRECTORIES"] = os.path.abspath(".git/objects")
         os.environ["GIT_OBJECT_DIRECTORY"] = scratch
@@ -242,7 +242,7 @@ def _collect() -> None:
 
 def _read_work(index: Path) -> Record:
     if not (base := _git("rev-parse", "-q", "--verify", BASE_REF, check=False)):
-        raise GitFailed(f"it removed {BASE_REF}, which marks where it began")
+        raise GitFailed(f"the agent removed {BASE_REF}, which marks its starting commit")
     sent = (_read("sent.json").get("history") or {}).get("refs", {})
     head = _git("symbolic-ref", "-q", "HEAD", check=False) or _git("rev-parse", "HEAD")
     refs = {}
@@ -266,7 +266,7 @@ def _read_work(index: Path) -> Record:
     revisions = "".join([*(f"{tip}\n" for tip in tips), *(f"^{tip}\n" for tip in (base, *sent.values()))])
     options = "--topo-order", "--reverse", "--ignore-missing", f"--max-count={MAX_COMMITS + 1}"
     if len(ids := _git("rev-list", *options, "--stdin", stdin=revisions).split()) > MAX_COMMITS:
-        raise GitFailed(f"it made over {MAX_COMMITS} commits")
+        raise GitFailed(f"the agent created more than {MAX_COMMITS} commits")
     alone = {_git("rev-parse", "-q", "--verify", f"{one}^3", check=False) for one, _ in stashes}
 
     def spelled(one: str) -> str:
@@ -300,7 +300,7 @@ def _unfinished_merge(index: Path) -> str:
 
 
 def _worktrees(index: Path) -> Iterator[Record]:
-    """Yield the further working trees. The files of each become a commit that the repository does not keep."""
+    """Yield the additional worktrees. Each one's files become a commit that is not stored in the repository."""
     top = os.fsencode(os.getcwd()).decode("latin-1") + "/"
     for block in _git("worktree", "list", "--porcelain").split("\n\n")[1:]:
         fields = dict(row.partition(" ")[::2] for row in block.split("\n"))
@@ -337,7 +337,7 @@ def _read_commits(ids: list[str], base: str, alone: set[str]) -> list[Record]:
         commits.append(commit)
     sizes = _git("cat-file", "--batch-check=%(objectsize)", stdin="".join(f"{blob}\n" for blob in blobs)).split()
     if not all(map(str.isdigit, sizes)) or sum(map(int, sizes)) > MAX_SIZE:
-        raise GitFailed(f"their files are damaged, or have over {MAX_SIZE >> 30} GiB")
+        raise GitFailed(f"the files in the agent's commits are corrupt or larger than {MAX_SIZE >> 30} GiB")
     new = [blob for blob in set(blobs) if not (DATA / f"blob-{blob}").exists()]
     for blob, text in zip(new, _contents(new), strict=True):
         _write(f"blob-{blob}", text)
@@ -359,7 +359,7 @@ def _contents(ids: list[str]) -> Iterator[bytes]:
             process.stdin.write(f"{one}\n".encode())
             process.stdin.flush()
             if len(head := process.stdout.readline().split()) != 3:
-                raise GitFailed(f"its object {one} is damaged")
+                raise GitFailed(f"git object {one} is corrupt")
             yield process.stdout.read(int(head[2]) + 1)[:-1]
 
 

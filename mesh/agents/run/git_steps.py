@@ -1,7 +1,7 @@
-"""The git steps of a run: give the agent its repository before it works, and collect its commits afterwards.
+"""The git steps of a run: prepare the agent's repository before it starts, and collect its commits afterwards.
 
 Git opens a task's repository only in a closed sandbox (`git_program.py`). In other pools the agent sees one commit,
-and only its files come back.
+and only its files are returned.
 """
 
 from __future__ import annotations
@@ -27,18 +27,20 @@ from zenmesh.files.trees.errors import left_out
 from zenmesh.presets import PRESETS
 
 RESTORE_S, UPDATE_S, COLLECT_S = 300.0, 60.0, 60.0
-MAX_OUTPUT = 400  # bytes of an error
+MAX_OUTPUT = 400  # the maximum bytes of an error message
 
 ONE_COMMIT = (
     "This repository is a copy without the project's history: its first commit holds the files as the user sent them."
 )
 ASKED = (
-    "This repository belongs to the swarm that lends you, and another one asks you about it. Read the code, and "
-    "answer with names and paths: the asker cannot see the files. No change that you make is kept."
+    "This repository belongs to the swarm that is running you, and another swarm has a question about it. Read the"
+    " code, and include names and paths in your answer, because the requester cannot see the files. Any changes that"
+    " you make are discarded."
 )
 REVIEWED = (
-    "This repository belongs to the swarm that lends you, and the request comes from another one. Its owner reviews "
-    "your changes and your commit messages, and reads your answer. You see one commit, without the project's history."
+    "This repository belongs to the swarm that is running you, and the request comes from another swarm. The"
+    " repository's owner will review your changes and commit messages, and read your answer. You see a single commit,"
+    " without the project's history."
 )
 
 # Coding agents read their instructions, skills and settings when they start.
@@ -59,23 +61,28 @@ class GitSteps:
         self._lock = trio.Lock()
 
     async def restore(self, sent: bytes, changes: bytes | None) -> bool:
-        """Make the repository from the git data, and return whether it has the history. Raises ZenmeshError."""
+        """Build the repository from the git data, and return whether it has the history. Raises ZenmeshError."""
         space, task, store = self._context.workspace, self._context.workspace.task, self._context.host.chunks
         history = await in_thread(has_history, sent, store)
         if not self._may_run:
-            self._note(["this agent sees no history: that needs a closed pool, and git at its lender"] * history)
+            self._note(
+                ["the agent cannot see the git history: that requires a closed pool, and git installed at the lender"]
+                * history
+            )
             return False
         needed = await in_thread(receive_git, sent, changes, store, task)
         with suppress(DirectoryError):
             self._repository = await in_thread(LentRepository, task, sent, store, space.baseline.made)
         if why := needed and await self._run("restore", RESTORE_S):
-            self._note([f"the agent lacks the history or its earlier commits, but has all files: {why}"])
+            self._note(
+                [f"the agent has all files, but the git history or its earlier commits could not be restored: {why}"]
+            )
             self._repository = None
         self._collected = await in_thread(stamp_of_refs, task)
         return history and not why
 
     async def follow(self, sent: bytes, difference: Difference) -> None:
-        """Take the repository to the next turn, whose files are in place. Raises ZenmeshError if it cannot."""
+        """Update the repository for the next turn, whose files are in place. Raises ZenmeshError if it cannot."""
         space, repository = self._context.workspace, self._repository
         if any(map(_READ_AT_START.search, difference.kinds)):
             raise DirectoryError("the project's instructions or settings for agents have changed")
@@ -84,10 +91,10 @@ class GitSteps:
         if not difference.in_git:
             return
         if repository is None:
-            raise DirectoryError("its repository was not made here, or not completely")
+            raise DirectoryError("the repository was not fully created on this node")
         await in_thread(repository.receive, sent, space.baseline.made)
         if await self._run("update", UPDATE_S):  # git's message may name the borrower's files, so it is not logged
-            raise DirectoryError("git cannot update its repository in place")
+            raise DirectoryError("git failed to update the repository in place")
         await in_thread(repository.note_update)
         self._collected = await in_thread(stamp_of_refs, space.task)
 
@@ -96,7 +103,7 @@ class GitSteps:
         self._collected, self._repository = last._collected, last._repository
 
     async def collect(self) -> None:
-        """Bring the git data up to date, for `pack_changes`. The agent may still be working. This raises nothing."""
+        """Update the git data for `pack_changes`. The agent may still be running. Never raises."""
         task = self._context.workspace.task
         async with self._lock:
             # An old borrower sends no git data, and would fetch none.
@@ -124,7 +131,7 @@ class GitSteps:
             with trio.fail_after(limit_s):
                 ended = await run_step(self._context, command, keep)
         except trio.TooSlowError:
-            return f"git took longer than {limit_s:.0f} s"
+            return f"git timed out after {limit_s:.0f} s"
         except OSError as error:
             return str(error)
         return (" ".join(output.decode(errors="replace").split()) or str(ended)) if ended.status else ""
@@ -132,5 +139,5 @@ class GitSteps:
 
 @cache
 def _program() -> str:
-    """Return the source of `git_program.py`, since the sandbox does not show this package."""
+    """Return the source of `git_program.py`, because this package is not visible in the sandbox."""
     return Path(__file__).with_name("git_program.py").read_text()

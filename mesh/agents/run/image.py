@@ -1,4 +1,4 @@
-"""Puts the agent of a run on its project's image, and shows the borrower the progress of a pull."""
+"""Switches a run's agent to its project's image, and reports the pull's progress to the borrower."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from mesh.agents.sandbox.images.manifests import BadImage, NotHere
 from mesh.protocol.agent_io import RunProgress, RunTask
 from zenmesh.images.names import parse
 
-LINE_S = 10.0  # between two lines of output about one stage of a pull
+LINE_S = 10.0  # the minimum interval between output lines about one stage of a pull
 
 
 async def enter_image(context: AgentContext, order: RunTask, name: str, say: Callable[[str], None]) -> None:
     """Start the agent's later processes on the image `name`. Raises ZenmeshError and OSError.
 
-    The task's progress follows a pull closely. Its output, which `say` writes, gets a line now and then.
+    Every pull update is reported as task progress. Only occasional lines are written to the output, through `say`.
     """
     short, stage, said = parse(name).tagged, "", -math.inf
 
@@ -32,7 +32,7 @@ async def enter_image(context: AgentContext, order: RunTask, name: str, say: Cal
     try:
         await context.use_image(name, tell)
     except (BadImage, NotHere) as error:
-        raise type(error)(f"the image {short} cannot be used: {error}") from None
+        raise type(error)(f"cannot use the image {short}: {error}") from None
     finally:
         if stage:
             context.report(RunProgress(run=order.run, permille=0))

@@ -1,18 +1,16 @@
-"""Agents that stay loaded and take one task after another. `dialogue.py` has their messages.
+"""Long-running agents that process one task after another. `dialogue.py` defines their messages.
 
-An agent alternates between two phases. While its process runs, `_serve` gives it runs. In between, `_settle` does
-the work that needs unchanging files: it restores an arriving run, copies a frozen one, or reports the end of a run
-that used up its process. A run that outlives this phase is resumed by the next process.
+An agent alternates between two phases. While its process is running, `_serve` gives it runs. Between processes,
+`_settle` does the work that requires stable files: it restores an arriving run, copies a frozen one, or reports the
+end of a run that consumed its process. A run that outlives this phase is resumed by the next process.
 
-A coding agent's process is paused at the end of a turn instead, and stays for the next one (`workspaces/warm.py`).
+A coding agent's process is instead paused at the end of a turn, and kept for the next one (`workspaces/warm.py`).
+Starting `warm_s` after its last run, a coding agent *rests*: it is free, but has no process until a run is expected.
+It rests only after a process has reported that it is ready, so an agent that cannot start is still reported.
 
-A coding agent *rests* from `warm_s` after its last run: it is free, but has no process until a run is expected. It
-rests only after a process has said that it is ready, so an agent that cannot start is still reported.
-
-A process that waits for any borrower is never on an image. It gives way to a new one when a run needs an image.
-The same holds for a project's variables.
-It also gives way when a run has services, since these need the run's files: the new process starts behind them. Only
-the adapter of coding agents starts services itself.
+An idle process that may serve any borrower never runs on an image or with a project's environment variables, so it is
+replaced when a run needs either. It is also replaced when a run has services, because these need the run's files: the
+new process starts after them. Only the coding agent adapter starts services itself.
 """
 
 from __future__ import annotations
@@ -43,9 +41,9 @@ FIRST_IDLE_S = 3.0  # the first process of a coding agent waits this long, since
 QUICK_S = 0.01  # limits and live output start only after this time, which saves work for very short tasks
 SLOW_S = 0.25  # after a task that took this long, the next is not expected to be short
 DRAIN_S = 2.0
-MOVE_DRAIN_S = 10.0  # for an agent that goes on elsewhere to end its step
-ANSWER_S = 5.0  # for the borrower to answer an effect before a move
-MAX_INPUT = 16 << 20  # bytes, as JSON: they are in the node's memory
+MOVE_DRAIN_S = 10.0  # how long an agent that is being moved has to finish its step
+ANSWER_S = 5.0  # how long the borrower has to answer an effect request before a move
+MAX_INPUT = 16 << 20  # bytes of JSON; limited because the input is held in the node's memory
 RUN_ENDED = "the run has ended"
 
 
@@ -59,7 +57,7 @@ class Move(Enum):
 
 
 class LinesAgent:
-    """An agent that speaks the `lines` contract. Its process is restarted when it ends."""
+    """An agent that implements the `lines` contract. Its process is restarted when it exits."""
 
     def __init__(self, place: AgentContext, standbys: Standbys | None, nursery: trio.Nursery) -> None:
         self.context = place
@@ -67,23 +65,25 @@ class LinesAgent:
         self.ready: AgentReady | None = None  # the report to send while it is free
         self._standbys = standbys
         self._nursery = nursery
-        self._dialogue: Dialogue | None = None  # with the latest process
+        self._dialogue: Dialogue | None = None  # the dialogue with the latest process
         self._last: Run | None = None  # the ended turn whose process is paused, with its files in place
         self._uses_state = False
         self._is_slow = False  # its last task took longer than SLOW_S
         self._gives_way = False  # the latest process was ended, because the run needs another root or services
-        self._held_input: bytes | None = None  # of the open run, for a process behind its services
+        # The open run's input, saved for a process that starts after its services.
+        self._held_input: bytes | None = None
         self._move = Move.NONE
         self._expected: ExpectRun | None = None
-        self._proof: AgentReady | None = None  # of a coding agent's last process, unless that has failed
+        # The ready report of a coding agent's last process, unless that process failed.
+        self._proof: AgentReady | None = None
         self._rests_at = -math.inf if place.pool.coding_agent else math.inf
-        self._begins_rest = False  # the latest process was ended, because it got no run
+        self._begins_rest = False  # the latest process was stopped because it was idle
         self._until, self._within = place.changes.until, place.changes.within
 
     # orders
 
     def expect(self, order: ExpectRun) -> None:
-        """Have a process ready for a run, or forget that run."""
+        """Prepare a process for an upcoming run, or cancel that expectation."""
         if order.comes:
             self._expected = order
         elif self._expected is not None and self._expected.run == order.run:
@@ -165,14 +165,14 @@ class LinesAgent:
             if failure:
                 pause = backoff.pause(proved=proved)
                 told = context.log.without_quotes(failure)
-                LOGGER.warning("agent %s: %s; it is started again in %.1f s", context.name, told, pause)
+                LOGGER.warning("agent %s: %s; restarting in %.1f s", context.name, told, pause)
                 context.report(AgentGone(agent=context.name, reason=failure))
             await in_thread(context.workspace.reset if self.run is None else context.workspace.mend)
             if failure:
                 await context.pause(pause)
 
     async def _await_need(self) -> bool:
-        """Rest until the agent needs a process. Return False if it is retired instead."""
+        """Wait until the agent needs a process. Return False if it is retired instead."""
         context = self.context
 
         def is_over() -> object:
@@ -185,7 +185,10 @@ class LinesAgent:
         return self.run is not None or not context.retired
 
     async def _needs_process(self) -> bool:
-        """Put a coding agent on the image of its run. Return False if a new process would only have to end again."""
+        """Switch a coding agent to its run's image.
+
+        Return False if a new process would only have to be stopped again.
+        """
         if self.run is None or self._proof is None:
             return True
         return not self.run.is_arriving and await self.run.enter_image()
@@ -213,7 +216,7 @@ class LinesAgent:
                 process, heard = await context.start(run.services, ZENMESH_EPOCH="1"), b""
                 serve = partial(self._serve_behind_services, run=run, value=held_input)
         except OSError as error:
-            return f"it cannot be started: {error}"
+            return f"failed to start the agent: {error}"
         try:
             async with trio.open_nursery() as nursery:
                 dialogue = self._dialogue = Dialogue(context, process, nursery)
@@ -242,7 +245,8 @@ class LinesAgent:
         standbys, image = None if context.setup.env else self._standbys, context.setup.image
         if standbys and (standby := await standbys.take(context.workspace, image, loaded=has_files)):
             return standby.process, standby.heard
-        if has_files or not (self._proof or self.run):  # a process that only proves the agent needs no preloading
+        # A process that only verifies that the agent can start needs no preloading.
+        if has_files or not (self._proof or self.run):
             return await context.start(ZENMESH_EPOCH="1"), b""
         return await context.start_preloaded(), b""
 
@@ -252,16 +256,20 @@ class LinesAgent:
         if dialogue.fault or ended is None or dialogue.leaving or answered:
             return dialogue.fault
         if dialogue.ready is None and ended.status == 0 and not ended.failure:
-            return 'it ended before it said {"op": "ready"}: a plain program needs mode = "once"'
+            return 'the agent exited without sending {"op": "ready"}: for a plain program, set mode = "once"'
         return (self.run.reason if self.run else "") or (f"{ended}: {last}" if last else str(ended))
 
     async def _serve(self, dialogue: Dialogue, chosen: object | None) -> None:
-        """Give the process runs whose project has `chosen` the same. Return when it has ended, or is to be killed."""
+        """Give the process runs whose project settings match `chosen`.
+
+        Return when it has exited or must be killed.
+        """
         context, space = self.context, self.context.workspace
         await (self._load_beside_files if context.pool.coding_agent and chosen is None else self._load)(dialogue)
         if dialogue.ready is None or (chosen is None and dialogue.process.is_paused):
             return
-        if chosen is not None and not await dialogue.process.pause():  # no code of a project runs while files come
+        # No project code may run while files are being written.
+        if chosen is not None and not await dialogue.process.pause():
             return
         self._uses_state = dialogue.uses_state
         if context.pool.coding_agent:
@@ -288,7 +296,7 @@ class LinesAgent:
             if space.has_guest and run.outcome.value is not None:
                 space.keep_guest()
             await self._finish(run)
-            if run.aborted:  # its temporary files go with the process
+            if run.aborted:  # its temporary files are removed with the process
                 break
             if run.order.files is not None or run.order.checkpoint is not None or not space.is_clean:
                 await in_thread(space.clear)
@@ -298,7 +306,7 @@ class LinesAgent:
             await self._drain(dialogue)
 
     async def _serve_behind_services(self, dialogue: Dialogue, run: Run, value: bytes) -> None:
-        """Give the process its one run at once, so that the run's limits hold while the services start."""
+        """Give the process its only run immediately, so that the run's limits apply while the services start."""
         dialogue.say("start", resume=run.resumed, agent=self.context.name)
         await self._give(run, dialogue, value)
         if dialogue.ready is None and dialogue.ended and dialogue.ended.status == script.FAILED:
@@ -316,7 +324,7 @@ class LinesAgent:
                 self._standbys.ask(image)  # so that another task does not wait for a process to start
 
     async def _load_beside_files(self, dialogue: Dialogue) -> None:
-        """Like `_load`, but write the repository of a run meanwhile. A process that does not get ready is paused."""
+        """Like `_load`, but write a run's repository concurrently. A process that does not become ready is paused."""
         context = self.context
 
         async def load() -> None:
@@ -338,21 +346,24 @@ class LinesAgent:
         context = self.context
 
         def is_over() -> object:
-            run = self.run  # one may come meanwhile: an agent stays free while it replaces a warm process
+            run = self.run  # one may arrive meanwhile: an agent stays free while it replaces a warm process
             moves = self._move is not Move.NONE and run is not None and (run.has_files or run.is_arriving)
             return dialogue.ready or dialogue.ended or (context.retired if run is None else run.reason or moves)
 
         if await self._within(LOAD_S, is_over):
             return
-        reason = f'it runs, but has not said {{"op": "ready"}} for {LOAD_S:.0f} s; does it flush its output?'
-        reason += f" Its last line: {context.log.last}" if context.log.last else ""
+        reason = (
+            f'the agent is running, but has not sent {{"op": "ready"}} after {LOAD_S:.0f} s; does it flush its'
+            " output?"
+        )
+        reason += f" Its last line was: {context.log.last}" if context.log.last else ""
         LOGGER.warning("agent %s: %s", context.name, context.log.without_quotes(reason))
         if (run := self.run) is None:
             self.ready = None
             context.report(AgentGone(agent=context.name, reason=reason))
             await self._until(is_over)
         elif context.setup.of_project is not None:  # the project's code may run, and nothing watches its disk yet
-            run.stop(f"its agent has not started with the project's image and env within {LOAD_S:.0f} s")
+            run.stop(f"the agent did not start within {LOAD_S:.0f} s with the project's image and env")
         elif not await self._within(run.deadline - trio.current_time(), is_over):
             run.time_out()
 
@@ -372,7 +383,7 @@ class LinesAgent:
         return None if dialogue.ended else self.run
 
     async def _work(self, run: Run, dialogue: Dialogue) -> None:
-        """Have the process work until the run has an outcome, or the process has ended."""
+        """Run the task on the process until the run has an outcome or the process exits."""
         value = await self._input(run)
         if value is None or not await run.open():
             return
@@ -412,13 +423,13 @@ class LinesAgent:
             if order.raw and len(value) <= MAX_INPUT:
                 value = msgspec.json.encode(value.decode())
         except UnicodeDecodeError:
-            run.fail("this agent takes text, and its input is not UTF-8: send it as a file, with --dir")
+            run.fail("this agent accepts only text, and the input is not valid UTF-8: send it as a file with --dir")
         except (ZenmeshError, OSError) as error:
             run.cannot_begin(error)
         if len(value) > MAX_INPUT:
-            run.fail(f"this agent takes at most {MAX_INPUT >> 20} MiB of input: send it as a file, with --dir")
+            run.fail(f"this agent accepts at most {MAX_INPUT >> 20} MiB of input: send it as a file with --dir")
         elif not order.raw and not is_json(value):
-            run.fail("its input is not valid JSON")
+            run.fail("the task's input is not valid JSON")
         return None if run.outcome else value
 
     def _read_input(self, root: bytes) -> bytes:
@@ -440,7 +451,7 @@ class LinesAgent:
             return
         self._move = Move.NONE
         dialogue.release_effects()
-        error = "the agent waits for the borrower's answer to an effect"
+        error = "the agent is still waiting for the borrower to answer an effect request"
         self.context.report(RunCopied(run=run.order.run, error=error, final=True))
 
     async def _drain(self, dialogue: Dialogue) -> None:
@@ -449,7 +460,10 @@ class LinesAgent:
         dialogue.drain(MOVE_DRAIN_S)
         if await self._within(MOVE_DRAIN_S, lambda: dialogue.ended):
             return
-        late = f"it did not exit within {MOVE_DRAIN_S:.0f} s of drain, and was killed: perhaps while it wrote"
+        late = (
+            f"the agent did not exit within {MOVE_DRAIN_S:.0f} s of the drain message and was killed, possibly during"
+            " a write"
+        )
         LOGGER.warning("agent %s: %s", self.context.name, late)
         self.context.log.note(late)
         dialogue.process.kill()
@@ -458,7 +472,7 @@ class LinesAgent:
     # while no process runs
 
     async def _settle(self, run: Run, failure: str) -> None:
-        """End the run, hand it to another node, or leave it for the next process."""
+        """End the run, transfer it to another node, or leave it for the next process."""
         await run.close()
         if not failure:
             await run.check()

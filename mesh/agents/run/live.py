@@ -1,13 +1,13 @@
-"""The events of one run on their way to the node: safe for a terminal, in order, in batches of bounded size.
+"""Sends one run's events to the node: terminal-safe, in order, and in batches of bounded size.
 
-`mesh.protocol.task_events` has their types. All code of the lender reports through `run.live`:
+`mesh.protocol.task_events` defines their types. All lender code reports through `run.live`:
 
     with run.live.waiting("setup", "npm ci"):  # the borrower sees what the run waits for, until the block ends
         run.live.write("stdout", data)         # output, in pieces of any size
     run.live.emit(Wait(what="model"))          # any typed event
 
-A command with an outcome can also be shown as a tool call: emit `ToolStart`, then `ToolEnd` with the same `call`.
-The cost needs no call: the borrower makes that event from the usage that it books.
+A command with an outcome can also be shown as a tool call: emit `ToolStart`, then `ToolEnd` with the same `call`. The
+cost needs no call: the borrower derives that event from the usage that it records.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from mesh.protocol.agent_io import RunOutput
 from mesh.protocol.task_events import Awaited, Event, Talk, Wait, encode
 
 BATCH_S = 0.1  # between two full reports
-SMALL_BATCH_S = 0.02  # after a report of a few lines, such as a model's words
+SMALL_BATCH_S = 0.02  # the delay after a report of a few lines, such as a model's streamed text
 SMALL_BATCH_CHARS = 2000
 BATCH_LINES = 2000
 BATCH_CHARS = 256 * 1024
@@ -34,11 +34,11 @@ class LiveOutput:
     def __init__(self, run: str, report: Callable[[RunOutput], None]) -> None:
         self._run = run
         self._report = report
-        self._begun: dict[str, bytes] = {}  # by kind: a line whose end has not come
+        self._begun: dict[str, bytes] = {}  # by kind: an incomplete line
         self._lines: list[tuple[str, str]] = []
         self._chars = self._left_out = 0
         self._more = trio.Event()
-        self._batching = False  # `send` runs
+        self._batching = False  # `send` is running
 
     def emit(self, event: Event) -> None:
         """Queue a typed event. Dialogue events have a higher limit, since the agent may wait for an answer."""
@@ -59,7 +59,7 @@ class LiveOutput:
             self.emit(Wait(what=what, text=text, over=True))
 
     def write(self, kind: str, data: bytes) -> None:
-        """Take more output of one kind."""
+        """Append output of one kind."""
         *lines, begun = (self._begun.pop(kind, b"") + data).split(b"\n")
         if len(begun) > LINE_BYTES:
             lines.append(begun)
@@ -101,7 +101,9 @@ class LiveOutput:
 
     def _send(self) -> None:
         if self._left_out:
-            self._lines.append(("stderr", f"[zenmesh] {self._left_out} lines came too fast, and are not shown"))
+            self._lines.append(
+                ("stderr", f"[zenmesh] {self._left_out} lines were dropped because the output was too fast")
+            )
         if self._lines:
             self._report(RunOutput(run=self._run, lines=tuple(self._lines)))
             self._lines, self._chars, self._left_out, self._more = [], 0, 0, trio.Event()

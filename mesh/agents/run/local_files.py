@@ -1,7 +1,7 @@
-"""The files of a workspace that do not go back to the borrower: ignored files, and tools and settings in the home.
+"""The workspace files that are not returned to the borrower: ignored files, and tools and settings in the home.
 
-A fresh checkout has only those that the set-up makes. So the workspace remembers the fingerprints of what the set-up
-and the last check have made, and all others count as the agent's. Paths in the home begin with `HOME`.
+A fresh checkout has only those that the setup creates. The workspace therefore records fingerprints of what the setup
+and the last check created, and all other files count as the agent's. Paths in the home begin with `HOME`.
 
 No agent may be running. All methods block, and raise OSError and ZenmeshError.
 """
@@ -26,14 +26,14 @@ from zenmesh.files.trees.paths import parents
 from zenmesh.presets import PRESETS
 
 HOME = b"/home/agent/"
-_SETTINGS = re.compile(rb"\..*(?:rc|\.(?:cfg|ini|toml|ya?ml))")  # such as .npmrc, which tools read by themselves
+_SETTINGS = re.compile(rb"\..*(?:rc|\.(?:cfg|ini|toml|ya?ml))")  # for example .npmrc, which tools read automatically
 _CONFIGURED = b"black", b"flake8", b"go/env", b"mypy", b"pip", b"pylintrc", b"ruff", b"uv/uv.toml", b"yamllint"
 
 Fingerprints = dict[bytes, bytes]  # by the outermost path
 
 
 class LocalFiles:
-    """The local files of one run. It knows the ignored paths from the last time that `files` packed the changes."""
+    """The local files of one run. The ignored paths are those found when `files` last packed the changes."""
 
     def __init__(self, context: AgentContext, files: RunFiles) -> None:
         self._space, self._trash, self._files = context.workspace, context.host.trash, files
@@ -52,24 +52,24 @@ class LocalFiles:
         A preset can declare that its history is in hidden directories. Other agents may use any name.
         """
         with opened(self._space.state) as top:
-            names = [name for name in names_in(top) if name != b"attachments"]  # the user has sent these
+            names = [name for name in names_in(top) if name != b"attachments"]  # the user sent these
         chosen = [name for name in names if _SETTINGS.fullmatch(name) or (self._hides_history and name[:1] != b".")]
         return [*chosen, *(b".config/" + name for name in _CONFIGURED)]
 
     def of_agent(self, found: Fingerprints) -> list[bytes]:
-        """Return the paths of `found` that are not as the set-up or the last check has left them."""
+        """Return the paths in `found` that differ from how the setup or the last check left them."""
         about = self._files.about
         return [path for path, one in found.items() if one not in (about.result.get(path), about.of_check.get(path))]
 
     def changed_in_result(self) -> list[bytes]:
-        """Return the paths that the set-up has made in the repository, and that the agent has changed."""
+        """Return the paths that the setup created in the repository and the agent then changed."""
         made = self._space.baseline.made.union(self._files.about.result)
         return self.of_agent(fingerprints(self._space.task, made.intersection(self._files.ignored)))
 
-    # around a set-up
+    # before and after a setup
 
     def set_aside(self) -> Fingerprints:
-        """Move all local files out of the way, so that a set-up finds a fresh checkout. Return them."""
+        """Move all local files aside, so that the setup sees a fresh checkout. Return their fingerprints."""
         found = self.now()
         self._space.set_aside(*_by_directory(found))
         self._files.about.directories = []
@@ -77,7 +77,10 @@ class LocalFiles:
         return found
 
     def put_back(self, paths: Collection[bytes], *, replace: bool) -> list[bytes]:
-        """Move these paths back, and drop the rest of what was set aside. Return those that were taken meanwhile."""
+        """Move these paths back, and discard the rest of what was set aside.
+
+        Return those that were recreated meanwhile.
+        """
         space = self._space
         taken = {path for path in paths if os.path.lexists(self._place(path))}
         self.remove(taken if replace else ())
@@ -87,16 +90,16 @@ class LocalFiles:
         self._trash.take(space.kept)
         return whole_directories(sorted(taken))
 
-    # around a check
+    # before and after a check
 
     def clear_for_check(self) -> tuple[Fingerprints, set[bytes], list[bytes]]:
-        """Remove what a fresh checkout lacks and nobody misses: bytecode, the last check's files, empty directories.
+        """Remove disposable files that a fresh checkout lacks: bytecode, the last check's files, empty directories.
 
-        Return the local files that remain, the other paths, and the agent's directories that were empty.
+        Return the remaining local files, the other paths, and the agent's directories that were empty.
         """
         space, about, found = self._space, self._files.about, self.now()
         stale = [path for path, one in about.of_check.items() if found.get(path) == one]
-        # Python trusts its bytecode if the size of the source, and its time in whole seconds, are the same.
+        # Python reuses bytecode if the source's size and its modification time in whole seconds are unchanged.
         self.remove([*stale, *(path for path in self._files.ignored if os.path.basename(path) == b"__pycache__")])
         paths = paths_in(space.task, space.baseline)
         empty = self._remove_empty(paths)
@@ -113,7 +116,7 @@ class LocalFiles:
                 (about.result if path in before else about.of_check)[path] = one
 
     def _remove_empty(self, paths: Mapping[bytes, bool]) -> set[bytes]:
-        """Remove the directories without files, unless they were sent so or the set-up made them. Return them."""
+        """Remove and return empty directories, unless they were sent empty or the setup created them."""
         sent = self._space.baseline.stamps
         emptied = {parent for path in sent.keys() - paths.keys() for parent in parents(path)}
         chosen = {path for path, is_file in paths.items() if not is_file and (path not in sent or path in emptied)}
@@ -126,7 +129,7 @@ class LocalFiles:
         return removed
 
     def remove(self, paths: Iterable[bytes]) -> None:
-        """Delete paths. They go through a directory that no agent sees, so that no link on the way is followed."""
+        """Delete paths by moving them to a directory that no agent can see, so that no symlink is followed."""
         space = self._space
         for directory, inner in zip((space.task, space.state), _by_directory(paths), strict=True):
             if inner:

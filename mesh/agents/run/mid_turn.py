@@ -1,4 +1,4 @@
-"""Saves checkpoints while a coding agent works, in case its machine never comes back."""
+"""Saves checkpoints while a coding agent is working, in case its machine is lost permanently."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from mesh.agents.workspaces.workspace import Tell
 from mesh.protocol.agent_io import RunSaved
 from wire.errors import ZenmeshError
 
-SAVE_S = 15.0  # between two checkpoints, at least
+SAVE_S = 15.0  # the minimum interval between checkpoints
 SAVE_SHARE = 10  # the interval is also at least this many times the duration of the last checkpoint
 SAVE_TRIES = 4
 

@@ -1,12 +1,12 @@
 """The parts of a run that all modes share: its files, gateway, socket and limits, and the report of its end.
 
-if await run.open():                      # files, gateway, socket, the project's set-up
-    async with run.attended(process, …):  # time, disk, live output, calls
-        …                                 # the mode sets run.outcome
-await run.check()                         # it may clear the outcome: then open it again
-await run.finish()                        # what goes back, then RunEnded
+    if await run.open():                      # files, gateway, socket, the project's setup
+        async with run.attended(process, …):  # time, disk, live output, calls
+            …                                 # the mode sets run.outcome
+    await run.check()                         # it may clear the outcome: then open it again
+    await run.finish()                        # packs the results, then reports RunEnded
 
-`states.py` has the states that these calls take it through.
+`states.py` defines the states that these calls move it through.
 """
 
 from __future__ import annotations
@@ -54,11 +54,11 @@ from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.trees.errors import Unusable
 from zenmesh.presets import PRESETS
 
-MEASURE_S = LOOK_S  # between two measurements of an agent's files, at least
+MEASURE_S = LOOK_S  # the minimum interval between measurements of an agent's disk usage
 MEASURE_SHARE = 10  # the interval is also at least this many times the duration of the last measurement
 ENTRY_S = 5e-6  # the estimate for one file, until there is a measurement
 FIX_THE_CAUSE = "Fix the cause, and do not weaken the check. Then answer the whole request again."
-SLOW_MODEL = "its model is slow to answer"
+SLOW_MODEL = "the model is responding slowly"
 
 
 class Run:
@@ -70,22 +70,22 @@ class Run:
         self.start: Start | None = None  # None until it has files
         self.outcome: RunEnded | None = None  # before the files are added
         self.reason = ""  # why the node ends it
-        self._commit = ""  # of the copy of `knows`
+        self._commit = ""  # the commit of the copy of `knows`
         self.aborted = False  # this machine cannot continue the run, but another one may
-        self.uses_state = False  # its agent can go on from what it has saved
-        self.attempt = ""  # its name in `Interrupted`, if `state` and `out` are all that it has to keep
-        self.resumed = False  # another process or attempt began it; `open` says so for each process
+        self.uses_state = False  # its agent can resume from its saved state
+        self.attempt = ""  # its name in `Interrupted`, if only `state` and `out` need to be kept
+        self.resumed = False  # another process or attempt began it; `open` sets this for each process
         self.deadline = trio.current_time() + order.duration_s
         self.notes: list[str] = []  # for a coding agent, before its prompt
-        self.feedback = ""  # for a coding agent, in place of its prompt
+        self.feedback = ""  # for a coding agent, instead of its prompt
         self.is_command = False  # its prompt is a command of a coding agent, which may need no model
         self.live = LiveOutput(order.run, place.report)
         self.talk = Talk(order, place)
         self.socket: TaskSocket | None = None
         if order.calls and place.host.call_server is not None:
             self.socket = TaskSocket(order.run, place.host.call_server, place.report)
-        self.refused: list[str] = []  # hosts that the gateway refused it
-        self._refused_packages: list[str] = []  # a sentence for each one that an index refused it
+        self.refused: list[str] = []  # the hosts that the gateway blocked
+        self._refused_packages: list[str] = []  # a message for each package that an index refused
         self._gateway_error = ""  # why the gateway did not open
         self._context = place
         self._git = GitSteps(place, self.note)
@@ -95,29 +95,29 @@ class Run:
         self._project = ProjectSteps(order, place, self._files, self.live, self._step, self.note)
         self._is_complete = False  # True once `_complete_order` has added the project's files and commands
         self._rounds = 0  # how often a failed check went back to the agent
-        self._check_yields = False  # a check runs that the borrower's next words end
-        self._is_model_slow = False  # the task's note says so
+        self._check_yields = False  # a check is running that the borrower's next message will interrupt
+        self._is_model_slow = False  # as currently shown in the task's note
         self._upstream_error: UpstreamError | None = None
-        self._unanswered = ""  # why the model has not finished the turn, whatever the agent says
+        self._unanswered = ""  # why the model did not finish the turn, regardless of what the agent reports
 
     @property
     def has_files(self) -> bool:
-        """Whether its directories were filled."""
+        """Whether its directories have been populated."""
         return self.start is not None
 
     @property
     def is_arriving(self) -> bool:
-        """Whether it has moved here, and its files wait to be restored."""
+        """Whether it has moved here and its files have not been restored yet."""
         return self.order.checkpoint is not None and not self.has_files
 
     @property
     def working(self) -> bool:
-        """Whether a process works on it."""
+        """Whether a process is currently working on it."""
         return self.state is RunState.WORKING
 
     @property
     def returns_changes(self) -> bool:
-        """Whether the changes in `task` go back, and not the files in `out`."""
+        """Whether the result is the changes in `task`, rather than the files in `out`."""
         return self.order.repo or self._context.pool.mode is not Mode.LINES
 
     @property
@@ -149,22 +149,22 @@ class Run:
 
     # ending the run
 
-    def stop(self, reason: str = "it was stopped") -> None:
+    def stop(self, reason: str = "the run was stopped") -> None:
         """Ask the agent to end the run. The agent is killed if it does not stop in time."""
         self.reason = self.reason or reason
         self._context.changes.notify()
 
     def time_out(self) -> None:
         """Stop the run because its deadline has passed."""
-        self.stop(f"it took longer than {self.order.duration_s} s")
+        self.stop(f"the run timed out after {self.order.duration_s} s")
 
     def abort(self, reason: str) -> None:
-        """Kill the run at once and report it as lost, so that the borrower can try again."""
+        """Kill the run immediately and report it as lost, so that the borrower can retry."""
         self.aborted = True
         self.stop(reason)
 
     def end(self, outcome: RunEnded) -> None:
-        """Set the outcome. The first one counts."""
+        """Set the outcome, unless one is already set."""
         self.outcome = self.outcome or outcome
         self._context.changes.notify()
 
@@ -177,7 +177,7 @@ class Run:
     def cannot_begin(self, error: Exception) -> None:
         """Set the outcome of a run that never reached the agent."""
         why = self._context.workspace.without_paths(str(error))
-        self.fail(f"it cannot begin: {why}", lost=not isinstance(error, Unusable | BadImage))
+        self.fail(f"failed to start the run: {why}", lost=not isinstance(error, Unusable | BadImage))
 
     def limit(self, max_tokens: int | None, quota: Quota | None = None, allowed: Limits = NO_LIMITS) -> None:
         """Replace the run's token limit, its allowance and its borrower's quota."""
@@ -186,7 +186,7 @@ class Run:
             self._context.shared.gateway.limit(self.order.run, max_tokens, quota, allowed)
 
     def tell(self, order: TellRun) -> None:
-        """Take an update from the borrower."""
+        """Apply an update from the borrower."""
         if order.duration_s is not None:
             self.deadline = trio.current_time() + order.duration_s
         self.talk.tell(order)
@@ -214,7 +214,7 @@ class Run:
             run._filled(Start.RECOVERED)
             run.talk.planning = recovery.was_planning(context.workspace.side)
             await in_thread(context.workspace.mend)
-            noted = await run._with_files(RunEnded(run=noted.order.run, error="its node ended", lost=True))
+            noted = await run._with_files(RunEnded(run=noted.order.run, error="the lender's node stopped", lost=True))
             run._enter(RunState.ENDED)
         elif left := await in_thread(recovery.take_left, context.workspace.side):
             await keep_workspace(context, left)
@@ -232,7 +232,7 @@ class Run:
             self.cannot_begin(error)
 
     async def enter_image(self) -> bool:
-        """Give the agent's later processes the project's needs and its image. On False, the outcome is set."""
+        """Apply the project's requirements and image to the agent's later processes. On False, the outcome is set."""
         context = self._context
         if self.outcome is None and context.setup is context.shared.setup:
             try:
@@ -249,7 +249,7 @@ class Run:
         return self.outcome is None
 
     async def _until_stopped(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Do `work`, unless the run is stopped or its time ends first. Then set the outcome."""
+        """Run `work`. If the run is stopped or times out first, cancel it and set the outcome."""
 
         async def watch(scope: trio.CancelScope) -> None:
             await self._until_reason()
@@ -275,7 +275,7 @@ class Run:
             if not await self._files.take_over(last._files, last._git):
                 return False
         except (ZenmeshError, OSError) as error:
-            LOGGER.info("agent %s restarts for task %s: %s", self._context.name, self.order.task, error)
+            LOGGER.info("restarting agent %s for task %s: %s", self._context.name, self.order.task, error)
             return False
         self._git.take_over(last._git)
         self._filled(Start.WARM)
@@ -293,12 +293,13 @@ class Run:
         self._files.release()
 
     async def fill_early(self) -> None:
-        """Fill the directories while the agent's process loads, unless the run needs another one, or more steps."""
+        """Populate the directories while the process loads, unless the run needs a new process or more steps."""
         order = self.order
         project = self._project.commands
         needs_more = order.works_on or order.checkpoint or project.image or project.env
         if order.repo and order.files and not (needs_more or self.has_files or self.outcome or self.talk.refusal):
-            if not await self.enter_image():  # a pool that lacks something must not begin the conversation
+            # A pool that does not meet the requirements must not begin the conversation.
+            if not await self.enter_image():
                 return
             self._context.workspace.owner = order.owner
             try:
@@ -307,7 +308,7 @@ class Run:
                 self.cannot_begin(error)
 
     async def open(self) -> bool:
-        """Prepare all that the agent needs. Return False, with the outcome set, if it cannot begin."""
+        """Prepare everything that the agent needs. Return False, with the outcome set, if the run cannot start."""
         order, context = self.order, self._context
         context.workspace.owner = order.owner
         if self.talk.refusal:
@@ -382,7 +383,7 @@ class Run:
             nursery.cancel_scope.cancel()
 
     async def close(self) -> None:
-        """Close the socket and the gateway, and report the last output and usage. It can be repeated."""
+        """Close the socket and the gateway, and report the last output and usage. This is idempotent."""
         if self.socket is not None:
             self.socket.close()
         gateway = self._context.shared.gateway
@@ -397,7 +398,7 @@ class Run:
     async def finish(self, *, in_place: bool = False) -> None:
         """Report the outcome with its files and state. With `in_place`, the files stay for the paused process."""
         await self.close()
-        assert self.outcome is not None, "the mode has set it"
+        assert self.outcome is not None, "the mode sets the outcome before finishing"
         ended = replace(self.outcome, commit=self._commit)
         # A run that has moved here may load its baseline only later.
         untouched = self._context.workspace.untouched() if self.order.checkpoint is None else None
@@ -427,16 +428,16 @@ class Run:
         )
 
     def with_refusals(self, warning: str) -> str:
-        """Add the hosts and the packages that the run was refused to a warning for its borrower."""
+        """Append the blocked hosts and refused packages to a warning for the borrower."""
         packages = dict.fromkeys(self._refused_packages)
         return with_refused("; ".join(filter(None, (*packages, warning))), self.refused)
 
     def tell_agent(self, sentence: str) -> None:
-        """Have a coding agent read this before its prompt. Other agents ignore it."""
+        """Add a note for a coding agent to read before its prompt. Other agents ignore it."""
         self.notes.append(sentence)
 
     def note(self, sentences: list[str]) -> None:
-        """Write sentences to the borrower's live output and to the log, such as which files were left out."""
+        """Write notes, such as which files were left out, to the borrower's live output and to the log."""
         for sentence in map(self._context.workspace.without_paths, sentences):
             self._context.log.note(sentence)
             self.live.write("stderr", f"{NOTE_TAG}{sentence}\n".encode(errors="replace"))
@@ -447,7 +448,7 @@ class Run:
         if not self.order.works_on or self._is_complete:
             return self.order
         if context.shared.own is None:
-            raise ZenmeshError("its agents no longer work on a project of their lender")
+            raise ZenmeshError("the lender's agents no longer work on its own project")
         order = await context.shared.own.completed(self.order, context.report)
         self.order, self._files, self._is_complete = order, RunFiles(order, context), True
         self._project = ProjectSteps(order, context, self._files, self.live, self._step, self.note)
@@ -465,7 +466,7 @@ class Run:
         return Start.INTERRUPTED if self.attempt and await self._resume_attempt() else Start.FRESH
 
     async def _resume_attempt(self) -> bool:
-        """Fill `state` and `out` with the newest that an earlier attempt saved. Return False if there is nothing."""
+        """Populate `state` and `out` with an earlier attempt's latest save. Return False if there is none."""
         order, context = self.order, self._context
         is_here = context.host.interrupted.take(self.attempt, context.workspace.kept)
         if is_here and (order.was_here or order.progress is None):
@@ -474,7 +475,7 @@ class Run:
         if order.progress is None:
             return False
         if not (is_restored := await in_thread(restore_progress, order.progress, context, self._files)):
-            self.note(["its saved progress cannot be restored here, so it starts anew"])
+            self.note(["the task's saved progress cannot be restored on this node, so it starts from the beginning"])
         return is_restored
 
     # results
@@ -510,7 +511,7 @@ class Run:
                 ended = replace(ended, change=await in_thread(change_of, order, ended.files, store, *about))
             packed = True
         except (ZenmeshError, OSError) as error:
-            left_out.append(why := f"its files cannot be sent: {space.without_paths(str(error))}"[:MAX_ERROR])
+            left_out.append(why := f"cannot send the result's files: {space.without_paths(str(error))}"[:MAX_ERROR])
             ended = replace(ended, value=None, error=ended.error or why)
         self.note(left_out)
         self.live.flush()
@@ -524,12 +525,12 @@ class Run:
         return reported
 
     async def _save_meanwhile(self) -> None:
-        """Save checkpoints once the mode is known. An agent may write files at its start, also in plan mode."""
+        """Save checkpoints once the mode is known. An agent may write files at startup, even in plan mode."""
         await self._context.changes.until(lambda: self.talk.knows_mode)
         await save_meanwhile(self.order.run, self._files, self._save_changes, self._context.report)
 
     async def _pack_progress(self) -> RunSaved | None:
-        """Pack what a `lines` agent needs to go on at another lender. Return None if it has saved nothing."""
+        """Pack what a `lines` agent needs to resume at another lender. Return None if it has saved nothing."""
         run = self.order.run
         if not self.order.repo:
             return RunSaved(run=run, files=None, state=await in_thread(pack_progress, self._context, self._files))
@@ -549,8 +550,9 @@ class Run:
     # the project's commands
 
     async def _set_up(self) -> None:
-        """Run the set-up. A failure ends a new task, but not a later turn:
-        there the agent may have broken the set-up, and can fix it.
+        """Run the setup.
+
+        A failure ends a new task, but not a later turn, where the agent may have caused it and can fix it.
         """
         commands, was_warm = self._project.commands, self._files.is_warm
         if self.order.repo and (news := self._files.news):
@@ -560,23 +562,23 @@ class Run:
             return
         if failed is not None and not (self._files.goes_on and self._context.pool.mode is Mode.ACP):
             cause = cause_of(failed.output, self.refused)
-            if self._refused_packages:  # pip and uv call such a package missing
+            if self._refused_packages:  # pip and uv report such a package as missing
                 cause = f", after {self._refused_packages[0]}{cause}"
             self.fail(
-                f"its set-up `{on_one_line(commands.setup)}` failed with exit status {failed.exit_status}{cause}"
+                f"the setup `{on_one_line(commands.setup)}` failed with exit status {failed.exit_status}{cause}"
             )
         elif failed is not None:
-            self.note([f"the set-up failed with exit status {failed.exit_status}, and the agent is told so"])
-            self.tell_agent(failure("set-up", commands.setup, failed))
+            self.note([f"the setup failed with exit status {failed.exit_status}; the agent will be informed"])
+            self.tell_agent(failure("setup", commands.setup, failed))
         elif self._project.doubt:
             self.tell_agent(f"Note: {self._project.doubt}.")
         elif commands.setup and not was_warm:
-            self.tell_agent(f"The project's set-up has run: `{commands.setup}`.")
+            self.tell_agent(f"The project's setup has already run: `{commands.setup}`.")
         if commands.services and not was_warm:
             self.tell_agent(self._project.about_services())
         if commands.check and not self._files.goes_on:
             when = "After your answer" if self.order.chat.checks == "always" else "If you change files"
-            self.tell_agent(f"{when}, the project's check runs, and must pass: `{commands.check}`.")
+            self.tell_agent(f"{when}, the project's check will run and must pass: `{commands.check}`.")
 
     async def check(self) -> None:
         """Run the project's check on an answer. If the agent must fix a failed check, clear the outcome."""
@@ -594,32 +596,35 @@ class Run:
         try:
             await self._open_gateway()  # for the allowed hosts
             if not (self.outcome or self.reason):
-                await self._git.collect()  # an ignored file goes back if the agent has committed it
+                await self._git.collect()  # an ignored file is returned if the agent has committed it
                 check = replace(await self._project.check(), rounds=self._rounds)
         except (ZenmeshError, OSError) as error:
-            self.fail(f"its check cannot begin: {self._context.workspace.without_paths(str(error))}", lost=True)
+            self.fail(f"failed to start the check: {self._context.workspace.without_paths(str(error))}", lost=True)
         await self.close()
         self._unanswered, self._check_yields = "", False  # no model has to answer a check
-        what, command = ("check", commands.check) if self._project.is_set_up else ("set-up", commands.setup)
+        what, command = ("check", commands.check) if self._project.is_set_up else ("setup", commands.setup)
         if check is None or self.reason:
             self.fail(self.reason)
         elif not check.exit_status:
             self.outcome = replace(ended, check=check)
-        elif in_chat and self.talk.has_news:  # her words become the next turn, which has these changes
-            self.note([f"the {what} has stopped for your words, and runs after the next answer"])
+        elif in_chat and self.talk.has_news:  # the user's message becomes the next turn, which includes these changes
+            self.note([f"the {what} was interrupted by your message, and will run after the next answer"])
             self.outcome = ended
         elif self._context.pool.mode is Mode.ACP and self._rounds < commands.check_rounds and not commands.trial:
             self._rounds += 1
             rounds = f"{self._rounds} of {commands.check_rounds}"
-            self.note([f"the {what} failed, and goes back to the agent ({rounds}){_last(check)}"])
+            self.note([f"the {what} failed, so the agent is asked to fix it (round {rounds}){_last(check)}"])
             told = [f"Note: {sentence}." for sentence in self._project.told]
             self.feedback = "\n\n".join([failure(what, command, check), *told, FIX_THE_CAUSE])
         else:
-            why = f"its {what} `{on_one_line(command)}` failed with exit status {check.exit_status}"
+            why = f"the {what} `{on_one_line(command)}` failed with exit status {check.exit_status}"
             self.outcome = replace(ended, check=check, error=why)
 
     async def _needs_check(self, ended: RunEnded) -> bool:
-        """Return True if a turn of a chat has changed files. The user gets them now, to read during the check."""
+        """Return True if a chat turn has changed files.
+
+        They are sent now, so the user can read them during the check.
+        """
         order, passed = self.order, self.order.chat.passed
         await self._git.collect()
         tree = await in_thread(self._files.tree)
@@ -671,12 +676,15 @@ class Run:
             )
         except OSError as error:
             self._gateway_error = str(error)
-            self.end(RunEnded(run=self.order.run, error=f"it cannot begin: {error}", lost=True, trouble=True))
+            self.end(RunEnded(run=self.order.run, error=f"failed to start the run: {error}", lost=True, trouble=True))
         if self._limits != granted:  # they changed meanwhile
             self.limit(*self._limits)
 
     def _on_wait(self, wait: Wait) -> None:
-        """Send the event. A slow model also shows in the task's note, for those who do not follow its events."""
+        """Emit the event.
+
+        A slow model is also shown in the task's note, for clients that do not follow its events.
+        """
         self.live.emit(wait)
         is_slow = wait == SLOW and self._context.pool.mode is Mode.ACP  # other agents write their own notes
         if is_slow != self._is_model_slow:
@@ -688,7 +696,10 @@ class Run:
         self._context.report(report)
 
     def _failed_upstream(self, ended: RunEnded, failure: UpstreamError) -> RunEnded:
-        """Return the outcome after an upstream error. A model that the task may have chosen pauses no pool."""
+        """Return the outcome after an upstream error.
+
+        The pool is not paused if the task may have chosen the model.
+        """
         ended = replace(ended, value=None, error=failure.reason)
         if failure.never_passes and self._may_have_chosen_model():
             return replace(ended, lost=False)
@@ -696,7 +707,7 @@ class Run:
         return replace(ended, lost=not failure.limit, trouble=not failure.limit, out_of_tokens=failure.limit)
 
     def _may_have_chosen_model(self) -> bool:
-        """Unless the pool names models, the choice may be a program's, an earlier turn's or the project's."""
+        """Return True if the task, its program, an earlier turn or the project may have chosen the model."""
         order, pool = self.order, self._context.pool
         if order.model or pool.models:
             return bool(order.model)
@@ -721,7 +732,7 @@ class Run:
         process.kill()
 
     async def _until_reason(self) -> None:
-        """Wait until the run is stopped, or its time is over."""
+        """Wait until the run is stopped or times out."""
         while not self.reason:
             if not await self._until_deadline(self.deadline):
                 self.time_out()
@@ -737,7 +748,7 @@ class Run:
     async def _watch_disk(self, process: Process) -> None:
         took = ENTRY_S * len(self._context.workspace.baseline.stamps)  # so it does not slow the agent's start
         while not self.aborted:
-            if MEASURE_SHARE * took > MEASURE_S:  # else the supervisor's looks set the pace
+            if MEASURE_SHARE * took > MEASURE_S:  # otherwise the supervisor's polling sets the pace
                 await trio.sleep(MEASURE_SHARE * took)
             await process.until_active()
             began = trio.current_time()
@@ -747,9 +758,9 @@ class Run:
 
     async def _disk_excess(self, untouched: Untouched | None = None) -> str:
         most, space = self._context.pool.disk_mib, self._context.workspace
-        with suppress(ZenmeshError, OSError):  # the agent moved directories under the measurement
+        with suppress(ZenmeshError, OSError):  # the agent moved directories during the measurement
             if most and not space.is_small and await in_thread(space.disk_usage, untouched) > most << 20:
-                return f"it used more than {most} MiB of disk"
+                return f"the task exceeded the disk limit of {most} MiB"
         return ""
 
 

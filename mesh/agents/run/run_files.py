@@ -1,10 +1,11 @@
-"""The files of one run: its input, its results, and the workspace that stays for the next turn.
+"""The files of one run: its input, its results, and the workspace that is kept for the next turn.
 
-    task/    the borrower's files, then the changes of an earlier attempt, then the ignored files of the workspace
+    task/    the borrower's files, then the changes of an earlier attempt, then the workspace's ignored files
     state/   the history, then what was installed into it
 
-Unchanged files come from `kept_trees.py`, the rest of the workspace from `kept_workspaces.py`, and both are only
-caches. A turn takes over the directories of the turn before only under a warm process (`warm.py`).
+Unchanged files come from `kept_trees.py`, and the rest of the workspace from `kept_workspaces.py`. Both are only
+caches. A turn reuses the previous turn's directories in place only with a warm process (`warm.py`).
+
 Methods raise OSError and ZenmeshError.
 """
 
@@ -54,13 +55,13 @@ OTHER_WORKSPACE = (
     "packages and build output, may be missing or out of date."
 )
 OTHER_COMMIT = (
-    "The user has committed or changed branches since your last turn, and this repository has followed. Its files, "
-    "commits and `git status` may differ from what you saw before."
+    "The user has committed or switched branches since your last turn, and this repository was updated to match. Its"
+    " files, commits and `git status` may differ from what you saw before."
 )
 
 
 class RunFiles:
-    """The directories of an agent, for the time of one run."""
+    """Manages an agent's directories for the duration of one run."""
 
     def __init__(self, order: RunTask, context: AgentContext) -> None:
         self.about = EntryInfo()
@@ -74,13 +75,13 @@ class RunFiles:
         self._tree: tuple[TreeKey, int] | None = None  # the key and size of a repository that is kept afterwards
         self.ignored: list[bytes] = []  # in `task`, at the last packing
         self._installed: list[bytes] = []  # in `state`
-        self._has_other_commit = False  # than its warm process has seen
+        self._has_other_commit = False  # the repository is at a different commit than its warm process last saw
         pool = context.pool
         self._has_workspace = bool(order.borrower) and wants_closed(pool) and not keeps_process(pool)
 
     @property
     def caps(self) -> files.Caps:
-        """Return the size limits for packing. A sparse file takes no room, but would take hours to read."""
+        """Return the size limits for packing. A sparse file uses no space, but could take hours to read."""
         most = self._context.pool.disk_mib << 20
         return files.Caps(size=most) if most else files.Caps()
 
@@ -89,7 +90,7 @@ class RunFiles:
         """Whether a lent agent has worked on this conversation before."""
         order = self._order
         if order.repo and order.changes is None and order.conversation == order.task:
-            return False  # a history of the first turn was handed over
+            return False  # the first turn's history was imported
         return order.state is not None or order.changes not in (None, order.after and order.after.changes)
 
     @property
@@ -112,9 +113,9 @@ class RunFiles:
         most = self._context.pool.disk_mib
         size = sum(files.size_of(root, self._store) for root in roots if root is not None)
         if 0 < most << 20 < size:
-            raise files.DirectoryError(f"its files need more than {most} MiB of disk")
+            raise files.DirectoryError(f"the task's files exceed the disk limit of {most} MiB")
         if size > shutil.disk_usage(self._space.side).free - SPARE_DISK:
-            raise files.DirectoryError(f"the disk of its machine has no room for {size >> 20} MiB")
+            raise files.DirectoryError(f"the lender does not have enough free disk space for {size >> 20} MiB")
 
     async def receive(self) -> None:
         """Fill the directories with the borrower's files, the earlier changes and the cached workspace."""
@@ -128,7 +129,7 @@ class RunFiles:
         about = self._context.host.workspaces.take(self._workspace, space.kept) if self._has_workspace else None
         if about is not None:
             self.about, self.is_warm = about, True
-            if about.pages:  # else the last turn left no build output that an edit would have to be newer than
+            if about.pages:  # otherwise the last turn left no build output that an edit would have to be newer than
                 await in_thread(self._date_sources)
         if order.changes is not None:
             await in_thread(space.apply, order.changes, self.is_warm and self.about.changes != order.changes)
@@ -136,9 +137,9 @@ class RunFiles:
             await in_thread(self.add_kept)
 
     async def take_over(self, last: RunFiles, git: GitSteps | None = None) -> bool:
-        """Reuse and update the files of `last`, and its repository with its `git`.
+        """Reuse and update the files of `last`, and update its repository through `git`.
 
-        Return False unless this run continues exactly its checkpoint.
+        Return False unless this run continues from exactly the checkpoint of `last`.
         """
         order, ended, hold = self._order, last._ended, last.hold
         if ended is None or ended.files is None or hold is None or hold.is_recalled:
@@ -155,12 +156,12 @@ class RunFiles:
                 await git.follow(order.files, found)
             elif found.in_git:
                 return False
-            if not await in_thread(await_tick, space.side):  # this disk could hide what the agent changes
+            if not await in_thread(await_tick, space.side):  # this disk's timestamps could hide the agent's changes
                 return False
             self._has_other_commit = found.in_head
         elif (order.files, order.changes) != (old, ended.files):
             return False
-        # An agent watches its personal files, and forgets the commands and skills that are gone for a moment.
+        # An agent watches its personal files, and drops any commands and skills that disappear even briefly.
         unchanged = {PERSONAL} if order.personal == last._order.personal else set()
         self._context.host.trash.take_contents(space.sockets, unchanged)  # the attachments of the last turn
         self.about, self._tree, self.is_warm = last.about, last._tree, True
@@ -185,7 +186,7 @@ class RunFiles:
         return order.borrower, read_root(await in_thread(self._store.get, order.files)).origin
 
     async def reuses_tree_of(self, last: RunFiles) -> bool:
-        """Whether this run can take the unchanged files that `last` leaves, and has room while they are there."""
+        """Return True if this run can reuse the unchanged files of `last`, and has enough space while they exist."""
         with suppress(OSError, ZenmeshError, ManifestError):  # `receive` reports it
             if last._tree is not None and last._tree[0] == await self._tree_key():
                 await in_thread(self.check_room, self._order.files, self._order.state, self._order.changes)
@@ -204,7 +205,7 @@ class RunFiles:
                     self._context.host.trash.take(self._space.state / os.fsdecode(found.path))
 
     def add_result(self, about: EntryInfo) -> None:
-        """Move a set-up's cached result from `kept` into place. This blocks."""
+        """Move a setup's cached result from `kept` into place. This blocks."""
         self.about = about
         self._date_sources()
         self.add_kept()
@@ -223,12 +224,12 @@ class RunFiles:
         self._context.host.trash.take(space.kept)
 
     def _date_sources(self) -> None:
-        """Give each file the time at which its contents changed here. Its own may be older than a stale build."""
+        """Set each file's mtime to when its contents changed here. The original may be older than a stale build."""
         self._note_times()
         self._space.touch(self.about.times, self.about.times)
 
     def _note_times(self) -> None:
-        """Note the present time for the files that differ from those that the last turn left."""
+        """Record the current time for the files that differ from those that the last turn left."""
         if self._order.files is None:
             return
         about, pages = self.about, hashes_of(read_root(self._store.get(self._order.files)).pages)
@@ -249,7 +250,7 @@ class RunFiles:
         return root
 
     def changes(self) -> bytes:
-        """Return the root of the changes in `task`, without a word about what is left out. This blocks."""
+        """Return the root of the changes in `task`, without reporting omitted files. This blocks."""
         return self.pack_changes(lambda _: None)
 
     def edits(self, changes: bytes) -> dict[bytes, Edit] | None:
@@ -260,14 +261,14 @@ class RunFiles:
         return None
 
     def tree(self) -> str | None:
-        """Return the id of the files that would go back, or None if it cannot be known. This blocks."""
+        """Return the tree ID of the files that would be returned, or None if it is unknown. This blocks."""
         with suppress(ZenmeshError, OSError):
             if (edits := self.edits(self.changes())) is not None:
                 return tree_id(self._order.files or b"", edits)
         return None
 
     def edited(self) -> list[bytes]:
-        """Return the files that are no longer as they were sent. This blocks."""
+        """Return the files that differ from what was sent. This blocks."""
         changes, contents = self.changes(), Contents(self._store)
         sent = Entries(self._order.files or b"", self._store)
         return [*map(os.fsencode, files.deleted(changes, self._store))] + [
@@ -347,7 +348,7 @@ class RunFiles:
     async def put_away(self, is_awaited: Callable[[], bool] | None = None) -> None:
         """Move the files worth keeping out of the agent's directories. The agent's process must have ended.
 
-        The unchanged files stay at least while `is_awaited` says that a run is about to take them.
+        The unchanged files are kept at least as long as `is_awaited` reports that a run is about to use them.
         """
         left, tree, self._left, self._tree = self._left, self._tree, None, None
         if self.hold is not None:
@@ -359,7 +360,7 @@ class RunFiles:
         self.release()
 
     def release(self) -> None:
-        """Let go of the workspace, if it is held."""
+        """Release the workspace, if it is held."""
         if self.hold is not None:
             self._context.host.warm.release(self.hold)
             self.hold = None
@@ -382,7 +383,7 @@ class RunFiles:
 
 
 async def keep_workspace(context: AgentContext, left: recovery.KeptPaths) -> None:
-    """Move a workspace from the agent's directories to the kept ones. The agent's process must have ended."""
+    """Move a workspace from the agent's directories into the cache. The agent's process must have ended."""
     with suppress(OSError, ZenmeshError):
         await in_thread(context.workspace.set_aside, left.ignored, left.installed)
         context.host.workspaces.keep(left.key, context.workspace.kept, left.about)

@@ -1,9 +1,10 @@
 """The checkpoints of a `lines` agent, for the next attempt at another lender.
 
-    ROOT/state/  ROOT/out/    one root, if `out` goes back
-    state, and changes        two roots as for a coding agent, if it works on a repository
+    ROOT/state/  ROOT/out/    one root, if `out` is returned
+    state, and changes        two roots, as for a coding agent, if it works on a repository
 
-A checkpoint is what a crash at one moment would leave. Its cost does not depend on how often the agent saves.
+A checkpoint is crash-consistent: it is what a crash at one instant would leave. Its cost does not depend on how often
+the agent saves.
 """
 
 from __future__ import annotations
@@ -23,9 +24,9 @@ from mesh.protocol.agent_io import RunSaved
 from wire.errors import ZenmeshError
 from zenmesh import files
 
-FIRST_S = 1.0  # between two checkpoints of a young run
-AGE_SHARE = 30  # an older run may lose this part of its time, and at most `SAVE_S`
-BYTES_PER_S = 256 * 1024  # checkpoints add no more to the network and to both disks, on average
+FIRST_S = 1.0  # the interval between checkpoints early in a run
+AGE_SHARE = 30  # an older run may lose 1/30 of its running time, and at most `SAVE_S`
+BYTES_PER_S = 256 * 1024  # the maximum average load that checkpoints add to the network and both disks
 PAUSE_S = 10.0  # a process that cannot be paused in this time is killed
 
 Pack = Callable[[], Awaitable[RunSaved | None]]  # None: the agent has saved nothing
@@ -58,7 +59,10 @@ def pack_progress(context: AgentContext, run_files: RunFiles) -> bytes:
 
 
 def restore_progress(root: bytes, context: AgentContext, run_files: RunFiles) -> bool:
-    """Fill `state` and `out` from a checkpoint. Return False, and leave them, if it is unusable. This blocks."""
+    """Restore `state` and `out` from a checkpoint.
+
+    If it is unusable, change nothing and return False. This blocks.
+    """
     space, trash = context.workspace, context.host.trash
     trash.take(space.kept)
     with suppress(ZenmeshError, OSError):
@@ -77,7 +81,7 @@ def _size_of(saved: RunSaved, context: AgentContext) -> int:
 
 
 async def _consistent(pack: Pack, process: Process) -> RunSaved | None:
-    """Pack the files of one moment. If two copies differ, the agent writes too often, and is paused for a third."""
+    """Pack a consistent snapshot. If two copies differ, the agent writes too often, so pause it for a third."""
     with suppress(ZenmeshError, OSError):  # a file has vanished meanwhile
         if (saved := await pack()) == await pack():
             return saved
@@ -85,7 +89,7 @@ async def _consistent(pack: Pack, process: Process) -> RunSaved | None:
         return None
     try:
         with trio.CancelScope(shield=True, deadline=trio.current_time() + PAUSE_S) as pausing:
-            await process.pause()  # if this were cancelled, the process could stop later, and stay so
+            await process.pause()  # if this were cancelled, the process could stop later and never resume
         if pausing.cancelled_caught:
             process.kill()
         return await pack() if process.is_paused else None

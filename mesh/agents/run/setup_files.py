@@ -1,4 +1,4 @@
-"""The files that a set-up depends on: those that its patterns match or its command names, and what these include."""
+"""Finds a setup's input files: those that match its patterns or appear in its command, and their includes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from mesh.protocol.agent_io import Project
 from zenmesh.common.manifest import KIB
 from zenmesh.files.trees.disk import READ, opened, parent_of
 
-# The files that declare a project's dependencies, unless `setup_files` names others.
+# The files that declare a project's dependencies, unless `setup_files` specifies others.
 USUAL = (
     "*.lock", "*-lock.json", "*-lock.yaml", "*.lockb", "*.lockfile", "*.lock.json", "npm-shrinkwrap.json",
     "package.json", "pnpm-workspace.yaml", ".npmrc", ".yarnrc.yml", "patches/*.patch", "pyproject.toml", "setup.py",
@@ -27,16 +27,17 @@ USUAL = (
 )  # fmt: skip
 _RECIPES = {"make": ("GNUmakefile", "Makefile", "makefile"), "just": ("Justfile", "justfile")}
 _WORD = re.compile(r"""[^\s"'`=;&|<>()]+""")
-_START = re.compile(r"^.*(?:\$\{?\w+\}?|\.\.)/|^\.?/|^-[rc]")  # of a word, before the part that a path ends with
+# The prefix of a word to strip before matching it against the end of a path.
+_START = re.compile(r"^.*(?:\$\{?\w+\}?|\.\.)/|^\.?/|^-[rc]")
 _INCLUDED = re.compile(r"""(?<!\S)(?:-[rc] ?|--requirement[ =]|--constraint[ =]|include )["']?([^\s"';&|]+)""")
 _SHELL_SCRIPT = re.compile(r"#!.*\b(?:ba|da|z)?sh\b")
-_MAX_TEXT = 64 * KIB  # of a file that is searched for the names of others
+_MAX_TEXT = 64 * KIB  # how much of a file is searched for references to others
 
 
 def inputs(directory: Path, project: Project, paths: Collection[bytes]) -> dict[bytes, bytes]:
-    """Return the hash of each of `paths` that the set-up depends on. This blocks.
+    """Return the hash of each of `paths` that the setup depends on. This blocks.
 
-    These are the chosen files, and those that they name in turn, as with `-r base.txt`.
+    These are the files selected by `chosen`, and those that they refer to in turn, for example with `-r base.txt`.
     """
     by_name, found = _by_name(paths), dict[bytes, bytes]()
     new = set(chosen(project, paths))
@@ -52,11 +53,11 @@ def inputs(directory: Path, project: Project, paths: Collection[bytes]) -> dict[
 
 
 def chosen(project: Project, paths: Iterable[bytes]) -> list[bytes]:
-    """Return those of `paths` that the set-up's patterns match or its command names, in order."""
+    """Return the `paths` that match the setup's patterns or appear in its command, sorted."""
     words = _WORD.findall(project.setup)
     globs = [_START.sub("", word) for word in words if "*" in word and _longest_word(word)]
     texts = {path: os.fsdecode(path) for path in paths}
-    joined = "\0".join(texts.values())  # most patterns match nothing, and to try one on each path takes milliseconds
+    joined = "\0".join(texts.values())  # most patterns match nothing, and trying one on every path takes milliseconds
     pattern = _compiled(one for one in (*(project.setup_files or USUAL), *globs) if _longest_word(one) in joined)
     matching = (path for path, text in texts.items() if pattern.match(f"/{text}"))
     return sorted(_named(words, _by_name(texts)).union(matching))
@@ -69,7 +70,7 @@ def unmatched(project: Project, paths: Iterable[bytes]) -> list[str]:
 
 
 def digests(directory: Path, paths: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
-    """Return each of `paths` that is a file or a link, with the hash of its contents. This blocks."""
+    """Return each of `paths` that is a file or a symlink, with the hash of its contents. This blocks."""
     return [(path, digest) for path, digest, _ in _read_all(directory, paths)]
 
 
@@ -101,7 +102,7 @@ def _endings(path: bytes) -> Iterator[bytes]:
 
 
 def _read(top: int, path: bytes) -> tuple[bytes, list[str]]:
-    """Return the hash of a file or link, and the words in it that may name other files. Raises OSError."""
+    """Return the hash of a file or symlink, and the words in it that may refer to other files. Raises OSError."""
     with parent_of(top, path) as (parent, name):
         if stat.S_ISLNK(os.lstat(name, dir_fd=parent).st_mode):
             target = os.readlink(name, dir_fd=parent)

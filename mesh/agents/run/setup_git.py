@@ -1,7 +1,8 @@
-"""What a set-up has to do with `.git`, which is made anew for each turn.
+"""Tracks how a setup uses `.git`, which is recreated for each turn.
 
-Its settings and hooks, as husky and pre-commit write them, are a part of its result. Refs and submodules are inputs:
-a set-up that has read or written them runs again when they differ. All functions block, and follow no link.
+Git settings and hooks, such as those written by husky and pre-commit, are part of the setup's result. Refs and
+submodules are inputs: a setup that read or wrote them runs again when they differ. All functions block, and never
+follow symlinks.
 """
 
 from __future__ import annotations
@@ -16,13 +17,13 @@ from mesh.agents.run.setup_files import digests
 from zenmesh.files.trees.disk import READ, Found, opened, parent_of, walk, write_pieces
 
 MAX_SETTINGS = 64  # files
-MAX_BYTES = 64 * 1024  # of each
+MAX_BYTES = 64 * 1024  # per file
 
-Settings = dict[bytes, tuple[int, bytes]]  # the mode of each file, and its contents or the target of its link
+Settings = dict[bytes, tuple[int, bytes]]  # each file's mode, and its contents or symlink target
 
 
 def refs_in(task: Path) -> set[bytes]:
-    """Return the paths of the files that say which commits the repository and its submodules have."""
+    """Return the paths of the files that record the refs of the repository and its submodules."""
     return {found.path for found in _files(task, b"HEAD", b"packed-refs", b"shallow", b"refs", b"modules")}
 
 
@@ -41,7 +42,7 @@ def settings_in(task: Path) -> Settings:
 
 
 def restore(task: Path, settings: Mapping[bytes, tuple[int, bytes]]) -> None:
-    """Write what `settings_in` has returned."""
+    """Write back the settings that `settings_in` returned."""
     for path, (mode, contents) in settings.items():
         with suppress(OSError), opened(task) as top, parent_of(top, path, made=[]) as (parent, name):
             with suppress(FileNotFoundError):

@@ -1,6 +1,7 @@
-"""Observes which files of the repository a set-up opens, with inotify. Its result depends on those.
+"""Uses inotify to observe which repository files a setup opens. Its result depends on those files.
 
-Times of access would not do: most disks do not keep them, and to reset them would make each file look changed.
+Access times would not work: most file systems do not keep them, and resetting them would make every file look
+changed.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _EVENT = struct.Struct("iIII")  # watch, mask, cookie, and the length of the nam
 
 
 class Reads:
-    """Watches `paths` below `top` until `end`. One that cannot be watched counts as opened. This blocks."""
+    """Records which `paths` under `top` are opened until `end`. Unwatchable paths count as opened. This blocks."""
 
     def __init__(self, top: Path, paths: Collection[bytes]) -> None:
         self._paths, self._opened = paths, set[bytes]()
@@ -41,14 +42,14 @@ class Reads:
                 self._opened |= inside
 
     async def follow(self) -> None:
-        """Keep the kernel's queue short, until cancelled."""
+        """Keep draining the kernel's event queue, until cancelled."""
         while self._queue >= 0:
             await trio.lowlevel.wait_readable(self._queue)
             self._read()
             await trio.sleep(GATHER_S)
 
     def end(self) -> set[bytes]:
-        """Return the opened paths. If all files of a directory are among them, so is the directory, with a slash."""
+        """Return the opened paths. A directory whose files were all opened is included, with a trailing slash."""
         if self._queue >= 0:
             self._read()
             os.close(self._queue)

@@ -1,8 +1,8 @@
-"""Small scripts that stand before three programs during a set-up, also for the scripts that it starts.
+"""Shims that wrap three programs during a setup, including in the scripts that it starts.
 
-- curl and wget note a failure. `curl … | sh` and `sh -c "$(curl …)"` hide it, and dash has no `pipefail`. It does not
-  fail the set-up, which may have a fallback. A later success of the same command takes the note back.
-- `corepack enable` writes into the home, and not beside the read-only Node.js.
+- curl and wget record a failure, because `curl … | sh` and `sh -c "$(curl …)"` hide it and dash has no `pipefail`.
+  This does not fail the setup, which may have a fallback. A later success of the same command clears the record.
+- `corepack enable` writes to the home instead of next to the read-only Node.js.
 """
 
 from __future__ import annotations
@@ -43,5 +43,5 @@ PREFIX = ("sh", "-c", _AROUND, "sh", _SHIM)  # for a command in a closed sandbox
 
 
 def failed_download(output: str) -> str:
-    """Return the command of a download that has failed behind `PREFIX`, or ""."""
+    """Return the command of a download that failed under `PREFIX`, or ""."""
     return found[1] if (found := re.search(r"(?m)^\[zenmesh\] failed-download: (.*)", output)) else ""

@@ -1,12 +1,13 @@
-"""Preloaded processes, so that an agent restarts at once after its process ended, or after a move to this node.
+"""Preloaded processes, so that an agent can start immediately after its process ended or after a move to this node.
 
-A process says that it is ready once it has loaded and before it touches anything, so it can still become any agent of
-its type. It waits in directories of its own. The agent's files move into those, and then it hears "start".
+A process reports that it is ready once it has loaded and before it touches anything, so it can still become any agent
+of its type. It waits in its own directories. The agent's files are moved into those, and then it receives "start".
 
-A pool of coding agents keeps a standby from the time that an agent stays warm until it is taken, or for `warm_s`.
-That standby is on the image of the agent's turn, and serves only a run on the same image. An image can run code of
-its own in any process, so such a standby waits paused, and is not started again if it ends.
-An opening chat asks for a standby too. That one has nothing of a borrower, so any run without an image may take it.
+A pool of coding agents keeps a standby from the time that an agent stays warm until the standby is used, or for
+`warm_s`. That standby runs on the image of the agent's turn, and serves only a run on the same image. An image can
+run its own code in any process, so such a standby is paused while it waits, and is not restarted if it exits.
+
+Opening a chat also requests a standby. That one has no borrower data, so any run without an image may use it.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from wire.errors import ZenmeshError
 
 _READY = b'"ready"'
 _START_S = 5.0  # after this time, a process without output is assumed to have started
-_IMAGE_LOAD_S = 15.0  # for a standby on an image to get ready. Nothing watches its disk meanwhile
+_IMAGE_LOAD_S = 15.0  # how long a standby on an image has to become ready. Its disk usage is not monitored meanwhile
 
 
 class Standby:
@@ -42,14 +43,14 @@ class Standby:
         self.moved_out = trio.Event()  # an agent has taken its directories, so the next standby can get new ones
 
     def drop(self) -> None:
-        """End it, so that no agent takes it."""
+        """Kill the standby, so that no agent uses it."""
         self.is_dropped = True
         self.settled.set()
         self.process.kill()
 
 
 class Standbys:
-    """The waiting processes of one pool."""
+    """Manages one pool's standby processes."""
 
     def __init__(self, shared: PoolContext) -> None:
         self._shared = shared
@@ -57,7 +58,7 @@ class Standbys:
         self._waiting: list[Standby] = []
         self._is_asked = False  # one standby is wanted, although the pool's settings ask for none
         self._asked_until = -math.inf
-        self._image: Root | None = None  # of that standby
+        self._image: Root | None = None  # the image for that standby
         self._changes = Notifier()
 
     def ask(self, image: Root | None = None) -> None:
@@ -68,7 +69,7 @@ class Standbys:
         self._changes.notify()
 
     def ask_early(self) -> None:
-        """As `ask`, for a task that may never come. It does not displace a standby on an image."""
+        """Like `ask`, for a task that may never arrive. It does not displace a standby on an image."""
         if self._image is None or trio.current_time() >= self._asked_until:
             self.ask()
 
@@ -115,7 +116,7 @@ class Standbys:
                 nursery.cancel_scope.cancel()
 
     async def live(self) -> None:
-        """Keep the pool's number of standbys, until cancelled."""
+        """Maintain the pool's configured number of standbys, until cancelled."""
         host = self._shared.host
         async with trio.open_nursery() as nursery:
             for number in map(str, range(1, max(1, self._shared.setup.pool.standby) + 1)):
@@ -134,7 +135,7 @@ class Standbys:
             try:
                 standby = await self._start(workspace, image)
             except (OSError, ZenmeshError) as error:  # agents work without it
-                why, proved = f"it cannot be started: {error}", False
+                why, proved = f"failed to start: {error}", False
             else:
                 ended = await self._offer(standby)
                 if ended is None or standby.is_dropped:
@@ -142,7 +143,7 @@ class Standbys:
                     continue
                 why, proved = str(ended), _READY in standby.heard
             pause = backoff.pause(proved=proved)
-            LOGGER.warning("%s: %s; it is started again in %.1f s", self._name, why, pause)
+            LOGGER.warning("%s: %s; restarting in %.1f s", self._name, why, pause)
             await trio.sleep(pause)
 
     async def _start(self, workspace: Workspace, image: Root | None) -> Standby:
@@ -178,7 +179,7 @@ class Standbys:
         return ended
 
     async def _until_ended(self, standby: Standby) -> Ended:
-        """Wait for the end of a standby, and end one that was asked for when its time is over."""
+        """Wait for a standby to exit. Kill an on-demand standby when its time is up."""
         while not self._shared.setup.pool.standby:
             if trio.current_time() >= self._asked_until:
                 standby.drop()

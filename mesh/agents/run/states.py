@@ -1,8 +1,8 @@
-"""The states of a run on its agent, and the ways in which it gets its files.
+"""The states of a run on its agent, and the possible sources of its files.
 
     NEW ──it gets its files, by one `Start`──► FILLED ──open──► OPEN ◄──► WORKING
 
-A run is opened again for each further process or round, and it can end in any state but WORKING.
+A run is reopened for each additional process or round, and it can end in any state except WORKING.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from enum import Enum, auto
 class Start(Enum):
     """Where the files of a run came from. This is chosen once."""
 
-    FRESH = auto()  # from the borrower, with any tree and workspace that the cache has for him
-    WARM = auto()  # from the last turn of its conversation, in place under the paused process
+    FRESH = auto()  # from the borrower, plus any tree and workspace cached for that borrower
+    WARM = auto()  # from its conversation's last turn, left in place for the paused process
     INTERRUPTED = auto()  # as for FRESH, and from what an earlier attempt saved, on this node or in a checkpoint
     MOVED = auto()  # from another node, which began the run
     RECOVERED = auto()  # from before a restart of this node. The run only saves them
@@ -27,12 +27,12 @@ class Start(Enum):
 
 
 class RunState(Enum):
-    """How far a run is."""
+    """The lifecycle state of a run on its agent."""
 
     NEW = auto()  # it has no files yet
     FILLED = auto()  # its directories are filled, and no process of this node has had the task
     OPEN = auto()  # it is before, between or after its processes
-    WORKING = auto()  # the agent, the set-up or the check runs under its limits
+    WORKING = auto()  # the agent, the setup or the check is running under its limits
     ENDED = auto()  # its end is reported
 
 

@@ -1,6 +1,7 @@
-"""Commands that the node runs for a task in its pool's sandbox: git, and the project's set-up and check.
+"""Commands that the node runs for a task in its pool's sandbox: git, and the project's setup and check.
 
-A step sees what the agent sees, with the same variables, limits and allowed hosts. It starts in the task's directory.
+A step sees what the agent sees, with the same environment variables, limits and allowed hosts. It starts in the
+task's directory.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from mesh.agents.sandbox.program import Setup
 from mesh.agents.workspaces.workspace import Workspace
 from mesh.protocol.agent_io import Mode
 
-Show = Callable[[bytes], object]  # gets standard output and standard error, in pieces
+Show = Callable[[bytes], object]  # receives standard output and standard error, in pieces
 
 
 async def run_step(context: AgentContext, command: Sequence[str], show: Show, **variables: str) -> Ended:
-    """Run a command to its end, on the lender's system: an image may lack git. Cancel to kill it. Raises OSError."""
+    """Run a command on the lender's system, because an image may lack git. Cancel to kill it. Raises OSError."""
     async with _started(context, context.shared.setup, command, context.workspace, variables) as process:
         return await follow(process, show)
 
@@ -28,9 +29,9 @@ async def run_step(context: AgentContext, command: Sequence[str], show: Show, **
 def started(
     context: AgentContext, command: Sequence[str], space: Workspace | None = None, **variables: str
 ) -> AbstractAsyncContextManager[Process]:
-    """Start a command without input, on the agent's directories or on `space`. Raises OSError.
+    """Start a command without input, in the agent's directories or in `space`. Raises OSError.
 
-    All its processes end with the block.
+    All its processes are killed when the block exits.
     """
     return _started(context, context.setup, command, space or context.workspace, variables)
 
@@ -54,7 +55,7 @@ async def _started(
 
 
 async def follow(process: Process, show: Show) -> Ended:
-    """Pass on what the process writes, and return how it ended."""
+    """Pass the process's output to `show`, and return how it ended."""
 
     async def read(stream: trio.abc.ReceiveStream) -> None:
         async for part in stream:
@@ -64,6 +65,6 @@ async def follow(process: Process, show: Show) -> Ended:
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(read, process.output)
-        nursery.start_soon(read, process.errors)  # of the sandbox itself
-        nursery.start_soon(process.wait)  # already now: the disk limit needs what the supervisor says
+        nursery.start_soon(read, process.errors)  # errors from the sandbox itself
+        nursery.start_soon(process.wait)  # start waiting now: the disk limit needs the supervisor's reports
     return await process.wait()

@@ -1,6 +1,6 @@
-"""The borrower's input to the coding agent of one run: settings, messages, replies, attached and personal files.
+"""The borrower's input to one run's coding agent: settings, messages, replies, attachments and personal files.
 
-A run may use several processes. Each gets all messages again, and the adapter skips those that its history has.
+A run may use several processes. Each receives all messages again, and the adapter skips those already in its history.
 """
 
 from __future__ import annotations
@@ -27,13 +27,14 @@ _DIRECTORY = "attached"  # beside the sockets, where the agent cannot write
 
 
 class Talk:
-    """The borrower's side of one run."""
+    """Collects the borrower's input for one run, and forwards it to the agent."""
 
     def __init__(self, order: RunTask, context: AgentContext) -> None:
-        self.heard: list[str] = []  # the ids of words and replies that the agent has got
+        self.heard: list[str] = []  # the IDs of the messages and replies that the agent has received
         self.planning = order.plan  # the turn began in plan mode, and no plan is approved
-        self.knows_mode = not context.pool.coding_agent  # the adapter says if the repository demands plan mode
-        self.rejected = False  # the last plan was rejected; an agent may also plan unasked
+        # The adapter reports whether the repository requires plan mode.
+        self.knows_mode = not context.pool.coding_agent
+        self.rejected = False  # the last plan was rejected; an agent may also plan without being asked
         self.members: dict[str, object] = {}  # the extra fields of the `task` line for the adapter
         self._order, self._context = order, context
         self._attended = order.attended
@@ -49,21 +50,21 @@ class Talk:
         asked = {Ability.PLAN: order.plan, Ability.MODEL: order.model, Ability.EFFORT: order.effort}
         for ability, given in asked.items():
             if given and ability not in abilities_of(pool):
-                return f"agents of type {pool.type} have no option --{ability}"
+                return f"agents of type {pool.type} do not support --{ability}"
         if order.attachments and not pool.coding_agent:
-            return f"agents of type {pool.type} take no attachments"
+            return f"agents of type {pool.type} do not accept attachments"
         for name, chosen, lent in ("model", order.model, models_of(pool)), ("effort", order.effort, efforts_of(pool)):
             if chosen and lent and chosen not in lent:
-                return f"the {name} {chosen} is not on offer; choose {' or '.join(lent)}"
+                return f"the {name} {chosen} is not available; choose {' or '.join(lent)}"
         return ""
 
     @property
     def has_news(self) -> bool:
-        """Whether the borrower has said something that the agent has not got."""
+        """Whether the borrower has sent a message that the agent has not received."""
         return any(id_ not in self.heard for id_ in self._words)
 
     def tell(self, order: TellRun) -> None:
-        """Take an update from the borrower. A repeat changes nothing."""
+        """Apply an update from the borrower. This is idempotent."""
         if order.words is not None and order.words.id not in self._words:
             self._words[order.words.id] = order.words
             self._due.append(order.words)
@@ -76,7 +77,7 @@ class Talk:
         self._context.changes.notify()
 
     def hear(self, id_: str) -> None:
-        """Record that the agent has received the message or reply with this id."""
+        """Record that the agent has received the message or reply with this ID."""
         if (id_ in self._words or id_ in self._replied) and id_ not in self.heard:
             self.heard.append(id_)
 
@@ -113,11 +114,14 @@ class Talk:
 
     def _answer_to_check(self) -> str:
         if self._order.project and self._order.project.check:
-            return "The check ran on the agent's work, with your edits."
-        return "This project has no check. `zenmesh project init` proposes one."
+            return "The check ran on the agent's work, including your edits."
+        return "This project has no check. Run `zenmesh project init` to get a suggested one."
 
     def _personal(self, tell: Callable[[str], None]) -> dict[str, object]:
-        """Write the personal files beside the sockets. Return their version, and the links for the agent's home."""
+        """Write the personal files next to the sockets.
+
+        Return their version, and the symlinks for the agent's home.
+        """
         context, root = self._context, self._order.personal
         places = PRESETS[context.pool.preset].personal if context.pool.preset else Places()
         directory = context.workspace.sockets / PERSONAL
@@ -142,7 +146,7 @@ class Talk:
         host = self._context.host
         self._sizes[root] = files.size_of(root, host.chunks)
         if sum(self._sizes.values()) > MAX_ATTACHED:
-            raise ZenmeshError(f"the attached files have more than {MAX_ATTACHED >> 20} MiB")
+            raise ZenmeshError(f"the attached files exceed the limit of {MAX_ATTACHED >> 20} MiB")
         if not directory.exists():
             directory.parent.mkdir(exist_ok=True)
             host.trash.take(new := directory.with_suffix(".new"))
