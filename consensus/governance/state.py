@@ -51,10 +51,11 @@ class OpenProposal:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """The result of a proposal. `void` says why an approved action changed nothing, and is otherwise empty.
+    """The result of a proposal. `void` explains why an approved action had no effect, and is otherwise empty.
 
-    The hash covers only whether `void` is set. Its text is for people, so versions that word it differently still
-    have the same state.
+    The state hash covers only whether `void` is set. However, its text is stored in snapshots and decision files, and
+    verifying a decision file recomputes it. Rewording an error that an action can raise therefore breaks that
+    verification between releases.
     """
 
     proposal: Proposal

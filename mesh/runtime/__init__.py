@@ -1,1 +1,1 @@
-"""The only place with libp2p: it runs the pure node on real sockets, a real disk and real clocks."""
+"""Runs the pure node on real sockets, disks and clocks. This is the only package that uses libp2p."""

@@ -32,9 +32,9 @@ _FULL = 0.97  # the share of a huge page that must be in use already. Python lea
 
 
 def one_arena() -> None:
-    """Let all threads share one arena, which also holds the buffers of chunks; call before threads start."""
+    """Make all threads share one malloc arena, which also holds chunk buffers. Call this before starting threads."""
     _call("mallopt", _ARENA_MAX, 1)
-    _call("mallopt", _TRIM_THRESHOLD, _REUSED)  # else most copies of a chunk get new pages from the system
+    _call("mallopt", _TRIM_THRESHOLD, _REUSED)  # otherwise most chunk copies would need new pages from the system
     _call("mallopt", _MMAP_THRESHOLD, _REUSED // 2)
 
 
@@ -46,7 +46,7 @@ def give_back() -> None:
 
 
 async def keep_trimming() -> None:
-    """Return free memory now and then. Otherwise a node stays as large as it was in its busiest moment."""
+    """Periodically return free memory to the system. Otherwise a node stays at its peak size."""
     await trio.to_thread.run_sync(use_huge_pages)  # the kernel may have to make room first
     while True:
         await trio.sleep(TRIM_PERIOD_S)

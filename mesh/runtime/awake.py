@@ -1,6 +1,6 @@
-"""A clock for trio that leaves out the time in which this process was suspended.
+"""A trio clock that excludes the time during which this process was suspended.
 
-A suspension is not a peer's fault. With this clock, data that arrived meanwhile is read before a timeout fires.
+A suspension is not a peer's fault. With this clock, data that arrived in the meantime is read before a timeout fires.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from mesh.runtime.clock import PAUSE_S
 
 
 class AwakeClock(trio.abc.Clock):
-    """A clock for `trio.run` that stands still while the process is suspended."""
+    """A clock for `trio.run` that stops while the process is suspended."""
 
     def __init__(self) -> None:
         self._paused = 0.0

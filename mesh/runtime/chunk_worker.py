@@ -35,12 +35,12 @@ from wire.errors import DecodeError, StoreError
 from wire.manifest import read_root
 
 THREADS = 3
-IDLE_S = float(CONVERSATION_S)  # a chunk that nothing needs stays this long after its last use, for the next turn
+IDLE_S = float(CONVERSATION_S)  # an unreferenced chunk is kept this long after its last use, for the next turn
 _RECENT = 8  # directories whose chunks are remembered while they are served
 
 
 class ChunkWorker:
-    """Executes the node's orders on one chunk store, in a few threads. Unneeded chunks may take `room` bytes."""
+    """Executes the node's chunk store orders in a few threads. Unreferenced chunks may use up to `room` bytes."""
 
     def __init__(
         self, store: ChunkStore, report: Callable[[msgspec.Struct], None], idle_s: float = IDLE_S, room: int = 0
@@ -49,7 +49,7 @@ class ChunkWorker:
         self._report = report
         self._idle_s = idle_s
         self._room = room
-        self._served: dict[bytes, set[bytes]] = {}  # chunks of directories that were lately asked for
+        self._served: dict[bytes, set[bytes]] = {}  # chunks of recently requested directories
         self._enter, self._orders = trio.open_memory_channel[msgspec.Struct](math.inf)  # the node bounds them
 
     @property
@@ -96,7 +96,7 @@ class ChunkWorker:
             case DeleteChunks(roots=roots, keep=keep):
                 return ChunksDeleted(done=self._delete(roots, keep))
             case _:
-                raise AssertionError(f"not an order for chunks: {order}")
+                raise AssertionError(f"unexpected chunk store order: {order}")
 
     def _find_missing(self, root: bytes, limit: int) -> MissingFound:
         try:

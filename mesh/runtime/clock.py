@@ -1,7 +1,7 @@
-"""The clocks of a real machine.
+"""The system clocks that the runtime uses.
 
-CLOCK_BOOTTIME drives every timer of the node: it never goes back and goes on through suspend, so that a laptop that
-slept knows how long. Wall time is for stamps that others read.
+CLOCK_BOOTTIME drives all of the node's timers: it is monotonic and keeps counting during suspend, so a node can tell
+how long its laptop slept. Wall time is for timestamps that other nodes read.
 """
 
 from __future__ import annotations
@@ -16,15 +16,15 @@ _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 def now() -> Instant:
-    """Microseconds since boot, sleep included."""
+    """Return the microseconds since boot, including time spent suspended."""
     return time.clock_gettime_ns(_BOOT_CLOCK) // 1_000
 
 
 def until_next_second() -> float:
-    """Seconds until `now` is a whole second. Periodic work waits for that, so an idle node wakes only once."""
+    """Return the seconds until `now` is a whole second. Periodic work aligns to this, to minimize wakeups."""
     return 1 - now() % SECOND / SECOND
 
 
 def wall_ms() -> int:
-    """Milliseconds since 1970."""
+    """Return the wall-clock time in milliseconds since 1970."""
     return time.time_ns() // 1_000_000

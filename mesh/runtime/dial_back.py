@@ -1,12 +1,12 @@
 """Tests whether others can connect to this node: the node asks a member or a relay to dial back.
 
-    asker ──ports──► helper         "4150 40001": at most four
-    asker ◄──host─── helper         the address that the asker's connection comes from; empty if it refuses
-    asker ◄──ports── helper         those at which the asker itself answered
+    node ──ports──► helper         "4150 40001": at most four
+    node ◄──host─── helper         the address that the node's connection comes from; empty if it refuses
+    node ◄──ports── helper         the ports on which the helper reached the node
 
-The asker names no host. The helper dials only the address that it observes, only for a peer whose links it may carry,
-and at a limited rate. It says nothing about a port at which another program answers. It hangs up after the Noise
-handshake, so no link is made or replaced.
+The node does not specify a host. The helper dials only the address that it observes, only for a peer that it may
+relay for, and at a limited rate. It does not report a port on which another program is listening. It disconnects
+after the Noise handshake, so no link is created or replaced.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ MAX_PORTS = 4
 MAX_HELPERS = 3
 DIAL_S = 3.0
 ANSWER_S = 8.0
-BURST, PER_SECOND = 6, 0.1  # requests of one asker
+BURST, PER_SECOND = 6, 0.1  # rate limit per requester
 
 
 class DialBack:
-    """Asks helpers to dial this node back, and does the same for the peers that `near` accepts."""
+    """Asks helpers to dial this node back, and dials back the peers that `near` accepts."""
 
     def __init__(self, host: Any, near: Callable[[PeerId], bool], stats: Counter[str]) -> None:
         self._host = host
@@ -88,7 +88,7 @@ class DialBack:
             await say(stream, host)
             await say(stream, " ".join(map(str, sorted(reached))))
             with trio.move_on_after(ANSWER_S), contextlib.suppress(Exception):
-                await stream.read(1)  # wait for the asker to close: a reset would discard the answer
+                await stream.read(1)  # wait for the requester to close: a reset would discard the response
         finally:
             await reset(stream)
 

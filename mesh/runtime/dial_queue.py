@@ -1,9 +1,9 @@
-"""Limits the handshakes that a node of a large federation begins at once.
+"""Limits the concurrent outbound handshakes of a node in a large federation.
 
 A handshake costs as much as a hundred messages. When many nodes start together on busy machines, all their handshakes
-would time out half done, and begin again. With only a few in progress, each one finishes, however slow the machines
-are. A dial that gets no answer costs nothing, so it keeps its slot only for a moment: most addresses of
-members behind firewalls are silent, and the dials through carriers wait behind them.
+would time out half done and start again. With only a few in progress, each one finishes, however slow the machines
+are. An unanswered dial costs nothing, so it keeps its slot only briefly: most addresses of members behind firewalls
+are silent, and relayed dials are queued behind them.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ AT_ONCE = 2
 # A dial gives its slot back after so many steps without a connection, the peer's first byte, or the end of the
 # handshake: 0.1, 0.5 and 1.5 s. Unlike a timeout, steps take longer while the node gets little CPU.
 STEPS, CONNECT_STEP_S, ANSWER_STEP_S, HANDSHAKE_STEP_S = 50, 0.002, 0.01, 0.03
-DIAL_S, CROWDED_DIAL_S = 5.0, 10.0  # for one address. The library gives an inbound handshake 10 s
+DIAL_S, CROWDED_DIAL_S = 5.0, 10.0  # timeout per address; the library allows an inbound handshake 10 s
 
 Dial = Callable[[float], Awaitable[bool]]
 
@@ -63,9 +63,9 @@ class DialQueue:
         self._waiting: dict[Hashable, Dial] = {}
 
     async def run(self, target: Hashable, dial: Dial) -> None:
-        """Run `dial` when a slot is free. It gets the timeout for one address, and returns True if it has a link.
+        """Run `dial` when a slot is free. It receives the per-address timeout, and returns True if it connected.
 
-        It replaces a dial of the same `target` that still waits, so a link that flaps cannot fill the queue.
+        It replaces a queued dial to the same `target`, so a flapping link cannot fill the queue.
         """
         self._pending += 1
         try:
@@ -93,5 +93,5 @@ class DialQueue:
                 patience.steps -= 1
                 with trio.move_on_after(patience.step_s):
                     await ended.wait()
-            if linked:  # to open the link's streams takes as long again
+            if linked:  # opening the link's streams takes about as long again
                 await trio.sleep(trio.current_time() - began)

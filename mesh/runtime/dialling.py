@@ -144,13 +144,13 @@ def in_turns(places: Iterable[str]) -> list[str]:
 
 
 def dial_cause(error: BaseException, deadline_s: float, sought: str = "node") -> str:
-    """Say why a dial failed. The library wraps causes deeply, so the whole exception chain is searched."""
+    """Describe why a dial failed. The library nests causes deeply, so the whole exception chain is searched."""
     if isinstance(error, trio.TooSlowError):
-        return f"no answer within {deadline_s:g} s"
+        return f"timed out after {deadline_s:g} s"
     chain = _causes(error)
     for found in chain:
         if isinstance(found, socket.gaierror):
-            return f"the name does not resolve ({found.strerror})"
+            return f"failed to resolve the host name ({found.strerror})"
         if isinstance(found, OSError) and found.errno:
             return os.strerror(found.errno).lower()  # its own text may be the library's, with addresses
         if isinstance(found, BaseExceptionGroup):
@@ -162,7 +162,8 @@ def dial_cause(error: BaseException, deadline_s: float, sought: str = "node") ->
     if "Connection refused" in text or "Errno 111" in text:
         return "connection refused"
     if "SecurityUpgradeFailure" in names:
-        return f"no {sought} answers there"  # another program answers, or a proxy that reaches nobody
+        # Another program is listening there, or a proxy without a backend.
+        return f"handshake failed: no {sought} responded at that address"
     return str(error) or type(error).__name__
 
 

@@ -1,7 +1,7 @@
 """Writes to the store inline while the disk is fast, and in a thread while it is slow.
 
 If a write takes less than `QUICK_S`, the switch to a thread costs more than the write, several times per decision.
-A shared disk has slower writes now and then, so these may take `SLOW_SHARE` of the time. Beyond that, the next writes
+A shared disk has occasional slower writes, so these may take `SLOW_SHARE` of the time. Beyond that, the next writes
 go to a thread, so that links are served meanwhile. Then an inline write is tried again, and each failed trial doubles
 the number of writes until the next. So a stalling disk seldom blocks the node, and then only for one write.
 
@@ -19,7 +19,7 @@ from mesh.runtime.tokens import Tokens
 from mesh.storage.store import Record, Store
 
 QUICK_S = 0.005
-SLOW_SHARE, SLOW_BURST_S = 0.05, 0.05  # of the node's time that slow writes may block it, and at once
+SLOW_SHARE, SLOW_BURST_S = 0.05, 0.05  # the share of time, and the burst, for which slow writes may block the node
 WARY, WARIEST = 16, 1024  # the first and the largest number of writes that use a thread after a slow one
 
 

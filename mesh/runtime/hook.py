@@ -41,18 +41,18 @@ Execute = Callable[[Operation], Awaitable[Outcome]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HookConfig:
-    """The program, its arguments and its limits."""
+    """The voting hook's command line and limits."""
 
     program: Sequence[str]
-    directory: Path  # where it runs
+    directory: Path  # working directory
     timeout_s: float = 30.0
-    at_once: int = 4  # programs
-    waiting: int = 1024  # proposals
+    at_once: int = 4  # maximum concurrent processes
+    waiting: int = 1024  # maximum queued proposals
     output_bytes: int = 16 * 1024
 
 
 class HookFailed(Exception):
-    """The program gave no answer. The message says why, without the program's input or output."""
+    """The voting hook produced no valid vote. The message explains why, without quoting its input or output."""
 
 
 class _Answer(msgspec.Struct):
@@ -73,7 +73,7 @@ class Hook:
         self._config = config
         self._execute = execute
         self._send, self._receive = trio.open_memory_channel[Proposal](config.waiting)
-        self._asked: dict[str, trio.CancelScope] = {}  # by proposal id: cancels the hook's run
+        self._asked: dict[str, trio.CancelScope] = {}  # by proposal ID: cancels the hook's run
         self.stats: Counter[str] = Counter()
         self.last_failure = ""
 
@@ -81,12 +81,12 @@ class Hook:
         try:
             self._send.send_nowait(proposal)
         except trio.WouldBlock:
-            self._failed(proposal, f"{self._config.waiting} proposals wait for it already")
+            self._failed(proposal, f"its queue is full ({self._config.waiting} proposals)")
         else:
             self._asked[str(proposal["proposal"])] = trio.CancelScope()
 
     def conclude(self, proposal: str) -> None:
-        """End the program for the decided `proposal` (its id, hex), or never start it."""
+        """Kill or skip the hook's run for the decided `proposal` (a hex ID)."""
         if proposal in self._asked:
             self._asked[proposal].cancel()
 
@@ -114,25 +114,30 @@ class Hook:
                 self.stats[result] += 1
 
     async def _ask_and_vote(self, proposal: Proposal) -> str:
-        """Vote as the program says, and retry until the deadline while the node cannot vote. Raises HookFailed."""
+        """Run the hook and cast its vote, retrying until the deadline while the node cannot vote.
+
+        Raises HookFailed.
+        """
         answer = _read(await consult(self._config, msgspec.json.encode(proposal)))
         if answer.choice == LEFT:
             return "left"
         vote = Vote(proposal=str(proposal["proposal"]), choice=answer.choice, reason=answer.reason)
         while isinstance(outcome := await self._execute(vote), Failure):
             if outcome.retry_after_s is None or clock.wall_ms() >= _deadline_ms(proposal):
-                raise HookFailed(f"the node did not take its vote: {outcome.message}")
+                raise HookFailed(f"the node rejected its vote: {outcome.message}")
             await trio.sleep(outcome.retry_after_s)
         return "votes"
 
     def _failed(self, proposal: Proposal, why: str) -> None:
         self.stats["failures"] += 1
         self.last_failure = why
-        LOGGER.warning("proposal %s is left to `zenmesh vote`: voting.hook: %s", proposal["proposal"], why)
+        LOGGER.warning(
+            "proposal %s needs a manual `zenmesh vote` because voting.hook failed: %s", proposal["proposal"], why
+        )
 
 
 async def consult(config: HookConfig, question: bytes) -> bytes:
-    """Run the program on `question`, and return its answer. All its processes end afterwards. Raises HookFailed."""
+    """Run the hook on `question` and return its output. All its processes are then killed. Raises HookFailed."""
     try:
         process = await trio.lowlevel.open_process(
             list(config.program),
@@ -143,27 +148,27 @@ async def consult(config: HookConfig, question: bytes) -> bytes:
             start_new_session=True,
         )
     except OSError as error:
-        raise HookFailed(f"it cannot be started: {error.strerror}") from None
+        raise HookFailed(f"it could not be started: {error.strerror}") from None
     try:
         with trio.move_on_after(config.timeout_s) as patience:
             said = await _converse(process, question, config.output_bytes)
             if len(said) <= config.output_bytes:
                 await process.wait()
         if patience.cancelled_caught:
-            raise HookFailed(f"no answer within {config.timeout_s:g} s")
+            raise HookFailed(f"timed out after {config.timeout_s:g} s")
     finally:
         await _end(process)
     if len(said) > config.output_bytes:
-        raise HookFailed(f"it said more than {config.output_bytes} bytes")
+        raise HookFailed(f"its output exceeds the limit of {config.output_bytes} bytes")
     if process.returncode != 0:
-        raise HookFailed(f"it ended with {process.returncode}")
+        raise HookFailed(f"it exited with status {process.returncode}")
     return said
 
 
 async def _converse(process: trio.Process, question: bytes, most: int) -> bytes:
     """Write `question`, and read the answer up to its end or the size limit."""
-    assert process.stdin is not None, "opened with pipes"
-    assert process.stdout is not None, "opened with pipes"
+    assert process.stdin is not None, "stdin must be a pipe"
+    assert process.stdout is not None, "stdout must be a pipe"
     said = bytearray()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_say, process.stdin, question)
@@ -196,9 +201,11 @@ def _read(said: bytes) -> _Answer:
     try:
         answer = msgspec.json.decode(said, type=_Answer)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        raise HookFailed('its answer is not {"choice": approve, reject, abstain or ask, "reason": TEXT}') from None
+        raise HookFailed(
+            'invalid output: expected {"choice": approve, reject, abstain or ask, "reason": TEXT}'
+        ) from None
     if len(answer.reason.encode()) > MAX_REASONING:
-        raise HookFailed(f"its reason has more than {MAX_REASONING} bytes")
+        raise HookFailed(f"its reason exceeds the limit of {MAX_REASONING} bytes")
     return answer
 
 

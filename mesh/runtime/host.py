@@ -38,11 +38,11 @@ from wire.errors import no_listening
 YAMUX = TProtocol("/yamux/1.0.0")
 CONNECTIONS_PER_PEER = 4
 CLOSE_S = 5.0
-OPEN_S = 60  # to open a stream. Probes find a dead link sooner, and a new link would cost a slow peer more
+OPEN_S = 60  # timeout for opening a stream; probes detect a dead link sooner, and reconnecting costs a slow peer more
 _INSTEAD = {  # the advice for each cause of a failure to listen
-    errno.EADDRINUSE: "stop what uses it",
-    errno.EADDRNOTAVAIL: "wait until this machine has it",
-    errno.EACCES: "give this program the right to use ports below 1024",
+    errno.EADDRINUSE: "stop the process that is using it",
+    errno.EADDRNOTAVAIL: "wait until this machine has that address",
+    errno.EACCES: "grant this program permission to use ports below 1024",
 }
 _UNLIMITED = 10**9  # disables library limits that never free their slots; `ConnectionLimits` sets the real ones
 
@@ -57,7 +57,7 @@ class Host:
 
     @property
     def network(self) -> Any:
-        """libp2p's swarm."""
+        """The underlying libp2p `Swarm`."""
         return self.libp2p.get_network()
 
 
@@ -124,7 +124,7 @@ def make_host(
 
 @contextlib.asynccontextmanager
 async def running(host: Any, listen: tuple[str, ...]) -> AsyncIterator[None]:
-    """Let the host listen. Its connections are closed when this is left."""
+    """Run the host's listeners, and close its connections on exit."""
     async with host.run([Multiaddr(address) for address in _usable(listen)]):
         try:
             await host.get_network().auto_connector.stop()
@@ -176,7 +176,7 @@ def _check_free(address: str) -> None:
             probe.bind((host, int(port)))
             probe.listen(1)
     except OSError as error:
-        advice = "name another with --listen"
+        advice = "specify another address with --listen"
         if error.errno in _INSTEAD:
             advice = f"{_INSTEAD[error.errno]}, or {advice}"
         raise no_listening("listen", address, error, advice) from error

@@ -31,7 +31,7 @@ class _Box:
 
 
 class Inbox:
-    """Events by source, taken in turns."""
+    """Per-source event queues, served round-robin."""
 
     def __init__(self) -> None:
         self._boxes: dict[str, _Box] = {}  # of sources that have events
@@ -47,7 +47,7 @@ class Inbox:
 
     @property
     def size(self) -> int:
-        """Bytes of the messages that wait."""
+        """The total size of the queued messages, in bytes."""
         return self._size
 
     @property
@@ -61,7 +61,7 @@ class Inbox:
         return len(box.events) >= EVENTS_PER_SOURCE or box.size >= BYTES_PER_SOURCE or self._size >= BYTES_IN_ALL
 
     def post(self, source: str, event: NetworkEvent) -> None:
-        """Queue an event at once."""
+        """Queue an event immediately, regardless of the limits."""
         if self.is_empty and self.take(event):
             return
         box = self._boxes.get(source)
@@ -75,7 +75,7 @@ class Inbox:
             self._news.unpark_all()
 
     def offer(self, source: str, event: NetworkEvent) -> bool:
-        """Queue an event if there is room for its source; False when it was dropped."""
+        """Queue an event if its source has room. Return False if it was dropped."""
         if self.full(source):
             return False
         self.post(source, event)
@@ -88,7 +88,7 @@ class Inbox:
         self.post(source, event)
 
     async def get(self) -> NetworkEvent:
-        """Wait for the next event and return it. The sources take turns."""
+        """Wait for the next event and return it. Sources are served round-robin."""
         while not self._turns:
             await self._news.park()
         source = self._turns.popleft()

@@ -26,7 +26,7 @@ _MOST_NOTICES = 256  # read at a time
 
 
 class Scope(StrEnum):
-    """The reach of an address."""
+    """The scope within which an address is reachable."""
 
     LOOPBACK = "loopback"
     LINK_LOCAL = "link-local"
@@ -64,9 +64,9 @@ def scope_of(ip: IPv4Address | IPv6Address) -> Scope:
 
 
 def interface_addresses() -> tuple[InterfaceAddress, ...]:
-    """All addresses of all interfaces that the kernel knows now, in a fixed order.
+    """Return the current addresses of all network interfaces, in a fixed order.
 
-    Empty when the kernel refuses (no network at all, or a sandbox).
+    The result is empty if the kernel refuses, for example in a sandbox or with no network at all.
     """
     try:
         adapters = list(ifaddr.get_adapters())
@@ -93,10 +93,10 @@ def interface_addresses() -> tuple[InterfaceAddress, ...]:
 
 
 class InterfaceWatch:
-    """Notices when a laptop changes networks.
+    """Detects network changes, for example when a laptop switches networks.
 
     Listing the interfaces every second would be a tenth of an idle node's work. Linux reports changes on a netlink
-    socket, so they are listed only after one. Elsewhere, every poll counts as a change.
+    socket, so they are listed only after a change. On other systems, every poll counts as a change.
     """
 
     def __init__(self) -> None:

@@ -8,7 +8,7 @@ from multiaddr.codecs import CODEC_CACHE, CodecBase
 
 
 class IpCodec(CodecBase):
-    """multiaddr turns any error of a codec into its own parse error."""
+    """A multiaddr codec for IP addresses. multiaddr converts any codec error to its own parse error."""
 
     IS_PATH = False
 

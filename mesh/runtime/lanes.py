@@ -1,17 +1,17 @@
-"""Outbound lanes: one ordered, bounded queue and one persistent stream per peer and channel.
+"""Outbound queues: one ordered, bounded queue and one persistent stream (a `Lane`) per peer and channel.
 
 A stream is one-way. The sender opens it on first use and keeps it, except on JOIN, where the receiver allows few
-streams. Messages that are queued during a write leave as one frame (up to 50), so an idle lane adds no delay and a
-busy one shares frames and compression. A full queue drops its oldest message on MESH (anti-entropy repairs that) and
-on PRIORITY (a late probe is useless). On SYNC, BULK and JOIN nothing may be lost, so a full queue breaks the link.
+streams. Messages queued during a write are sent as one frame (up to 50), so an idle queue adds no delay and a busy
+one shares frames and compression. A full queue drops its oldest message on MESH (anti-entropy repairs that) and on
+PRIORITY (a late probe is useless). On SYNC, BULK and JOIN nothing may be lost, so a full queue closes the link.
 
-Messages of PRIORITY that carry a block have a queue and a stream of their own (`has_block`): votes and probes do not
-wait behind them, and are not dropped for them.
+PRIORITY messages that contain a block have their own queue and stream (`has_block`), so that they neither delay nor
+displace votes and probes.
 
-The node puts the messages of one round under a cork. When the cork comes off, a few small messages on an idle lane
-are written at once, and the lane's task sleeps on (`mesh.runtime.hardening.short_path`).
+The node corks the queues during each round. When they are uncorked, a few small messages on an idle queue are written
+immediately, without waking its task (`mesh.runtime.hardening.short_path`).
 
-A write is never cancelled while the connection is kept: that would leave half a frame on it.
+A write is never cancelled while the connection stays open, because that would leave half a frame on it.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ from wire.types import KIB, MIB, Channel
 
 MESSAGES_PER_FRAME = 50
 BYTES_PER_FRAME = MIB
-FEW_BYTES = SMALL - 256  # of messages whose frame fits the short path, with the heads of 50
-LARGE = 512 * KIB  # bytes of a message that a thread puts into a frame
+FEW_BYTES = SMALL - 256  # maximum message bytes that fit the fast path, allowing for 50 CBOR heads
+LARGE = 512 * KIB  # messages of at least this many bytes are encoded in a thread
 BLOCK_ABOVE = 64 * KIB  # bytes; a larger message on PRIORITY carries a block, or is a long NEW_VIEW
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LanePolicy:
-    """Bounds of one lane's queue, and what happens at the bound."""
+    """The size limits of one outbound queue, and its behaviour when it is full."""
 
     messages: int
     size: int  # bytes
@@ -58,12 +58,12 @@ BLOCKS = LanePolicy(messages=16, size=8 * MIB, lossy=True, compress=False)
 
 
 def has_block(channel: Channel, message: bytes) -> bool:
-    """Return True if `message` travels on the second stream of PRIORITY."""
+    """Return True if `message` is sent on PRIORITY's second stream."""
     return channel is Channel.PRIORITY and len(message) > BLOCK_ABOVE
 
 
 class Lane:
-    """Messages of one channel on their way to one peer."""
+    """The outbound queue and stream for one peer and channel."""
 
     def __init__(self, peer: PeerId, channel: Channel, stats: Counter[str], blocks: bool = False) -> None:
         self._peer = peer
@@ -80,7 +80,7 @@ class Lane:
         self._idle = trio.Event()
 
     def put(self, message: bytes, corked: bool = False) -> bool:
-        """Queue a message; False when the lane may lose nothing and is full. If `corked`, it waits for `uncork`."""
+        """Queue a message. Return False if a lossless queue is full. If `corked`, sending waits for `uncork`."""
         if self.blocks and message in self._queue:
             return True  # the same message is still queued
         self._queue.append(message)
@@ -95,7 +95,7 @@ class Lane:
         return True
 
     def uncork(self) -> None:
-        """Write the queued messages now, if they are few and nothing has to wait. Else wake the lane's task."""
+        """Write the queued messages now if they are few and it would not block. Otherwise wake the writer task."""
         is_few = 0 < len(self._queue) <= MESSAGES_PER_FRAME and self._size <= FEW_BYTES
         is_idle = self._policy.keep and self._stream is not None and not self._writing
         path = short_path_of(self._stream) if is_few and is_idle else None
@@ -133,7 +133,7 @@ class Lane:
             self._writing = False
 
     async def _write_frame(self, stream: Any) -> None:
-        """Write the oldest messages. As variables of `run`, they would stay in memory while the lane is idle."""
+        """Write the oldest messages. This is separate from `run` so that they are freed while the queue is idle."""
         messages = self._take()
         encode = partial(encode_frame, messages, compress=self._policy.compress)
         # Compressing a large message is slow, so the node keeps running meanwhile.

@@ -3,10 +3,10 @@
 Events from the network, the control API, discovery and the clock meet in one bounded inbox. The loop takes what has
 gathered, hands each event to the machine, and interprets the effects. The records of one round are written with a
 single fsync (group commit) before any later effect of the round is released. Durability rests on this rule. While a
-slow disk works, the other tasks go on (`mesh.runtime.disk`). Trace records come last, so nobody waits for the log.
+slow disk works, the other tasks continue (`mesh.runtime.disk`). Trace records come last, so nobody waits for the log.
 
-After a pause (a laptop slept, a process was stopped, the disk hung) many deadlines are over at once, and what came in
-time is still unread. So the loop reads for a while before it lets the machine check its timeouts.
+After a pause (a laptop slept, a process was stopped, the disk hung) many deadlines expire together, while messages
+that arrived in time are still unread. So the loop reads for a while before the machine checks its timeouts.
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(loop.run)
@@ -91,7 +91,7 @@ class Reporter(Protocol):
 
 
 class Halted(Exception):
-    """The node stopped itself: going on would be wrong. The message is a sentence for the operator."""
+    """The node stopped itself because it cannot safely continue. The message is meant for the operator."""
 
 
 Upgrade = Callable[[Joined], tuple[Machine, list[Effect]]]
@@ -105,7 +105,7 @@ class Deliberation(Protocol):
     def conclude(self, proposal: str) -> None: ...
 
 
-Worker = Callable[[Any], None]  # takes an order of one type; never waits, never raises
+Worker = Callable[[Any], None]  # accepts an order of one type; never blocks or raises
 
 
 class NodeLoop:
@@ -150,11 +150,11 @@ class NodeLoop:
         self._wake.set()
 
     async def execute(self, operation: Operation) -> Outcome:
-        """Ask the machine and wait for its answer."""
+        """Send an operation to the state machine and wait for its outcome."""
         if len(self._waiting) >= MAX_COMMANDS:
             return Failure(
                 kind=FailureKind.FAILED,
-                message=f"{MAX_COMMANDS} requests are being answered already: try again shortly",
+                message=f"the node is already handling {MAX_COMMANDS} requests: try again shortly",
                 retry_after_s=1.0,
             )
         if self._stopping:
@@ -208,7 +208,7 @@ class NodeLoop:
         self._refuse_waiting()
 
     def _take(self, event: NetworkEvent) -> bool:
-        """Queue an event of the network if the next round has room for it."""
+        """Queue a network event if the next round has room for it."""
         if has_room := len(self._inbox) < EVENTS_PER_ROUND:
             self.post(event)
         return has_room
@@ -263,7 +263,7 @@ class NodeLoop:
         return None if deadline is None else max(deadline, self._timers_from)
 
     async def _carry_out(self, effects: list[Effect]) -> None:
-        """Release effects in order, each after the records that stand before it are durable."""
+        """Execute effects in order, each one only after the records before it are durable."""
         for commit in commits(effects):
             if commit.compact is not None:
                 await self._disk.compact(dict(commit.compact.snapshots))
@@ -308,7 +308,7 @@ class NodeLoop:
             case Reply(request_id=request_id):
                 self._answer(request_id, effect.at(clock.now()))
             case Persist() | Compact():
-                raise AssertionError("made durable by the commit")
+                raise AssertionError("the group commit should have handled this effect")
             case Publish(topic=topic, message=message):
                 self._network.publish(topic, message)
             case Subscribe(topic=topic):
@@ -345,7 +345,7 @@ class NodeLoop:
                 pass
 
     async def _become(self, joined: Joined) -> None:
-        assert self._upgrade is not None, "only a joiner joins"
+        assert self._upgrade is not None, "only a joiner can emit Joined"
         if self._has_joined:
             return  # several members accepted the join within one round
         self._has_joined = True
@@ -368,6 +368,6 @@ class NodeLoop:
 
 
 async def _let_woken_tasks_run() -> None:
-    """Let the API write the replies that it was given. That takes two turns, since each has a random order."""
+    """Yield so that the API can write its replies. This takes two scheduler ticks, since task order is random."""
     await trio.lowlevel.cancel_shielded_checkpoint()
     await trio.lowlevel.cancel_shielded_checkpoint()

@@ -5,8 +5,8 @@ The format of those is libp2p's (dnsaddr specification): each record is `dnsaddr
 dnsaddr. The resolver is dnspython, which blocks, so it runs in a thread with a deadline.
 
 The system gives no deadline: where one name server is dead, each answer takes 5 s, and where all are, a minute. So a
-search goes on when the dial that began it gives up, and the next dial has its result. Searches have threads of their
-own: dead name servers would soon block trio's shared threads, and with them the disk writes.
+lookup continues after the dial that started it gives up, and the next dial uses its result. Lookups have dedicated
+threads: dead name servers would soon block trio's shared threads, and with them the disk writes.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Hosts:
         with trio.move_on_after(SEARCH_S):
             await search.over.wait()
         if not search.over.is_set():
-            raise socket.gaierror(socket.EAI_AGAIN, "no answer yet")
+            raise socket.gaierror(socket.EAI_AGAIN, "the lookup timed out")
         if self._searches.get((host, family)) is search:
             del self._searches[host, family]
         if isinstance(search.found, Exception):
@@ -83,7 +83,7 @@ class Hosts:
 
 
 class Unresolved(Exception):
-    """A name did not resolve; the message says why."""
+    """A name could not be resolved. The message explains why."""
 
 
 async def resolve_dnsaddr(host: str) -> list[str]:
@@ -99,6 +99,6 @@ def _query(host: str) -> list[str]:
         resolver = dns.resolver.Resolver()  # reads /etc/resolv.conf, which changes with the network
         answer = resolver.resolve(f"_dnsaddr.{host}", "TXT", lifetime=TIMEOUT_S)
     except dns.exception.DNSException as error:
-        raise Unresolved(f"/dnsaddr/{host} did not resolve: {error}") from error
+        raise Unresolved(f"failed to resolve /dnsaddr/{host}: {error}") from error
     texts = [b"".join(record.strings) for record in answer]
     return [text[len(_PREFIX) :].decode(errors="replace") for text in texts[:MAX_RECORDS] if text.startswith(_PREFIX)]

@@ -4,9 +4,9 @@
         network.dial(peer, ("/ip4/192.0.2.1/tcp/4150",))
         event = await network.receive()           # PeerUp, MessageReceived, GossipReceived, DialFailed, …
 
-Everything that sends is a plain call which returns at once and never fails because of the peer: what cannot be sent
-is dropped by its lane's policy or ends the link, and the node hears of it as an event. Every peer is a stranger, kept
-within narrow limits, until the node trusts it.
+Everything that sends is a plain call which returns immediately and never fails because of the peer. A message that
+cannot be sent is dropped or closes the link, depending on the policy of its lane (send queue), and the node is
+notified by an event. Strict limits apply to every peer until the node trusts it.
 """
 
 from __future__ import annotations
@@ -66,13 +66,13 @@ from wire.types import Channel
 from zenmesh import results
 
 LANES = (Channel.PRIORITY, Channel.MESH, Channel.SYNC, Channel.BULK, Channel.JOIN)
-HEAD_START_S = 2.0  # direct addresses are dialled this long before carriers are tried
-YIELD_S = 1.0  # the node with the higher peer id waits this long before it tries carriers
+HEAD_START_S = 2.0  # direct addresses are dialled this long before relayed ones
+YIELD_S = 1.0  # the node with the higher peer ID waits this long before trying relayed addresses
 FLUSH_S = 0.5  # the longest wait for queued messages before a link is closed
 LINGER_S = 0.1  # time for the peer to read the last messages before a link is closed
 REPLACE_S = 3.0  # a second connection replaces a link older than this; on a younger link, two dials crossed
 MOVED_S = 0.5  # the same, if the peer comes from another address than before
-MAX_JOINS = 8  # join conversations at once
+MAX_JOINS = 8  # maximum concurrent join streams
 STREAMS_PER_LANE = {**dict.fromkeys(LANES, 4), Channel.JOIN: 1}  # a restart overlaps
 
 Validate = Callable[[PeerId, str, bytes], bool]
@@ -95,11 +95,11 @@ class _Link:
     """A peer with at least one open connection; `muxed` is the first."""
 
     muxed: Any = None
-    address: str = ""  # of the other end
+    address: str = ""  # the remote address
     since: float = field(default_factory=trio.current_time)
 
     lanes: dict[tuple[Channel, bool], Lane] = field(default_factory=dict)  # by channel and `has_block`
-    scopes: list[trio.CancelScope] = field(default_factory=list)  # of the tasks of its lanes
+    scopes: list[trio.CancelScope] = field(default_factory=list)  # cancel scopes of its writer tasks
     bucket: Bucket = field(default_factory=Bucket)
     inbound: Counter[Channel] = field(default_factory=Counter)
     leaving: bool = False
@@ -143,7 +143,7 @@ class Libp2pNetwork:
         self._hosts = Hosts()
         self._links: dict[PeerId, _Link] = {}
         self._trust = host.pubsub.trust
-        self._asking: dict[PeerId, None] = {}  # the peers for which carriers are being asked
+        self._asking: dict[PeerId, None] = {}  # the peers with a relayed dial in progress
         self._dials = DialQueue(lambda: len(self._links))
         self._joins = 0
         self._corked: dict[Lane, None] | None = None  # within `corked`, the lanes that got messages
@@ -160,16 +160,18 @@ class Libp2pNetwork:
         self._relay = Relay(host.libp2p, self._near, nursery, stats, self._carries)
         self._dial_back = DialBack(host.libp2p, self._near, stats)
         host.network.register_notifee(Notifee(self))
-        host.pubsub.on_flood = functools.partial(self._blame, offence=Offence.FLOOD, detail="too much gossip")
+        host.pubsub.on_flood = functools.partial(
+            self._blame, offence=Offence.FLOOD, detail="gossip rate limit exceeded"
+        )
 
     # receiving
 
     async def receive(self) -> NetworkEvent:
-        """Wait for the next event and return it. The peers take turns."""
+        """Wait for the next event and return it. Peers are served round-robin."""
         return await self._inbox.get()
 
     def hand_over(self, take: Callable[[NetworkEvent], bool]) -> None:
-        """Offer `take` each event before which none waits. Those that it refuses wait for `receive`."""
+        """Offer events directly to `take` while the inbox is empty. Those that it declines wait for `receive`."""
         self._inbox.take = take
 
     def _handler(self, channel: Channel) -> Callable[[Any], Any]:
@@ -215,11 +217,11 @@ class Libp2pNetwork:
         if self._corked is not None:
             self._corked[lane] = None
         if not lane.put(message, corked=self._corked is not None):
-            self._break(peer, link, f"it does not read what it asked for on {channel}")
+            self._break(peer, link, f"the peer is not reading the data it requested on {channel}")
 
     @contextlib.contextmanager
     def corked(self) -> Iterator[None]:
-        """Hold back what is sent in the block, and write it at its end, a frame for each lane. It must not await."""
+        """Buffer messages sent in the block, then write one frame per queue on exit. The block must not await."""
         lanes: dict[Lane, None] = {}
         self._corked = lanes
         try:
@@ -244,9 +246,9 @@ class Libp2pNetwork:
             try:
                 await lane.run(open_stream)
             except Exception as error:
-                _LOGGER.debug("lane %s to %s ended: %r", channel, peer, error)
+                _LOGGER.debug("channel %s to %s closed: %r", channel, peer, error)
                 if self._links.get(peer) is link:
-                    self._break(peer, link, f"{channel} broke: {type(error).__name__}")
+                    self._break(peer, link, f"{channel} failed: {type(error).__name__}")
 
     def publish(self, topic: str, message: bytes) -> None:
         """Publish on a topic; best effort."""
@@ -303,7 +305,7 @@ class Libp2pNetwork:
     # links
 
     def is_relay(self, peer: PeerId, muxed: Any) -> bool:
-        """Return True if this connection only serves to use a relay, and is no link."""
+        """Return True if this is a connection to a relay rather than a link to a peer."""
         return peer in self.relays and bool(muxed.is_initiator)
 
     def link_up(self, peer: PeerId, muxed: Any, connection: Any) -> _Link:
@@ -315,7 +317,7 @@ class Libp2pNetwork:
             young = trio.current_time() < link.since + (MOVED_S if moved(link.address, address) else REPLACE_S)
             if muxed is link.muxed or (not better and young and not link.leaving):
                 return link
-            why = "a direct connection replaces the carried one" if better else "its other end connected anew"
+            why = "a direct connection replaced the relayed one" if better else "the peer reconnected"
             self._replace(peer, link, muxed, why)
         link = self._links[peer] = _Link(muxed, address)
         self._inbox.post(peer, PeerUp(peer=peer, address=address, inbound=not muxed.is_initiator))
@@ -335,12 +337,15 @@ class Libp2pNetwork:
                 self._nursery.start_soon(_close_quietly, connection)
 
     def _bound_strangers(self) -> None:
-        """Disconnect the oldest stranger if there are too many. A member identifies itself soon after it connects."""
+        """Disconnect the oldest non-member if there are too many.
+
+        A member identifies itself soon after connecting.
+        """
         strangers = [peer for peer, link in self._links.items() if peer not in self._trust and not link.leaving]
         if len(strangers) > self._config.max_strangers:
             oldest = strangers[0]
             self.stats["strangers_refused"] += 1
-            self._break(oldest, self._links[oldest], "too many strangers are connected")
+            self._break(oldest, self._links[oldest], "too many non-members are connected")
 
     def link_down(self, peer: PeerId) -> None:
         """Handle a closed connection. If it was the peer's last one, drop the link and post `PeerDown`."""
@@ -354,7 +359,7 @@ class Libp2pNetwork:
         self._inbox.post(peer, PeerDown(peer=peer, reason=link.reason))
 
     def set_trusted(self, peer: PeerId, trusted: bool) -> None:
-        """Lift (or restore) a stranger's limits, for as long as the link is up."""
+        """Lift or restore the non-member limits on a peer, for as long as its link is up."""
         if trusted and peer in self._links:
             self._trust.give(peer)
         elif not trusted:
@@ -369,14 +374,14 @@ class Libp2pNetwork:
 
     def _break(self, peer: PeerId, link: _Link, reason: str) -> None:
         if link.leaving:
-            return  # keep the first reason: closing the link breaks its lanes too
+            return  # keep the first reason: closing the link also fails its streams
         link.reason, link.leaving = reason, True
         self._nursery.start_soon(self._close, peer, link)
 
     async def _close_politely(self, peer: PeerId, link: _Link) -> None:
-        """Flush the link's lanes, then close it.
+        """Flush the link's outbound queues, then close it.
 
-        A link without lanes is closed at once, because a delay would let a stranger keep sending.
+        A link without queues is closed immediately, because a delay would let a non-member keep sending.
         """
         if link.lanes:
             with trio.move_on_after(FLUSH_S):
@@ -403,7 +408,7 @@ class Libp2pNetwork:
     # dialling
 
     def dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
-        """Dial the direct addresses in order until one connects. After a head start, also dial through carriers."""
+        """Dial the direct addresses in order until one connects. After a head start, also dial the relayed ones."""
         direct = [address for address in addresses if carrier_of(address) is None]
         relayed = [address for address in addresses if address not in direct]
         if direct:
@@ -414,11 +419,11 @@ class Libp2pNetwork:
             self._nursery.start_soon(self._ask, peer, relayed, wait)
 
     async def find_seeds(self, hosts: tuple[str, ...], is_member: Callable[[], bool]) -> None:
-        """Report the peers that listen at these hosts, for ever."""
+        """Keep reporting the peers that listen at these hosts, until cancelled."""
         await SeedHosts(hosts, self.peer_id, self._connect, functools.partial(self._inbox.post, "")).run(is_member)
 
     async def _ask(self, peer: PeerId, relayed: list[str], wait: float) -> None:
-        await trio.sleep(wait + YIELD_S * (self.peer_id > peer))  # so that both ends do not dial at once
+        await trio.sleep(wait + YIELD_S * (self.peer_id > peer))  # so that both ends do not dial simultaneously
         await self._dials.run((peer, "carried"), functools.partial(self._try, peer, relayed, math.inf))
         del self._asking[peer]
 
@@ -449,7 +454,7 @@ class Libp2pNetwork:
         return await overlapping([functools.partial(attempt, address) for address in addresses], pause)
 
     async def _connect(self, peer: PeerId, address: str) -> None:
-        """Connect to `peer` at `address`, directly or through a carrier. Raises the library's errors."""
+        """Connect to `peer` at a direct or relayed `address`. Raises the library's errors."""
         carrier = carrier_of(address)
         if carrier is not None:
             await self._relay.connect(carrier, peer)
@@ -459,7 +464,7 @@ class Libp2pNetwork:
         await first(places, lambda place: swarm._dial_addr_single_attempt(Multiaddr(place), target))
 
     def _lacks(self, peer: PeerId, address: str) -> bool:
-        """Return True if a link through `address` would be the first, or better than the carried one."""
+        """Return True if there is no link to `peer`, or `address` is direct and the current link is relayed."""
         link = self._links.get(peer)
         return link is None or (link.carried and carrier_of(address) is None)
 
@@ -469,11 +474,11 @@ class Libp2pNetwork:
         return link is not None and not link.carried and peer in self._trust
 
     def _carries(self, peer: PeerId) -> bool:
-        """Return True if `peer` is a member or a relay that may carry links of this node."""
+        """Return True if `peer` is a member or relay that may relay this node's connections."""
         return self._near(peer) or self.relays.admits(peer)
 
     async def check_reach(self) -> list[results.DialBack]:
-        """Ask relays and members to dial this node back: one row for each that was asked."""
+        """Ask relays and members to dial this node back. Return one row for each that responded."""
         direct = {peer: link.address for peer, link in self._links.items() if self._near(peer)}
         ports = [int(address.split("/")[4]) for address in (*self.addresses, *self._listening())]
         relays = {relay.peer: relay.address for relay in self.relays.connected()}
@@ -521,8 +526,10 @@ class Libp2pNetwork:
         return [address for address in addresses if not is_gone((address.split("/")[2], 0))]
 
     def open_everywhere(self) -> tuple[str, ...]:
-        """Return the wildcards that it listens on. A peer on the LAN needs them even if an outside address is
-        announced: few home routers support hairpin NAT.
+        """Return the wildcard listen addresses.
+
+        A peer on the LAN needs them even if an external address is announced, because few home routers support
+        hairpin NAT.
         """
         return tuple(filter(is_wildcard, self._listening()))
 

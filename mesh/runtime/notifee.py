@@ -49,7 +49,7 @@ class Notifee(INotifee):
 
 
 def remote_address(connection: Any, muxed: Any) -> str:
-    """The multiaddr of the other end, "" when the library does not say."""
+    """Return the remote multiaddr of a connection, or "" if the library does not report one."""
     try:
         address = str((muxed if connection is None else connection).get_transport_addresses()[0])
     except Exception:

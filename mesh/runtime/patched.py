@@ -16,8 +16,8 @@ def require_names(library: str, names: Mapping[str, str]) -> None:
     """Raise UsageError unless `library` has all `names`: by `module` or `module:Class`, and separated by spaces."""
     if missing := list(_missing(names)):
         raise UsageError(
-            f"the installed {library} lacks {', '.join(missing)}, which zenmesh must patch to run safely. "
-            f"Install zenmesh again: that brings the right version of {library}"
+            f"the installed {library} is missing {', '.join(missing)}, which zenmesh must patch to run safely."
+            f" Reinstall zenmesh to get the supported version of {library}"
         )
 
 

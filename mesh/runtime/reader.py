@@ -1,15 +1,16 @@
-"""Inbound streams: reads frames, emits events, and ends streams that break the format.
+"""Reads frames from inbound streams, emits events, and closes streams that violate the format.
 
-A frame may take long to begin, but not to complete. The limits count messages and decompressed bytes, since a
-kilobyte on the wire may hold megabytes. Strangers get smaller frames, a bucket of bytes, and few messages. Members
-get a bucket of messages far larger than an honest node needs. A peer with an empty bucket waits; a stranger waits
-only until it is known as a member.
+A frame may take any time to start, but must then complete promptly. The limits count messages and decompressed bytes,
+since a kilobyte on the wire may expand to megabytes. Non-members get smaller frames, a byte budget and few messages.
+Members get a message budget far larger than an honest node needs. A peer with an empty bucket is paused, and a
+non-member only until it is recognised as a member.
 
-A violation (length, compression, CBOR, a stranger's bytes) becomes a `StreamOffence` event and ends the stream. A
-member's flood is one offence per second of excess messages, and the stream stays open. Messages about tasks have
-their own bucket, and are only slowed: an honest batch sends them as fast as the agents answer.
+A violation (length, compression, CBOR, a non-member's byte budget) becomes a `StreamOffence` event and closes the
+stream. A flood from a member is one offence per second of excess messages, and the stream stays open. Task messages
+have their own bucket and are only throttled, because an honest batch sends them as fast as the agents respond.
 
-A member's small frames take the short path (`take_now`) while they are far from each limit. All others are read here.
+A member's small frames take the fast path (`take_now`) while they are well within every limit. All others are read
+here.
 """
 
 from __future__ import annotations
@@ -36,11 +37,11 @@ from wire.types import KIB, MIB, Channel, MessageType
 FRAME_S = 20.0  # from the first byte of a frame to its last
 SLOW_LINE = 8 * KIB  # bytes a second; a member gets extra time for a large frame at this rate
 BULK_FRAME_S = 60.0  # the same on BULK, where frames are large and delay only their own transfer
-JOIN_S = 10.0  # for a whole join conversation of a stranger
+JOIN_S = 10.0  # timeout for a non-member's whole join exchange
 STRANGER_FRAME = 3 * MIB
-STRANGER_BYTES_S = 256 * KIB  # refill of a stranger's bucket
+STRANGER_BYTES_S = 256 * KIB  # refill rate of a non-member's byte bucket
 STRANGER_BURST = 8 * MIB
-STRANGER_MESSAGES_S = 32  # refill of a stranger's messages
+STRANGER_MESSAGES_S = 32  # refill rate of a non-member's message bucket
 STRANGER_MESSAGES = 32
 MEMBER_MESSAGES_S = 500  # refill of a member's bucket
 MEMBER_BURST = 1000
@@ -55,12 +56,12 @@ READ_CHUNK = 256 * KIB
 
 _WORK = frozenset(kind for kind, sender in SENDERS.items() if sender is not Sender.PERMITTED)  # no signature to check
 _WORK |= {MessageType.WORK_COPY, MessageType.WORK_COPIED}
-_SHORT = (Channel.MESH, Channel.PRIORITY)  # the lanes whose frames may take the short path
+_SHORT = (Channel.MESH, Channel.PRIORITY)  # the channels whose frames may take the fast path
 
 
 @dataclass(slots=True)
 class Bucket:
-    """The rate limits of one link over all its lanes: bytes and messages for a stranger, messages for a member."""
+    """One link's rate limits across all channels: bytes and messages for a non-member, messages for a member."""
 
     stranger: Tokens = field(default_factory=lambda: Tokens(burst=STRANGER_BURST, rate=STRANGER_BYTES_S))
     visit: Tokens = field(default_factory=lambda: Tokens(burst=STRANGER_MESSAGES, rate=STRANGER_MESSAGES_S))
@@ -70,7 +71,7 @@ class Bucket:
 
 
 class Reader:
-    """Reads one stream to its end."""
+    """Reads frames from one inbound stream until it closes."""
 
     def __init__(
         self,
@@ -99,14 +100,17 @@ class Reader:
         except DecodeError as error:
             await self._report(error.offence, error.detail)
         except trio.TooSlowError:
-            await self._report(Offence.SLOW, f"a frame on {self._channel} took too long")
+            await self._report(Offence.SLOW, f"timed out reading a frame on {self._channel}")
         except (StreamError, EOFError, OSError):
             self._stats["frames_cut_short"] += self._within_frame  # the peer closed it, or the connection is gone
         finally:
             await reset(stream)
 
     def take_now(self, frame: bytes, bucket: Bucket) -> bool:
-        """Take a member's whole, small frame that no limit would delay. Else change nothing, and return False."""
+        """Accept a member's small, complete frame if no limit would delay it.
+
+        Otherwise do nothing and return False.
+        """
         body = frame[LENGTH_SIZE:]
         is_whole = not self._within_frame and int.from_bytes(frame[:LENGTH_SIZE], "big") == len(body)
         if not (is_whole and self._channel in _SHORT and self._trusted() and self._inbox.is_empty):
@@ -151,7 +155,7 @@ class Reader:
 
     def _charge(self, size: int, bucket: Bucket) -> None:
         if not self._trusted() and bucket.stranger.take(size, trio.current_time()):
-            raise DecodeError("a stranger sends faster than it may", Offence.FLOOD)
+            raise DecodeError("a non-member exceeded its rate limit", Offence.FLOOD)
 
     async def _more(self, stream: Any) -> None:
         """Read all available bytes, since frames are small and each read is costly. Raises EOFError at the end."""
@@ -161,7 +165,7 @@ class Reader:
         self._ahead += part
 
     async def _exactly(self, size: int, stream: Any, deadline: float) -> bytes:
-        """The next `size` bytes; raises EOFError when the stream ends before."""
+        """Read exactly `size` bytes. Raises EOFError if the stream ends first."""
         while len(self._ahead) < size:
             with trio.fail_at(deadline):
                 await self._more(stream)
@@ -170,8 +174,10 @@ class Reader:
         return taken
 
     async def _keep_pace(self, message: bytes, bucket: Bucket) -> None:
-        """Wait until the rate limit allows this message. Raises EOFError if the stranger has gone meanwhile, since a
-        small frame can hold seconds of messages.
+        """Wait until the rate limit allows this message.
+
+        Raises EOFError if a non-member has disconnected in the meantime, since a small frame can hold seconds' worth
+        of messages.
         """
         cost, now = 1 + len(message) // MESSAGE_UNIT, trio.current_time()
         if not self._trusted():
@@ -188,7 +194,7 @@ class Reader:
             if debt := bucket.work.take(1 + len(message) // WORK_UNIT, now):
                 await trio.sleep(debt)
         elif (debt := bucket.member.take(cost, now)) >= REST_S:
-            await self._report(Offence.FLOOD, f"a second of messages too much on {self._channel}")
+            await self._report(Offence.FLOOD, f"message rate limit exceeded on {self._channel}")
             await trio.sleep(debt)
 
     def _limit(self) -> int:
@@ -202,7 +208,7 @@ class Reader:
 
 
 async def reset(stream: Any) -> None:
-    """End a stream at once, both ways."""
+    """Reset a stream immediately, in both directions."""
     with trio.CancelScope(deadline=trio.current_time() + 2, shield=True):
         try:
             await stream.reset()

@@ -1,8 +1,8 @@
 """Connections through a third member or a relay (`mesh.protocol.peers.relaying` says for whom, and how many).
 
-    asker ──target's peer id──► carrier ──target's peer id──► target
-    asker ◄──────── "" ──────── carrier ◄──────── "" ──────── target     or, instead of "", why not
-    asker ◄═══════ the bytes of an ordinary connection ═════► target
+    source ──target's peer ID──► carrier ──target's peer ID──► target
+    source ◄──────── "" ──────── carrier ◄──────── "" ──────── target     or, instead of "", an error message
+    source ◄═══════ the bytes of an ordinary connection ═════► target
 
 Each text has a one-byte length before it. Each end gives libp2p one half of a socket pair, which libp2p upgrades like
 a TCP connection. Writes on the stream of a link are shielded: one that is cancelled leaves half a frame on the
@@ -37,15 +37,16 @@ RELAY = TProtocol("/zenmesh/relay/1")
 ANSWER_S = 5.0
 LINGER_S = 1.0  # time for the last bytes in one direction, after the other direction has closed
 CHUNK = 4 * MAX_DATA  # whole frames: a remainder of a few bytes would need its own frame
-CARRIED_S = 8 * MIB  # bytes that a carrier passes on in a second, for all together
+CARRIED_S = 8 * MIB  # total bytes per second that a member relays
 CARRIED_BURST = 8 * MIB
 
 
 class Relay:
-    """Opens pipes through carriers, accepts pipes to this node, and carries the pipes of others.
+    """Opens and accepts relayed connections, and relays connections for other peers.
 
-    It carries only between peers that are `near`: members with a direct link, or the nodes that a relay has admitted.
-    It uses them as carriers too, unless `carriers` names others. `budgets` limit the bytes it carries.
+    It relays only between peers that are `near`: members with a direct link, or the nodes that a relay has admitted.
+    It also connects through those peers, unless `carriers` specifies others. `budgets` limit the bytes that it
+    relays.
     """
 
     def __init__(
@@ -74,11 +75,11 @@ class Relay:
         """Connect to `target` through `carrier`. Raises ConnectionError if either refuses, and the library's errors
         if the handshake fails."""
         if not self._carries(carrier):
-            raise ConnectionError("there is no direct link to the carrier")
+            raise ConnectionError("there is no direct connection to the relaying peer")
         stream = await self._ask(carrier, target)
         if self._host.get_network().get_connections(ID.from_base58(target)):
             await reset(stream)
-            raise ConnectionError("it was faster to connect here")
+            raise ConnectionError("the peer connected to this node first")
         end, other = _pair()
         self._nursery.start_soon(self._pass, stream, other)
         try:
@@ -89,7 +90,7 @@ class Relay:
             raise
 
     async def _ask(self, peer: PeerId, target: PeerId) -> Any:
-        """Open a stream to `peer`, and request a pipe to `target` on it. Raises ConnectionError."""
+        """Open a stream to `peer`, and request a relayed connection to `target` on it. Raises ConnectionError."""
         stream = None
         try:
             stream = await begin(self._host, peer, RELAY, target)
@@ -99,7 +100,7 @@ class Relay:
             if stream is not None:
                 await reset(stream)
             if isinstance(error, Exception):
-                raise ConnectionError("it does not answer, or is of an older version") from error
+                raise ConnectionError("it did not respond, or is running an older version") from error
             raise
         if refusal:
             await reset(stream)
@@ -107,7 +108,7 @@ class Relay:
         return stream
 
     async def _serve(self, stream: Any) -> None:
-        """Handle a request for a pipe to this node or to another member."""
+        """Handle a request for a relayed connection to this node or to another member."""
         peer = PeerId(str(stream.muxed_conn.peer_id))
         try:
             with trio.fail_after(ANSWER_S):
@@ -121,7 +122,7 @@ class Relay:
 
     async def _take(self, carrier: PeerId, stream: Any) -> None:
         if not self._carries(carrier):
-            await say(stream, "only members carry")
+            await say(stream, "only members can relay connections")
             return
         await say(stream, "")
         end, other = _pair()

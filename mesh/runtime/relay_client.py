@@ -1,9 +1,9 @@
 """A node's connections to relays (`zenmesh relay`), which carry links as members do (`mesh.runtime.relay`).
 
-    node ──token, credentials──► relay      at once, and again every few seconds
+    node ──token, credentials──► relay      immediately, and again every few seconds
     node ◄──────── "" ────────── relay      or why it does not serve this node, and what it lacks of the membership
 
-The token is sent inside Noise, after the relay has proven the peer id in its address. Repeating it keeps the NAT's
+The token is sent inside Noise, after the relay has proven the peer ID in its address. Repeating it keeps the NAT's
 mapping open, shows that both ends live, and replaces a guest token without a new connection. An old relay takes
 only the token.
 """
@@ -57,12 +57,12 @@ class _Relay:
     news: trio.Event = field(default_factory=trio.Event)  # set when addresses or credentials change
 
     def candidates(self) -> list[RelayAddress]:
-        """The addresses in the order of trying: members' tokens first, and refused ones last."""
+        """Return the addresses in the order to try them: member tokens first, and rejected ones last."""
         return sorted(self.states, key=lambda one: (self.states[one].code == Code.RELAY_TOKEN_REFUSED, one.guest))
 
 
 class RelayClient:
-    """Stays connected to the relays of the last order. `dial` connects to a peer at an address, or raises."""
+    """Maintains connections to the relays in the last `UseRelays`. `dial` connects to a peer, or raises."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class RelayClient:
         return peer in self._relays
 
     def connected(self) -> list[RelayAddress]:
-        """The relays that admit this node now."""
+        """Return the relays that currently accept this node."""
         return [state.relay for state in self._states() if state.connected]
 
     def admits(self, peer: PeerId) -> bool:
@@ -90,7 +90,7 @@ class RelayClient:
         return any(relay.peer == peer for relay in self.connected())
 
     def use(self, order: UseRelays) -> None:
-        """Connect to new relays, and leave those that the order does not name."""
+        """Connect to the relays in `order`, and disconnect from all others."""
         before, self._credentials = self._credentials, self._credentials.updated(order.credentials)
         for peer in [peer for peer in self._relays if all(one.peer != peer for one in order.relays)]:
             self._relays.pop(peer).scope.cancel()
@@ -172,7 +172,7 @@ class RelayClient:
 
 
 async def _show(stream: Any, relay: RelayAddress, credentials: Credentials, prover: Prover) -> AdmissionReply:
-    """Ask for a place, and return the relay's last answer. Raises _Refusal, TooSlowError, or the stream's errors."""
+    """Request a slot, and return the relay's final reply. Raises _Refusal, TooSlowError, or the stream's errors."""
     reply = await _exchange(stream, credentials.request(relay.token))
     while request := prover.follow_up(credentials, relay.token, reply):
         reply = await _exchange(stream, request)
@@ -191,7 +191,7 @@ async def _exchange(stream: Any, request: AdmissionRequest) -> AdmissionReply:
 
 
 async def write_message(stream: Any, message: Struct) -> None:
-    """Write a message of the admission protocol, after four bytes with its length."""
+    """Write an admission protocol message with a four-byte length prefix."""
     data = cbor.encode_struct(message)
     await stream.write(len(data).to_bytes(4) + data)
 
@@ -200,7 +200,7 @@ async def read_message(stream: Any, kind: type[Message], limit: int) -> Message:
     """Read exactly one message of at most `limit` bytes. Raises DecodeError, or the stream's errors."""
     size = int.from_bytes(await _read(stream, 4))
     if size > limit:
-        raise DecodeError(f"a message of {size} bytes")
+        raise DecodeError(f"message is {size} bytes, which exceeds the size limit")
     return cbor.decode_as(await _read(stream, size), kind, limit)
 
 

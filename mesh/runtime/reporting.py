@@ -26,7 +26,7 @@ from wire.text import clean, dump_json, escape
 
 LOGGER = logging.getLogger("zenmesh")
 
-LOG_BYTES = 10 << 20  # of a log that the node rotates
+LOG_BYTES = 10 << 20  # size at which the log is rotated
 
 LEVELS: dict[TraceKind, int] = {
     TraceKind.LIFECYCLE: logging.INFO,
@@ -71,7 +71,7 @@ Show = Callable[[TraceRecord], None]
 
 
 class JsonFormatter(logging.Formatter):
-    """One JSON object a line: ts (ms since 1970), level, logger, event or message, and the record's fields."""
+    """Formats each record as one line of JSON: ts (ms since 1970), level, logger, event or message, and fields."""
 
     def format(self, record: logging.LogRecord) -> str:
         entry: dict[str, object] = {
@@ -90,8 +90,10 @@ class JsonFormatter(logging.Formatter):
 
 
 class TextFormatter(logging.Formatter):
-    """One line for each record, whatever others wrote into it. A traceback follows, indented: none of its lines can
-    pass for a record."""
+    """Formats each record as one escaped line.
+
+    Tracebacks are indented, so that they cannot be mistaken for records.
+    """
 
     def __init__(self) -> None:
         super().__init__("%(asctime)s %(levelname)-7s %(name)s: %(message)s")
@@ -172,7 +174,7 @@ def _repeats_a_task(record: TraceRecord) -> bool:
 
 
 class Reporting:
-    """A `Reporter` for the node loop."""
+    """The node loop's `Reporter`, which sends trace records to the log, the trace file and the console."""
 
     def __init__(self, trace_file: IO[str] | None = None, show: Show | None = None) -> None:
         self._trace_file = trace_file
@@ -196,7 +198,7 @@ class Reporting:
         return self._trace_file is not None
 
     def write_line(self, now: int, kind: str, fields: Mapping[str, object]) -> None:
-        """Write a line to the trace file, if there is one. `now` may be a little ago, and gives the wall time."""
+        """Write a line to the trace file, if any. The wall time is derived from `now`, which may be slightly past."""
         if self._trace_file is not None:
             wall_ms = clock.wall_ms() - (clock.now() - now) // 1_000
             line = {"at_us": now, "wall_ms": wall_ms, "kind": kind, **fields}

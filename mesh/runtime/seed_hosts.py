@@ -1,7 +1,7 @@
-"""Finds out which peers listen at hosts that are named without a peer id.
+"""Discovers which peers listen at hosts that were specified without a peer ID.
 
-A name is resolved anew each time, and all its addresses are tried. The peer id comes from a handshake that expects
-another one. It proves only who answers there: whether that peer belongs to the fleet is for the secret to show.
+A name is resolved again on each attempt, and all its addresses are tried. The peer ID is learnt from a handshake that
+expects a different one. That proves only who responds there: the secret proves whether that peer is in the fleet.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from wire.ids import PeerId, PublicKey, peer_id_of
 
 FIRST_PAUSE_S = 0.5
 LONGEST_PAUSE_S = 10.0
-SLOWER = 0.03  # the pause is this share of the time that the node has waited
+SLOWER = 0.03  # the pause is this fraction of the time that the node has waited
 MEMBER_PAUSE_S = 60.0  # a member needs its seed hosts only when all members have new addresses
-MEMBER_SLOWER = 0.5  # they get those at a restart, and DNS has them some seconds later
-MAX_PLACES = 64  # of one name
+MEMBER_SLOWER = 0.5  # addresses change at a restart, and reach DNS a few seconds later
+MAX_PLACES = 64  # addresses per host name
 
 _NOBODY = peer_id_of(PublicKey(bytes(32)))
 
@@ -30,10 +30,10 @@ Connect = Callable[[PeerId, str], Awaitable[None]]
 
 
 class SeedHosts:
-    """Tries each host for ever, and posts what it finds. `hosts` are multiaddrs without a peer id.
+    """Probes each host indefinitely, and posts the peers that it finds. `hosts` are multiaddrs without a peer ID.
 
-    A node that finds itself may found. So it hears of itself only after all hosts were tried: another one may have a
-    federation, and be slower to answer.
+    A node that finds itself may found a federation. So it is reported only after all hosts have been tried, since a
+    slower host may already have a federation.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class SeedHosts:
                 await trio.sleep(min(FIRST_PAUSE_S + SLOWER * waited, LONGEST_PAUSE_S))
 
     async def _try(self, host: str, peers: dict[str, PeerId]) -> str:
-        """Bring `peers` up to date, post each, and return the cause of a failure."""
+        """Update `peers`, post each one, and return the cause of any failure."""
         causes = [""]
 
         async def identify(place: str) -> None:

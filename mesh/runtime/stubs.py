@@ -11,7 +11,7 @@ name in them is a class that may be inherited from, named in annotations and in 
 Both libraries are pinned, so we know what they do with these names. A hollow module never enters `sys.modules`, so
 every other library gets the real package, whatever its next release imports.
 
-Where libp2p comes upon one of them later it meets `StubUsed`. That is reachable by strangers: a handshake with an RSA
+Where libp2p comes upon one of them later it meets `StubUsed`. Untrusted peers can trigger it: a handshake with an RSA
 or secp256k1 key ends there, as a failed handshake, and a gossip message signed with an RSA key ends there as an
 exception in the validator, which is why gossip must be validated by code that cannot raise. Host names are not
 resolved by libp2p either.
@@ -39,7 +39,7 @@ OFF_SWITCH = "ZENMESH_NO_STUBS"
 STUBBED: Mapping[str, str] = {
     "Crypto": "RSA keys, and the ciphers of secio and of private networks",
     "aioquic": "QUIC and WebTransport; brings pyOpenSSL and service_identity",
-    "anyio": "services on other event loops than trio",
+    "anyio": "services on event loops other than trio",
     "coincurve": "secp256k1 keys",
     "cryptography.x509": "certificates from ACME servers",
     "dns": "names in addresses: resolved before libp2p sees them",
@@ -79,16 +79,16 @@ _LOGGER = logging.getLogger("zenmesh.network")
 
 
 def _stubbed_package(name: str) -> str:
-    """The package in `STUBBED` that a dotted name belongs to; empty if there is none."""
+    """Return the package in `STUBBED` that a dotted name belongs to, or "" if there is none."""
     return next((package for package in STUBBED if f"{name}.".startswith(f"{package}.")), "")
 
 
 class StubUsed(Exception):
-    """A feature of libp2p was reached whose dependency is not loaded in this process."""
+    """Raised when libp2p uses a feature whose dependency is stubbed out in this process."""
 
     def __init__(self, name: str) -> None:
         package = _stubbed_package(name)
-        super().__init__(f"{name} is not loaded in this process ({STUBBED[package]}); {OFF_SWITCH}=1 loads it")
+        super().__init__(f"{name} is not loaded in this process ({STUBBED[package]}); set {OFF_SWITCH}=1 to load it")
 
 
 class _HollowClass(type):
@@ -188,5 +188,7 @@ def import_libp2p_lean() -> bool:
     for module in filter(_is_pinned, sys.modules.keys() - before):  # they may hold stubs
         del sys.modules[module]
     importlib.import_module("libp2p")
-    _LOGGER.warning("libp2p is loaded in full, which takes about 35 MB more. Its lean import failed: %s", cause)
+    _LOGGER.warning(
+        "failed to import libp2p with stubs, so it was loaded in full, which uses about 35 MB more memory: %s", cause
+    )
     return False

@@ -1,7 +1,7 @@
-"""Token buckets: the burst and the rate that a peer may send.
+"""Token buckets, which limit the burst and the rate at which a peer may send.
 
-Taking more than the bucket holds creates a debt, and returns the time until it is paid. The caller decides what
-follows: a stranger in debt has broken a rule, a member must wait, and gossip is dropped.
+Taking more than the bucket holds creates a debt, and returns the time until it is repaid. The caller decides what
+happens then: a non-member in debt has committed an offence, a member must wait, and gossip is dropped.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 @dataclass(slots=True, kw_only=True)
 class Tokens:
-    """One bucket. It begins full; `rate` is its refill a second."""
+    """A token bucket that starts full and refills at `rate` tokens per second."""
 
     burst: float
     rate: float
@@ -41,7 +41,7 @@ class Tokens:
         return self.level >= cost
 
     def debt(self, now: float) -> float:
-        """The seconds until nothing is owed."""
+        """Return the seconds until the debt is repaid."""
         return self.take(0, now)
 
     def _refill(self, now: float) -> None:

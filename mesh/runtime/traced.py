@@ -62,7 +62,7 @@ class TracedNetwork:
 
 
 async def note_alive(reporting: Reporting, swarm: str, peer: PeerId) -> None:
-    """Write whose trace this is, each second. A reader of any part of the file sees when the process did not run."""
+    """Write this node's identity to the trace every second, so that gaps show when the process was not running."""
     fields = {"swarm": swarm, "peer": peer, "started_ms": clock.wall_ms()}
     while True:
         reporting.write_line(clock.now(), "alive", fields)

@@ -1,8 +1,9 @@
-"""Tracks the trusted peers, and holds gossip streams until their peer is trusted.
+"""Tracks the trusted peers, and pauses gossip streams until their peer is trusted.
 
-The node trusts a linked peer that the chain names. A stranger may use its lanes within narrow limits, but gets no
-gossip. So its gossip streams are not read until it is trusted. Its subscriptions and grafts wait in the stream's
-window, in order, and none is lost if trust comes a moment later. The streams end with the trust or the link.
+The node trusts a connected peer that is on the chain. A non-member may use its channels within strict limits, but
+receives no gossip. So its gossip streams are not read until it is trusted. Its subscriptions and grafts wait in the
+stream's window, in order, and none is lost if it is trusted a moment later. The streams end with the trust or the
+link.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import trio
 
 from wire.ids import PeerId
 
-MAX_VISITS = 4  # gossip streams of one peer at once: it needs one, and a restart overlaps
+MAX_VISITS = 4  # concurrent gossip streams per peer: it needs one, and a restart can overlap
 
 
 @dataclass(slots=True)
@@ -43,7 +44,7 @@ class Trust:
             self._visitors[peer].trusted.set()
 
     def withdraw(self, peer: PeerId) -> None:
-        """End the gossip streams of a peer that is gone, or a stranger again."""
+        """Close the gossip streams of a peer that has disconnected or is no longer a member."""
         visitor = self._visitors.pop(peer, None)
         if visitor is not None:
             for scope in visitor.scopes:

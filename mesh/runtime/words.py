@@ -1,4 +1,4 @@
-"""Short texts on a libp2p stream, as the protocols of carriers use them: a byte for the length, then UTF-8."""
+"""Short strings on a libp2p stream, as the relay protocols use them: one length byte, then UTF-8."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from wire.ids import PeerId
 from wire.text import clean
 
 MAX_WORD = 255
-OPEN_S = 10.0  # less than a lane waits for its stream, because the asker can turn to another peer
+OPEN_S = 10.0  # shorter than the usual stream timeout, because the requester can try another peer
 
 
 async def begin(host: Any, peer: PeerId, protocol: TProtocol, text: str) -> Any:
@@ -28,13 +28,13 @@ async def begin(host: Any, peer: PeerId, protocol: TProtocol, text: str) -> Any:
 
 
 async def say(stream: Any, text: str) -> None:
-    """Write `text`, cut to `MAX_WORD` bytes, after its length."""
+    """Write `text` with its length prefix, truncated to `MAX_WORD` bytes."""
     data = text.encode()[:MAX_WORD]
     await stream.write(bytes((len(data),)) + data)
 
 
 async def hear(stream: Any) -> str:
-    """Read exactly one text. Raises the stream's errors."""
+    """Read exactly one length-prefixed string. Raises the stream's errors."""
     (left,) = await stream.read(1)
     heard = b""
     while len(heard) < left:

@@ -1,6 +1,6 @@
 """Patches for the places where py-libp2p trusts its peers too much, one module for each.
 
-| module | what a stranger could do without it |
+| module | what an attacker could do without it |
 |---|---|
 | `yamux` | freeze a connection by saturating both directions; grow memory with streams that nobody reads |
 | `tcp` | use up the inbound slots, or the file descriptors; stay half-dead unnoticed; slip past by IPv6 |

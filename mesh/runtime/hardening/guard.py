@@ -37,7 +37,7 @@ def guard_streams(host: Any, offences: Counter[str]) -> None:
             await handle(stream)
         except Exception:
             offences["streams_failed"] += 1
-            _LOGGER.debug("a stream of %s failed", peer, exc_info=True)
+            _LOGGER.debug("a stream from %s failed", peer, exc_info=True)
             with (
                 trio.CancelScope(deadline=trio.current_time() + RESET_S, shield=True),
                 contextlib.suppress(Exception),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import trio
 
-BUDGET = 16  # times that a lock is taken before other tasks get a turn: a peer that floods must not stall them
+BUDGET = 16  # acquisitions before yielding to other tasks, so that a flooding peer cannot starve them
 
 
 class EagerLock:

@@ -1,8 +1,8 @@
-"""A peer store that knows no addresses, so that the library cannot dial on its own.
+"""A peer store that returns no addresses, so that the library cannot dial on its own.
 
-py-libp2p believes what a peer says of its addresses (identify, signed peer records), and dials all of them when a
+py-libp2p trusts the addresses that a peer reports (identify, signed peer records), and dials all of them when a
 stream is opened just after the connection broke. So a peer could choose what we dial, and bypass its announced
-addresses, backoff and bans. Here only the node's address book has addresses, and passes them to each dial.
+addresses, backoff and bans. Here only the node's address book has addresses, and it passes them to each dial.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Gossip that survives malformed input.
 
 py-libp2p's Pubsub ends at the first message whose key does not decode, or whose validator raises; GossipSub at a
-heartbeat that fails, and it dials whatever addresses a stranger puts into a PRUNE. The defaults are made for
+heartbeat that fails, and it dials whatever addresses any peer puts into a PRUNE. The defaults are made for
 simulations: a heartbeat of two minutes, ten messages a second, queues of 32. All of that is overridden here. The
 library also lets every connected peer subscribe; here a peer's stream is read, and so its subscriptions count, once
 it is trusted.
@@ -42,7 +42,7 @@ MAX_RPC = 1024 * 1024  # bytes
 MESSAGES_S = 300  # the rate limit of one forwarder, per second. A hundred members send 220 a second together
 BURST = 300
 MAX_CONTROL = 100  # subscriptions and control entries in one RPC
-IDS_PER_ENTRY = 100  # so many message ids count as one more entry
+IDS_PER_ENTRY = 100  # this many message IDs count as one more entry
 REST_S = 1.0  # a forwarder is paused only when it is this far over its rate, not after each message
 MAX_PACES = 1024
 LAZY = 2  # peers that get IHAVE at each heartbeat. The library takes a quarter of all; anti-entropy repairs the rest
@@ -55,7 +55,7 @@ class MeshPubsub(Pubsub):
 
     def __init__(self, *args: Any, offences: Counter[str], **settings: Any) -> None:
         super().__init__(*args, **settings)
-        self.counter = time.time_ns()  # unique across restarts: others remember what they have seen for minutes
+        self.counter = time.time_ns()  # must be unique across restarts, because peers cache seen messages for minutes
         self.trust = Trust(forget=self._forget_peer)
         self._offences = offences
         self.on_flood: Callable[[Any], None] = lambda forwarder: None
@@ -110,7 +110,7 @@ class MeshPubsub(Pubsub):
         for subscription in rpc.subscriptions:
             self.handle_subscription(forwarder, subscription)
         wanted = [name for iwant in rpc.control.iwant for name in iwant.messageIDs]
-        if len(set(wanted)) < len(wanted):  # the answer would have one copy of the message for each repeated id
+        if len(set(wanted)) < len(wanted):  # the response would contain one copy of the message for each repeated ID
             rpc.control.ClearField("iwant")
         await self.router.handle_rpc(rpc, forwarder)
 
@@ -127,7 +127,7 @@ class MeshPubsub(Pubsub):
             await super().push_msg(msg_forwarder, msg)
         except Exception:
             self._offences["gossip_malformed"] += 1
-            _LOGGER.debug("dropped a malformed gossip message of %s", msg_forwarder, exc_info=True)
+            _LOGGER.debug("dropped a malformed gossip message from %s", msg_forwarder, exc_info=True)
 
 
 def _control_cost(rpc: RPC) -> int:
@@ -141,7 +141,7 @@ def _control_cost(rpc: RPC) -> int:
 
 
 class MeshGossipSub(GossipSub):
-    """GossipSub that survives errors, bounds its caches, and dials no address that a stranger names."""
+    """GossipSub that survives errors, bounds its caches, and never dials addresses supplied by peers."""
 
     async def heartbeat(self) -> None:
         while True:

@@ -1,10 +1,11 @@
-"""A short path for the small frames of a direct link, past the layers and tasks of py-libp2p.
+"""A fast path for small frames on a direct link, which bypasses py-libp2p's layers and tasks.
 
-On the library's path a message wakes one task to leave and three to arrive, which costs more than handling it. Here
-the sender writes to the socket, and the connection's task gives a frame to the sink of its stream.
+On the library's path a message wakes one task to send and three to receive, which costs more than handling it. Here
+the sender writes to the socket, and the connection's task passes a frame to its stream's sink.
 
-The bytes on the wire are the same. The short path is taken only while nothing waits, so it overtakes nothing. All
-else takes the library's path: large or split frames, control frames, a closed window, a carried link, and each error.
+The bytes on the wire are the same. The fast path is used only while nothing is queued, so it never reorders data.
+Everything else uses the library's path: large or split frames, control frames, a closed window, a relayed link, and
+all errors.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class ShortPath:
         self._conn = conn
         self._session = conn.secured_conn
         self._tcp = tcp
-        self.sinks: dict[int, Sink] = {}  # by stream id
+        self.sinks: dict[int, Sink] = {}  # by stream ID
 
     # writing
 
@@ -45,7 +46,7 @@ class ShortPath:
         return is_open and muxed.send_window >= SMALL and not conn._write_lock.locked() and not self._tcp.unsent
 
     def write(self, stream: Any, data: bytes) -> bool:
-        """Write at most `SMALL` bytes without waiting. Return False if the caller must `drain` a rest."""
+        """Write at most `SMALL` bytes without blocking. Return False if the caller must `drain` the remainder."""
         muxed = stream.muxed_stream
         muxed.send_window -= len(data)
         sealed = self._session.conn.encrypt(_HEADER.pack(0, TYPE_DATA, 0, muxed.stream_id, len(data)) + data)
@@ -53,14 +54,14 @@ class ShortPath:
         return not self._tcp.unsent
 
     async def drain(self) -> None:
-        """Write what the socket did not take at once. Raises the errors of the connection."""
+        """Write the bytes that the socket did not accept immediately. Raises the connection's errors."""
         async with self._conn._write_lock:
             await self._tcp.write(b"")
 
     # reading
 
     async def read_small_frames(self) -> None:
-        """Give frames to their sinks, up to the first that the library must read. Call it between frames."""
+        """Pass frames to their sinks, stopping at the first that the library must read. Call this between frames."""
         session = self._session
         while self.sinks and session.low_watermark == session.high_watermark:  # no decrypted bytes wait
             ahead = await self._tcp.peek()
@@ -87,7 +88,7 @@ class ShortPath:
 
 
 def add_short_path(conn: Any) -> None:
-    """Give a new Yamux connection its short path, if it is direct."""
+    """Attach a `ShortPath` to a new Yamux connection, if the connection is direct."""
     below = conn.secured_conn
     for name in ("conn", "read_writer", "read_write_closer", "stream"):  # Noise, its packets, the raw connection, TCP
         below = getattr(below, name, None)

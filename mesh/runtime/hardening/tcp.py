@@ -54,8 +54,8 @@ class _Stream(TrioTCPStream):
         super().__init__(stream)
         self.read_lock, self.write_lock = EagerLock(), EagerLock()
         self.gone = trio.Event()
-        self.local: tuple[Any, ...] = ()  # the address of this machine that it goes out from, as a socket binds it
-        self.allowance = math.inf  # bytes that may still be read; then the stream seems to end
+        self.local: tuple[Any, ...] = ()  # the connection's local address, in the form that `bind` accepts
+        self.allowance = math.inf  # bytes that may still be read before the stream reports EOF
         self.unsent = b""  # the rest of `write_nowait`, which the next `write` sends first
         self._ahead = memoryview(b"")
         with contextlib.suppress(OSError):
@@ -76,7 +76,7 @@ class _Stream(TrioTCPStream):
         return self.take(n)
 
     async def peek(self) -> memoryview:
-        """Wait for bytes, and return them without taking them. If there are none, `read` tells why."""
+        """Wait for bytes and return them without consuming them. If there are none, `read` reports why."""
         if not self._ahead and self.allowance == math.inf:
             with contextlib.suppress(OSError, ValueError, trio.ClosedResourceError):
                 await trio.lowlevel.wait_readable(self.stream.socket)
@@ -84,12 +84,12 @@ class _Stream(TrioTCPStream):
         return self._ahead
 
     def take(self, n: int | None) -> bytes:
-        """Take up to `n` of the bytes that were read ahead."""
+        """Consume up to `n` of the buffered bytes."""
         taken, self._ahead = bytes(self._ahead[:n]), self._ahead[n:]
         return taken
 
     def write_nowait(self, data: bytes) -> None:
-        """Write what the socket takes now, and leave the rest in `unsent`. Call it only while nothing else waits."""
+        """Write what the socket accepts now, leaving the rest in `unsent`. Call this only if no write is pending."""
         with contextlib.suppress(OSError):  # the buffer is full, or `write` meets the error again
             data = data[os.write(self.stream.socket.fileno(), data) :]
         self.unsent = data
@@ -148,7 +148,7 @@ class MeshTCP(TCP):
             finally:
                 self._room += 1
                 self._places[place] -= 1
-                self._places += Counter()  # forgets places without connections
+                self._places += Counter()  # drops sources without connections
 
         return super().create_listener(accept)
 

@@ -1,8 +1,8 @@
 """Yamux that cannot freeze and cannot be filled, and in which probes overtake bulk data.
 
 The read loop of py-libp2p's Yamux answers pings and opens by writing, and waits for that write. With both directions
-saturated, both read loops wait for each other, for ever. Here a write from the read loop is handed to a task of its
-own; a peer that lets more than `MAX_REPLIES` of them pile up does not read, and is disconnected. The receive window
+saturated, both read loops wait for each other forever. Here a write from the read loop is passed to a separate
+task; a peer that lets more than `MAX_REPLIES` of them pile up does not read, and is disconnected. The receive window
 is not enforced either, so a data frame that would bring a connection's unread streams over `MAX_UNREAD` ends it. The
 window that a stream may grow to is smaller here, so that peers which keep to it stay far below. Frames are no larger
 than a Noise message: the library's are, by 17 bytes, and each takes two. The library sends a window update after each
@@ -112,7 +112,7 @@ async def _window(self: Any) -> None:
             if self.send_window > 0:
                 return
             await trio.sleep(WINDOW_POLL_S)
-    raise MuxedStreamError(f"the other side has read nothing for {WINDOW_S:g} s")
+    raise MuxedStreamError(f"the peer has not read any data for {WINDOW_S:g} s")
 
 
 async def _write_frame(self: Any, data: bytes) -> None:
@@ -135,7 +135,7 @@ async def _write_frame_without_waiting(self: Any, data: bytes) -> None:
         await _write_frame(self, data)
         return
     if self._zenmesh_replies >= MAX_REPLIES:
-        raise RawConnError("the peer does not read the replies to its control frames")
+        raise RawConnError("the peer is not reading the replies to its control frames")
     self._zenmesh_replies += 1
     self._nursery.start_soon(_write_later, self, data)
 
@@ -156,7 +156,7 @@ async def _read_data_body_if_room(self: Any, length: int) -> Any:
 
 
 async def _read_header(session: Any, size: int) -> Any:
-    """Stand in for the library's `read_exactly`. With the patch above, it calls that only for headers."""
+    """Replace the library's `read_exactly`, which after the patch above is called only for headers."""
     if path := getattr(session, "_zenmesh_short_path", None):
         await path.read_small_frames()
     return await read_exactly(session, size)

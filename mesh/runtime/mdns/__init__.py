@@ -1,1 +1,1 @@
-"""Finding peers on the local network by multicast DNS, compatible with other libp2p implementations."""
+"""Peer discovery on the local network with multicast DNS, compatible with other libp2p implementations."""

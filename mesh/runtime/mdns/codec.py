@@ -68,7 +68,7 @@ class Advertisement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
-    """A query that concerns this node. `known` are the instances that the asker already has."""
+    """An mDNS query relevant to this node. `known` are the instances that the querier already has."""
 
     id: int
     services: bool  # asks for libp2p peers
@@ -81,7 +81,7 @@ class Query:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Announcement:
-    """One peer as its answer describes it; `instance` is the name of the answer, chosen by the peer."""
+    """A peer as described by its mDNS response. `instance` is the instance name that the peer chose."""
 
     instance: str
     peer: PeerId
@@ -101,7 +101,7 @@ class Packet:
 
 
 def instance_name(label: str) -> Name:
-    """The full name of the instance `label` (at most 63 characters of a–z, 0–9)."""
+    """Return the full DNS name of the instance `label` (at most 63 characters of a–z, 0–9)."""
     return (label.encode(), *SERVICE_NAME)
 
 
@@ -127,10 +127,11 @@ def build_query(own: str | None = None, known: Iterable[str] = ()) -> bytes:
 
 
 def build_response(label: str, advertisement: Advertisement, ttl_s: int = TTL_S, query: Query | None = None) -> bytes:
-    """The answer that describes us; with `ttl_s` 0 it is a goodbye (RFC 6762 §10.1).
+    """Build the response that describes this node. With a `ttl_s` of 0 it is a goodbye (RFC 6762 §10.1).
 
-    With `query` it is an answer to a legacy asker (§6.7): id and question repeated, a short life, no cache flush.
-    Attribute values are cut to what a TXT string holds; addresses that no longer fit the frame are left out.
+    With `query` it is a legacy unicast response (§6.7): it repeats the ID and question, and has a short TTL and no
+    cache-flush bit. Attribute values are truncated to fit a TXT string, and addresses that do not fit the frame are
+    omitted.
     """
     owner, host = instance_name(label), _host_name(label)
     writer = _response(query, SERVICE_NAME)
@@ -151,14 +152,14 @@ def build_response(label: str, advertisement: Advertisement, ttl_s: int = TTL_S,
 
 
 def build_types_response(query: Query | None = None) -> bytes:
-    """The answer to "which kinds of service are here" (RFC 6763 §9)."""
+    """Build the response to a service type enumeration query (RFC 6763 §9)."""
     writer = _response(query, META_NAME)
     writer.point(META_NAME, SERVICE_NAME, LEGACY_TTL_S if query is not None else TTL_S)
     return writer.packet()
 
 
 def _response(query: Query | None, answered: Name) -> Writer:
-    """Start an empty response. A legacy asker gets its id and its questions back."""
+    """Start an empty response. For a legacy query, it repeats the ID and the questions."""
     if query is None:
         return Writer(flags=_RESPONSE | _AUTHORITATIVE)
     writer = Writer(id=query.id, flags=_RESPONSE | _AUTHORITATIVE)
@@ -180,22 +181,22 @@ def _strings(advertisement: Advertisement) -> list[bytes]:
 
 
 def _cut(text: str) -> bytes:
-    """`text` in UTF-8, cut between characters to fit a TXT string."""
+    """Encode `text` as UTF-8, truncated at a character boundary to fit a TXT string."""
     return text.encode()[:MAX_STRING].decode(errors="ignore").encode()
 
 
 def parse(data: bytes, own: str | None = None) -> Packet:
-    """Parse a packet; `own` is our label. Raises DecodeError if it is not DNS, or over a stated bound."""
+    """Parse an mDNS packet. `own` is our label. Raises DecodeError if it is malformed or exceeds a limit."""
     if len(data) > MAX_PACKET:
-        raise DecodeError(f"an mDNS packet of {len(data)} bytes", Offence.OVERSIZE)
+        raise DecodeError(f"mDNS packet is too large ({len(data)} bytes)", Offence.OVERSIZE)
     if len(data) < _HEADER.size:
-        raise DecodeError("shorter than a DNS header")
+        raise DecodeError("packet is shorter than a DNS header")
     lowered = data.lower()
     if not any(label in lowered for label in _OUR_LABELS) and (own is None or own.encode() not in lowered):
         return Packet()
     identity, flags, *counts = _HEADER.unpack_from(data)
     if flags & _OPCODE or sum(counts) > MAX_RECORDS:
-        raise DecodeError(f"flags {flags:#06x}, records {counts}")
+        raise DecodeError(f"unsupported opcode or too many records (flags {flags:#06x}, records {counts})")
     message = read(data, counts)
     if flags & _RESPONSE:
         return _response_of((*message.answers, *message.others))
@@ -254,7 +255,7 @@ def _is_instance(name: Name) -> bool:
 
 
 def _pointers(records: Iterable[Record]) -> Iterator[tuple[Name, int]]:
-    """Targets and TTLs of the pointers to libp2p instances."""
+    """Yield the target and TTL of each PTR record that points to a libp2p instance."""
     for record in records:
         if record.target is not None and record.name == SERVICE_NAME and _is_instance(record.target):
             yield record.target, record.ttl_s
@@ -285,7 +286,7 @@ def _response_of(records: Iterable[Record]) -> Packet:
 
 
 def _announcement(instance: str, strings: list[bytes], ttl_s: int) -> Announcement | None:
-    """The peer that `strings` describe: None when no address is usable, or when they name more than one peer."""
+    """Parse TXT strings into an announcement. Return None if no address is usable or they name several peers."""
     endpoints: dict[Endpoint, PeerId] = {}
     attributes: dict[str, str] = {}
     for string in strings:

@@ -1,6 +1,6 @@
 """Parses a peer's address in an mDNS answer: `dnsaddr=/ip4/192.0.2.1/tcp/4001/p2p/12D3Koo…`.
 
-Only what a node can dial on a LAN passes: an IP address and a TCP port, then the peer id and nothing more. DNS names
+Only what a node can dial on a LAN passes: an IP address and a TCP port, then the peer ID and nothing more. DNS names
 are left out (a hostile answer would choose what we look up), as are relays, browser transports and QUIC. The check is
 syntactic and needs no multiaddr library; the handshake proves the peer's identity.
 """
@@ -21,7 +21,7 @@ _SHAPE = re.compile(r"/(ip4|ip6)/([0-9a-fA-F.:]{2,45})/tcp/([1-9][0-9]{0,4})")
 _PEER_ID = re.compile(r"[1-9A-HJ-NP-Za-km-z]{32,64}")
 _FAMILIES: dict[str, type[IPv4Address] | type[IPv6Address]] = {"ip4": IPv4Address, "ip6": IPv6Address}
 
-# Multihash prefixes of a peer id (peer-ids spec): an inlined key (identity, up to 42 bytes) or its SHA-256.
+# Multihash prefixes of a peer ID (peer-ids spec): an inlined key (identity, up to 42 bytes) or its SHA-256.
 _IDENTITY, _SHA2_256, _MAX_INLINE, _SHA2_256_SIZE = 0x00, 0x12, 42, 32
 
 
@@ -37,7 +37,7 @@ class Endpoint:
 
 
 def is_peer_id(text: str) -> bool:
-    """Whether `text` is a peer id in its usual form, base58 of an identity or SHA-256 multihash."""
+    """Whether `text` is a peer ID in its usual form: base58 of an identity or SHA-256 multihash."""
     if not _PEER_ID.fullmatch(text):
         return False
     raw = base58.b58decode(text)
@@ -48,7 +48,7 @@ def is_peer_id(text: str) -> bool:
 
 
 def parse_address(address: str) -> Endpoint | None:
-    """The endpoint that the multiaddr `address` (without a peer id) names, or None when it is of another kind."""
+    """Parse a multiaddr without a peer ID into an endpoint. Return None unless it is a unicast IP and TCP port."""
     match = _SHAPE.fullmatch(address)
     if match is None:
         return None
@@ -63,7 +63,7 @@ def parse_address(address: str) -> Endpoint | None:
 
 
 def parse_dnsaddr(value: str) -> tuple[PeerId, Endpoint] | None:
-    """The peer and endpoint of a `dnsaddr` value, or None when it is not one that can be used."""
+    """Parse a `dnsaddr` value into its peer ID and endpoint. Return None if it is not usable."""
     address, separator, named = value.rpartition("/p2p/")
     peer = read_peer_id(named)
     if not separator or len(value) > MAX_VALUE or not is_peer_id(peer):

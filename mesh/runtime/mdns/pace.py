@@ -7,7 +7,7 @@ import math
 from mesh.runtime.tokens import Tokens
 from wire.rng import Rng
 
-# §5.2 and §6: hosts that start or answer together must not all speak at once.
+# §5.2 and §6: hosts that start or respond together must not all send simultaneously.
 JITTER_S = (0.020, 0.120)
 LONGEST_GAP_S = 3600.0  # §5.2: from one second on, each gap between two questions is twice the last, up to this
 _GAP_JITTER = 0.1  # fraction
@@ -26,7 +26,7 @@ class QueryPace:
         self.restart(now)
 
     def restart(self, now: float) -> None:
-        """Begin anew with a first question after the jitter."""
+        """Restart the schedule, with the first query after a random jitter."""
         self._asked = 0
         self.next_at = now + self._rng.uniform(*JITTER_S)
 
@@ -47,7 +47,7 @@ class SourceLimiter:
         self._buckets: dict[str, Tokens] = {}
 
     def allow(self, source: str, now: float) -> bool:
-        """Whether one more packet of `source` is to be read at `now`."""
+        """Whether the rate limit allows another packet from `source` at `now`."""
         bucket = self._buckets.pop(source, None) or Tokens(burst=self._burst, rate=self._rate_per_s, at=now)
         if len(self._buckets) >= self._max_sources:
             del self._buckets[next(iter(self._buckets))]

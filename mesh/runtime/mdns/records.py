@@ -51,7 +51,7 @@ class Question:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """A PTR record has a `target`, a TXT record `strings`."""
+    """A parsed DNS record: a PTR record with a `target`, or a TXT record with `strings`."""
 
     name: Name
     ttl_s: int
@@ -69,7 +69,7 @@ class Message:
 
 
 def read(data: bytes, counts: Iterable[int]) -> Message:
-    """The message in `data`, whose header gives `counts`; raises DecodeError."""
+    """Parse the DNS message in `data`, given the section `counts` from its header. Raises DecodeError."""
     questions, answers, *others = counts
     try:
         reader = _Reader(data)
@@ -77,7 +77,7 @@ def read(data: bytes, counts: Iterable[int]) -> Message:
         told = [reader.record() for _ in range(answers)]
         more = [reader.record() for _ in range(sum(others))]
     except (IndexError, struct.error) as error:
-        raise DecodeError("not DNS: cut short") from error
+        raise DecodeError("malformed DNS packet: truncated") from error
     return Message(tuple(asked), tuple(filter(None, told)), tuple(filter(None, more)))
 
 
@@ -102,7 +102,7 @@ class _Reader:
         begin = self._at + _RECORD.size
         end = begin + size
         if end > len(self._data):
-            raise DecodeError("not DNS: a record that is longer than its packet")
+            raise DecodeError("malformed DNS packet: a record extends past the end of the packet")
         found = None
         if kind in (Kind.PTR, Kind.TXT) and record_class & ~TOP_BIT == IN:
             self._at = start
@@ -123,7 +123,7 @@ class _Reader:
                 strings.append(self._data[at + 1 : at + 1 + size])
             at += 1 + size
         if at != end:
-            raise DecodeError("not DNS: a string that is longer than its record")
+            raise DecodeError("malformed DNS packet: a string extends past the end of its record")
         return tuple(strings)
 
     def _skip_name(self) -> None:
@@ -145,7 +145,7 @@ class _Reader:
             if size > MAX_LABEL:
                 target = (size << 8 | data[at + 1]) - _POINTER
                 if not 0 <= target < first:
-                    raise DecodeError("not DNS: a name that does not end")
+                    raise DecodeError("malformed DNS packet: invalid name compression pointer")
                 at = first = target
                 continue
             if len(labels) == MAX_LABELS:
@@ -175,18 +175,18 @@ class Writer:
         self._body += _QUESTION.pack(question.kind, question.record_class)
 
     def point(self, name: Name, target: Name, ttl_s: int, record_class: int = IN) -> None:
-        """Add a PTR record to the answers."""
+        """Add a PTR record to the answer section."""
         self._counts[1] += 1
         size = self._begin(name, Kind.PTR, ttl_s, record_class)
         self._name(target)
         self._end(size)
 
     def text(self, name: Name, strings: Iterable[bytes], ttl_s: int, record_class: int) -> None:
-        """Add a TXT record to the additional ones."""
+        """Add a TXT record to the additional section."""
         self.data(name, Kind.TXT, b"".join(bytes((len(one),)) + one for one in strings), ttl_s, record_class)
 
     def serve(self, name: Name, host: Name, port: int, ttl_s: int, record_class: int) -> None:
-        """Add an SRV record to the additional ones: the service `name` is at this host and port."""
+        """Add an SRV record for the service `name` at `host` and `port` to the additional section."""
         self._counts[3] += 1
         size = self._begin(name, Kind.SRV, ttl_s, record_class)
         self._body += _PLACE.pack(0, 0, port)
@@ -194,7 +194,7 @@ class Writer:
         self._end(size)
 
     def data(self, name: Name, kind: Kind, content: bytes, ttl_s: int, record_class: int) -> None:
-        """Add a record of plain `content` to the additional ones."""
+        """Add a record with raw `content` to the additional section."""
         self._counts[3] += 1
         size = self._begin(name, kind, ttl_s, record_class)
         self._body += content

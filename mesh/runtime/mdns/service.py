@@ -2,7 +2,7 @@
 
 One task per socket reads, one task sends, and one runs the schedule. That task polls the interfaces and our own
 advertisement each second, sends queries (see `pace`) and due answers, and announces at the start and after each
-change. A query lists the known answers. Answers wait 20–120 ms so that many hosts do not speak at once, and go out at
+change. A query lists the known answers. Answers wait 20–120 ms to avoid collisions with other hosts, and are sent at
 most once a second per link (RFC 6762 §6). On leaving, a goodbye is sent.
 
 A question from another port than ours comes from a simple resolver, which is answered directly (§6.7), or from
@@ -40,7 +40,7 @@ from wire.errors import DecodeError
 from wire.rng import Rng
 
 POLL_S = 1.0
-ANNOUNCE_GAP_S = 1.0  # between the two unasked announcements, RFC 6762 §8.3
+ANNOUNCE_GAP_S = 1.0  # between the two unsolicited announcements, RFC 6762 §8.3
 MIN_ANSWER_GAP_S = 1.0  # §6: a record is multicast at most once a second
 FRESH_S = codec.HOST_TTL_S / 4  # §5.4: after a multicast this recent, a unicast answer is enough
 RATE_PER_S, BURST, MAX_SOURCES = 50.0, 100.0, 512
@@ -54,7 +54,7 @@ _LABEL_SIZE = 32
 
 @dataclass(slots=True)
 class MdnsStats:
-    """Packets and peers since the start."""
+    """Counters of mDNS packets and discovered peers since startup."""
 
     received: int = 0
     sent: int = 0
@@ -74,7 +74,7 @@ class _Outgoing:
 
 
 class Mdns:
-    """A running service, made by `open_mdns`."""
+    """A running mDNS service, created by `open_mdns`."""
 
     def __init__(
         self,
@@ -117,7 +117,7 @@ class Mdns:
         self.problems: tuple[str, ...] = ()
 
     def refresh(self) -> None:
-        """Look at the interfaces and the advertisement now instead of at the next poll."""
+        """Check the interfaces and the advertisement now instead of at the next poll."""
         self._next_poll = trio.current_time()
         self._wake.set()
 
@@ -209,7 +209,7 @@ class Mdns:
             self._queue(codec.build_types_response(), link)
 
     def _response(self, link: Link, query: Query | None = None, ttl_s: int = codec.TTL_S) -> bytes | None:
-        """Our answer for `link`, or None when there is nothing to say there."""
+        """Build this node's response for `link`, or return None if it has nothing to announce there."""
         advertisement = self._told
         if advertisement is None:
             return None
@@ -283,7 +283,7 @@ class Mdns:
         if announcement.instance == self._own_key:
             return
         if self._told and announcement.peer == self._told.peer:
-            # A gateway may repeat what an earlier start of this node said, but from an address of its own.
+            # A gateway may repeat an announcement from an earlier run of this node, but from its own address.
             senders = [one for one in announcement.endpoints if one.ip == ip_address(source.address)]
             if senders:
                 self._cloned(str(senders[0]))
@@ -298,7 +298,9 @@ class Mdns:
         return any(entry.index == datagram.index and entry.on_link(ip) for entry in self._addresses)
 
     def _asked(self, query: Query, datagram: Datagram, now: float) -> None:
-        """Answer a question: by unicast where the asker wants or needs it, else by multicast a little later."""
+        """Answer a query by unicast if the querier wants or needs that, otherwise by multicast after a short
+        delay.
+        """
         link = next(
             (link for link in self._links if (link.index, link.version) == (datagram.index, datagram.version)), None
         )
@@ -344,12 +346,14 @@ async def open_mdns(
     port: int = MDNS_PORT,
     cloned: Callable[[str], None] = lambda address: None,
 ) -> AsyncIterator[Mdns]:
-    """Discover and be discovered on the LAN while the context is open.
+    """Run mDNS discovery and announce this node on the LAN while the context is open.
 
-    `advertisement` is asked each second what to say of this node (None: only listen and ask); `found` is called for
-    each peer that is news and must not block. `rng` must differ from node to node. A machine on which mDNS cannot
-    work is no error: `problems` of the service says what is wrong, and the next poll tries again. `cloned` gets
-    the address of another process that announces this node's peer id.
+    `advertisement` is called every second and returns what to announce, or None to only listen and query. `found` is
+    called for each new or changed peer, and must not block. `rng` must differ between nodes. `cloned` receives the
+    address of any other process that announces this node's peer ID.
+
+    It is not an error if mDNS cannot work on this machine: the service's `problems` lists the causes, and the next
+    poll tries again.
     """
     service = Mdns(advertisement, found, rng, interfaces, open_socket, port, cloned)
     async with trio.open_nursery() as nursery:

@@ -42,7 +42,7 @@ _NOT_AVAILABLE = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
 class Link:
-    """An interface in one IP version: where a packet may be sent. `address` becomes the IPv4 source."""
+    """A network interface for one IP version, on which packets can be sent. `address` is the IPv4 source."""
 
     index: int
     version: int
@@ -63,7 +63,7 @@ class Datagram:
 
 
 def links_of(addresses: Iterable[InterfaceAddress]) -> tuple[Link, ...]:
-    """The links of these addresses, at most MAX_LINKS, loopback last. Loopback carries multicast in IPv4 only."""
+    """Return up to MAX_LINKS links for these addresses, loopback last. Loopback multicast works only in IPv4."""
     links: dict[tuple[int, int], Link] = {}
     for entry in addresses:
         key = (entry.index, entry.version)
@@ -86,7 +86,7 @@ class LinkSocket(Protocol):
 
 
 class MulticastSocket:
-    """The mDNS socket of one IP version. Raises OSError when it cannot be made."""
+    """The mDNS socket for one IP version. Raises OSError if it cannot be created."""
 
     def __init__(self, version: int, port: int) -> None:
         self.version = version
@@ -132,7 +132,7 @@ class MulticastSocket:
             try:
                 self._join(link)
             except OSError as error:
-                if error.errno != errno.EADDRINUSE:  # in use: a member already
+                if error.errno != errno.EADDRINUSE:  # EADDRINUSE means that the group is already joined
                     failures.append(f"IPv{self.version}, interface {index}: {error.strerror}")
                     continue
             self._joined[index] = True
@@ -183,7 +183,7 @@ class MulticastSocket:
 
 
 def explain(version: int, port: int, error: OSError) -> str | None:
-    """Say why there is no socket of this IP version; None if the machine simply lacks that version."""
+    """Describe why the socket could not be opened, or return None if the machine lacks that IP version."""
     if error.errno in _NOT_AVAILABLE:
         return None
     return f"IPv{version}: cannot listen on UDP port {port}: {error.strerror}"

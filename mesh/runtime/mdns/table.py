@@ -61,7 +61,7 @@ class _Entry:
 
 
 class PeerTable:
-    """The peers that answered lately. Times are seconds of one monotonic clock."""
+    """The peers that have responded recently. Times are seconds on one monotonic clock."""
 
     def __init__(self) -> None:
         self._entries: dict[str, _Entry] = {}
@@ -134,7 +134,7 @@ class PeerTable:
         return fresh
 
     def speaks(self, address: str) -> bool:
-        """Whether some peer answered from this IP address lately."""
+        """Whether any peer has recently responded from this IP address."""
         return address in self._speakers
 
     def told(self) -> list[PeerFound]:

@@ -1,1 +1,1 @@
-"""The server of `zenmesh relay`: it admits the members of a federation, and carries their links."""
+"""The `zenmesh relay` server, which admits a federation's members and relays their connections."""

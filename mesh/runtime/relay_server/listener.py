@@ -1,8 +1,9 @@
-"""The TCP listener of a relay: it bounds what connections cost before they are admitted.
+"""A relay's TCP listener, which limits the cost of connections that have not been admitted.
 
-A handshake costs the relay some milliseconds of CPU. So each source network has a budget of handshakes, and one that
-ends with an admission is given back. A source without budget is disconnected at once. Few connections may wait for
-admission, for a short time and with few bytes. If too many do, the source with the most failures is evicted.
+A handshake costs the relay a few milliseconds of CPU. So each source network has a handshake budget, and a handshake
+that ends in admission is refunded. A source with no budget left is disconnected immediately. Only a few connections
+may wait for admission, for a short time and with a small byte limit. If there are too many, the source with the most
+failures is evicted.
 """
 
 from __future__ import annotations
@@ -22,8 +23,8 @@ from wire.types import KIB, MIB
 MAX_WAITING = 32
 WAIT_S = 10.0
 STRANGER_BYTES = 16 * KIB
-PROOF_BYTES = 8 * MIB  # more for a connection that has shown the token, and is asked for the membership
-BURST, PER_SECOND = 16, 0.2  # handshakes of one place that end without an admission
+PROOF_BYTES = 8 * MIB  # extra bytes for a connection that has presented the token and must prove the membership
+BURST, PER_SECOND = 16, 0.2  # budget per source for handshakes that do not end in admission
 MAX_PLACES = 4096
 
 
@@ -36,27 +37,27 @@ class _Stranger:
 
 
 class RelayListener(MeshTCP):
-    """A TCP transport that soon closes each connection that is not admitted."""
+    """A TCP transport that closes connections that are not admitted promptly."""
 
     def __init__(self, max_nodes: int, stats: Counter[str]) -> None:
         super().__init__(max_nodes, stats)
         self._stats = stats
-        self._waiting: dict[tuple[str, int], _Stranger] = {}  # by the other end, oldest first
-        self._budgets: dict[str, Tokens] = {}  # the one used last comes last
+        self._waiting: dict[tuple[str, int], _Stranger] = {}  # by remote address, oldest first
+        self._budgets: dict[str, Tokens] = {}  # least recently used first
 
     @property
     def waiting(self) -> int:
-        """Count the connections that are not admitted yet."""
+        """The number of connections that are not admitted yet."""
         return len(self._waiting)
 
     def admit(self, remote: tuple[str, int]) -> None:
-        """Lift the limits of the connection from `remote`, which has got a place."""
+        """Lift the limits on the connection from `remote`, which has been admitted."""
         if stranger := self._waiting.pop(remote, None):
             stranger.scope.deadline = stranger.stream.allowance = math.inf
             stranger.budget.take(-1, trio.current_time())
 
     def expect_proof(self, remote: tuple[str, int]) -> None:
-        """Let the connection from `remote` send the proof of a membership. Its time is not extended."""
+        """Allow the connection from `remote` to send a membership proof. Its deadline is not extended."""
         if (stranger := self._waiting.get(remote)) and not stranger.proves:
             stranger.proves = True
             stranger.stream.allowance += PROOF_BYTES

@@ -63,15 +63,15 @@ _LOGGER = logging.getLogger("zenmesh.network")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RelayConfig:
-    """A relay's listen addresses, token and limits, and its memory of federations."""
+    """A relay's listen addresses, token, limits and stored federations."""
 
     listen: tuple[str, ...]
     token: str = field(repr=False)
     max_nodes: int = 256
     max_links: int = 1024
     bytes_per_second: int = 100 * MIB
-    bytes_per_day: int = 100 * GIB  # beyond it, links go on at the pace that this allows
-    federations: tuple[bytes, ...] = ()  # the ids of those to follow; if there is none, the first that is shown
+    bytes_per_day: int = 100 * GIB  # beyond this, connections are throttled to the same average rate
+    federations: tuple[bytes, ...] = ()  # IDs of the federations to follow; if empty, the first one presented
     known: tuple[LightClient, ...] = ()  # what `save` was given in earlier runs
     save: Callable[[LightClient], None] = lambda federation: None  # may raise StoreError
 
@@ -91,7 +91,7 @@ async def open_relay(config: RelayConfig, seed: bytes) -> AsyncIterator[RelaySer
 
 
 class RelayServer:
-    """Admits nodes, and carries links between them."""
+    """Admits nodes and relays connections between them."""
 
     def __init__(
         self, config: RelayConfig, host: Any, listener: RelayListener, stats: Counter[str], nursery: trio.Nursery
@@ -103,7 +103,7 @@ class RelayServer:
         self._listener = listener
         self._nursery = nursery
         self._places = Places(config.token, config.max_nodes, stats, config.known, config.federations)
-        self._streams: dict[PeerId, Any] = {}  # on which the nodes with a place ask to keep it
+        self._streams: dict[PeerId, Any] = {}  # the admission stream of each admitted node
         now = trio.current_time()
         self._day = Tokens(burst=config.bytes_per_day, rate=config.bytes_per_day / DAY_S, at=now)
         second = Tokens(burst=config.bytes_per_second, rate=config.bytes_per_second, at=now)
@@ -130,7 +130,7 @@ class RelayServer:
         }
 
     async def _serve(self, stream: Any) -> None:
-        """Serve one node as long as it has a place. Then its connection ends, with all that it carried."""
+        """Serve one node while it has a slot. Then close its connection, and with it all its relayed links."""
         peer = PeerId(str(stream.muxed_conn.peer_id))
         hurry(stream)
         try:
@@ -152,7 +152,7 @@ class RelayServer:
             await self._hang_up(peer, lambda muxed: muxed is stream.muxed_conn)
 
     async def _judge(self, peer: PeerId, stream: Any, request: AdmissionRequest) -> AdmissionReply:
-        """Decide on a request, and carry out the verdict."""
+        """Decide an admission request and apply the result."""
         verdict = self._places.ask(peer, request, int(time.time() * 1000))
         if verdict.learnt is not None:
             self._save(verdict.learnt)
@@ -171,7 +171,7 @@ class RelayServer:
         return verdict.reply
 
     def _close(self, peer: PeerId) -> None:
-        """Close the connection on which `peer` had its place, if there is one. Nobody waits for that."""
+        """Close the admitted connection of `peer`, if any, in the background."""
         if stream := self._streams.pop(peer, None):
             self._nursery.start_soon(self._hang_up, peer, lambda muxed: muxed is stream.muxed_conn)
 
@@ -180,13 +180,16 @@ class RelayServer:
             f"{federation.genesis.name} ({federation.genesis.federation_id.hex()})",
             len(federation.members()),
         )
-        _LOGGER.info("the federation %s is in epoch %d; members: %d", name, federation.epoch, count)
+        _LOGGER.info("federation %s is in epoch %d with %d member(s)", name, federation.epoch, count)
         if reason := federation.standing.beyond_us:
-            _LOGGER.warning("the relay cannot follow the federation %s any further: %s", name, reason)
+            _LOGGER.warning("the relay can no longer follow federation %s: %s", name, reason)
         try:
             self._config.save(federation)
         except StoreError as error:
-            _LOGGER.warning("after a restart, the relay will know older members until a member connects: %s", error)
+            _LOGGER.warning(
+                "failed to save the membership, so after a restart it will be outdated until a member connects: %s",
+                error,
+            )
 
     async def _hang_up(self, peer: PeerId, chosen: Callable[[Any], bool]) -> None:
         for connection in self._host.get_network().get_connections(ID.from_base58(peer)):
@@ -203,7 +206,7 @@ async def _request(stream: Any, limit: int) -> AdmissionRequest:
 
 
 async def _answer(stream: Any, reply: AdmissionReply) -> None:
-    """Send a reply. An old node gets a reason that it knows: after any other, it would try again at once."""
+    """Send a reply. An old node gets a reason that it recognises, or it would retry immediately."""
     if stream.get_protocol() == ADMISSION:
         is_full = recognise("relay", reply.refusal) == Code.RELAY_FULL
         await say(stream, REFUSED if reply.refusal and not is_full else reply.refusal)
