@@ -5,9 +5,10 @@
         print(task.result(timeout=600))
         task.apply()
 
-The names in `__all__` are stable. docs/reference/stability.md lists the others that are; the rest is internal.
+The names in `__all__` are stable. docs/reference/stability.md lists the other stable names. Everything else is
+internal.
 
-Names load on first use, because every node and every command imports this package.
+Names are imported lazily, because every node and every command imports this package.
 """
 
 from importlib import import_module

@@ -1,4 +1,4 @@
-"""Earlier functions of `zenmesh.files`. `zenmesh._renamed` leads here; zenmesh does not use them."""
+"""Former functions of `zenmesh.files`, kept only for the compatibility aliases in `zenmesh._renamed`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The functions of the former `zenmesh.files.exposure`. `zenmesh._renamed` leads here; zenmesh uses `files.rules`."""
+"""Functions of the former `zenmesh.files.exposure`, kept only for the compatibility aliases in `zenmesh._renamed`.
+
+zenmesh itself uses `files.rules`.
+"""
 
 from __future__ import annotations
 
@@ -19,17 +22,17 @@ def changes_rules(paths: Iterable[bytes]) -> bool:
 
 
 def exposed(place: Path, known: set[bytes]) -> list[bytes]:
-    """Return the files, or whole directories, that git shows in `place` beyond the `known` files."""
+    """Return the files, or whole directories, that git lists in `place` and that are not in `known`."""
     return outermost(set(git.repository_paths(place, lambda _: None)) - known, known)
 
 
 def exposed_by(patch: Patch, place: Path) -> list[bytes]:
-    """Return the paths that git shows in `place` but the rules of the patch's conversation refuse."""
+    """Return the paths that git lists in `place` but that the conversation's rules exclude."""
     paths = set() if patch.conversation.sent.checkout is None else set(git.repository_paths(place, lambda _: None))
     refused = patch.conversation.rules.refused(paths)
     return outermost(refused, paths - refused.keys())
 
 
 def pattern_of(path: bytes) -> str:
-    """Return the pattern that excludes just this path."""
+    """Return the ignore pattern that matches only this path."""
     return "/" + re.sub(r"[][*?\\ ]", r"\\\g<0>", os.fsdecode(path))

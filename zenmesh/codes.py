@@ -1,7 +1,7 @@
-"""The codes of errors and warnings. People read a sentence, and programs decide by its code.
+"""Machine-readable codes for errors and warnings. Messages are for people, and programs should match on the code.
 
-Inside a process, a sentence carries its code as a `Coded`. Records, messages and JSON have the code in a field of its
-own, since no encoder takes a `Coded`. docs/reference/codes.md says what each code means.
+Within a process, a message and its code are combined in a `Coded` string. Records, wire messages and JSON store the
+code in a separate field, because encoders do not accept `Coded`. docs/reference/codes.md describes each code.
 """
 
 from __future__ import annotations
@@ -10,9 +10,12 @@ from enum import StrEnum, auto
 
 
 class Code(StrEnum):
-    """A code never changes its meaning. A newer node may send codes that are not here."""
+    """The code of an error or warning. Its value is the lowercase name, such as "not_running".
 
-    # errors of requests
+    The meaning of a code never changes. Newer nodes may send codes that are not listed here.
+    """
+
+    # request errors
     FAILED = auto()
     USAGE = auto()
     NOT_RUNNING = auto()
@@ -34,7 +37,7 @@ class Code(StrEnum):
     CONFLICT = auto()
     BRANCH_TAKEN = auto()
 
-    # why a task has ended
+    # why a task ended
     RUN_FAILED = auto()
     CHECK_FAILED = auto()
     POOL_UNFIT = auto()
@@ -59,7 +62,7 @@ class Code(StrEnum):
     RESTORED = auto()
     NO_SANDBOX = auto()
 
-    # warnings of a task
+    # task warnings
     LENDER_WARNING = auto()
     LENDER_TOO_OLD = auto()
     AGENT_BOOKED = auto()
@@ -75,7 +78,7 @@ class Code(StrEnum):
     BLOCKED_LENDER = auto()
     UNCHECKED = auto()
 
-    # warnings of the client
+    # client warnings
     LEFT_OUT = auto()
     IGNORED_FILES = auto()
     UNFINISHED = auto()
@@ -90,7 +93,7 @@ class Code(StrEnum):
     RECONNECTING = auto()
     OTHER = auto()
 
-    # warnings of a node
+    # node warnings
     CHAIN_FORKED = auto()
     HOME_CLONED = auto()
     CLOCK_DIFFERS = auto()
@@ -119,7 +122,7 @@ class Code(StrEnum):
     SLOW_DISK = auto()
     RESTART_NEEDED = auto()
 
-    # why something waits or has stopped
+    # why something is waiting or has stopped
     WAITS_FOR_TASK = auto()
     WAITS_FOR_REVIEW = auto()
     NOT_ACCEPTED = auto()
@@ -137,13 +140,14 @@ class Code(StrEnum):
     OTHER_PEER = auto()
 
 
-OF_FILES = (Code.LEFT_OUT, Code.IGNORED_FILES)  # the warnings about files that have not travelled
+OF_FILES = (Code.LEFT_OUT, Code.IGNORED_FILES)  # warnings about files that were not transferred
 
 
 class Coded(str):
-    """A sentence with its `code`. Any text that is made from it is a plain `str` again.
+    """A message string with a machine-readable `code` attribute.
 
-    `task` is the id of the task whose row has this warning, if there is one.
+    `task` is the ID of the task that the warning belongs to, or an empty string. String operations such as slicing
+    and formatting return a plain `str` without these attributes.
     """
 
     code: str
@@ -160,12 +164,12 @@ class Coded(str):
 
     @property
     def sentence(self) -> str:
-        """The plain text, without a label."""
+        """The message text, without a "warning: " prefix."""
         return str(self)
 
 
 class Serious(Coded):
-    """A warning that the user must not miss among the notes on single files. Its text begins with a label."""
+    """An important warning. It is prefixed with "warning: " to stand out from notices about individual files."""
 
     _LABEL = "warning: "
 
@@ -178,7 +182,7 @@ class Serious(Coded):
 
 
 def code_in(text: object) -> str:
-    """Return the code that a sentence carries, or "" if it has none."""
+    """Return a message's code, or "" if it has none."""
     return text.code if isinstance(text, Coded) else ""
 
 
@@ -190,15 +194,15 @@ def plain(value: object) -> str:
 
 
 def prefixed(prefix: str, text: str) -> str:
-    """Put words before a sentence, and keep its code."""
+    """Prepend `prefix` to a message, preserving its code."""
     return Coded(text.code, prefix + text) if isinstance(text, Coded) else prefix + text
 
 
 def without_label(text: str) -> Coded:
-    """Return a warning with its code, for a place that shows in another way that it is one."""
+    """Strip the "warning: " prefix but keep the code, for output that marks warnings in another way."""
     return Coded(coded(text).code, coded(text).sentence)
 
 
 def coded(text: str, default: str = Code.OTHER) -> Coded:
-    """Return the sentence with its own code, or else with `default`."""
+    """Return the message as a `Coded`, using `default` if it has no code yet."""
     return text if isinstance(text, Coded) and text.code else Coded(default, text)

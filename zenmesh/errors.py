@@ -1,4 +1,4 @@
-"""The errors that programs catch. Each class matches one exit code of the command line."""
+"""The exceptions that zenmesh raises. Each class corresponds to a CLI exit code."""
 
 from __future__ import annotations
 
@@ -6,20 +6,24 @@ from zenmesh.codes import Code, Coded, code_in
 
 
 class ZenmeshError(Exception):
-    """Base of every error that zenmesh raises on purpose. `retry_after_s` says when another try may work."""
+    """The base class of all zenmesh errors.
+
+    `retry_after_s` is the number of seconds after which a retry may succeed, or None. If individual parts of a
+    request were rejected, such as a plan's steps, `faults` maps their names to the reasons.
+    """
 
     retry_after_s: float | None = None
-    faults: dict[str, str] | None = None  # why each named part of the request was refused, such as a plan's steps
+    faults: dict[str, str] | None = None  # the reason for each rejected part of the request, such as a plan step
     _general_code = Code.FAILED
 
     @property
     def error_code(self) -> str:
-        """The code for programs: that of its message, or else the general one of its class."""
+        """The machine-readable error code (see `zenmesh.codes.Code`). Defaults to the general code for the class."""
         return code_in(self.args[0] if self.args else "") or self._general_code.value
 
     @property
     def coded_message(self) -> Coded:
-        """Its message with its code, to pass both on."""
+        """The error message as a `Coded` string, which includes the error code."""
         return Coded(self.error_code, str(self))
 
 
@@ -28,13 +32,13 @@ class OperationFailed(ZenmeshError):
 
 
 class UsageError(ZenmeshError):
-    """The request is wrong. Sending it again changes nothing."""
+    """The request is invalid. Retrying it unchanged will not help."""
 
     _general_code = Code.USAGE
 
 
 class NotMember(UsageError):
-    """This node belongs to no federation (yet)."""
+    """This node has not joined a federation yet."""
 
     _general_code = Code.NOT_MEMBER
 
@@ -46,7 +50,7 @@ class Rejected(UsageError):
 
 
 class Unavailable(ZenmeshError):
-    """The operation is not possible now. Trying again after `retry_after_s` may work."""
+    """The operation is temporarily unavailable. A retry after `retry_after_s` seconds may succeed."""
 
     def __init__(self, message: str, retry_after_s: float = 1.0) -> None:
         super().__init__(message)
@@ -54,19 +58,19 @@ class Unavailable(ZenmeshError):
 
 
 class NotRunning(Unavailable):
-    """The node cannot be reached."""
+    """The node is not running or cannot be reached."""
 
     _general_code = Code.NOT_RUNNING
 
 
 class NoQuorum(Unavailable):
-    """Too few members are reachable to do this safely."""
+    """Too few members are reachable to perform the operation safely."""
 
     _general_code = Code.NO_QUORUM
 
 
 class Busy(Unavailable):
-    """Something temporary is in the way, such as another process or too many calls."""
+    """The operation is temporarily blocked, for example by another process or by too many requests."""
 
     _general_code = Code.BUSY
 
@@ -78,7 +82,11 @@ class StorageError(ZenmeshError):
 
 
 class TaskFailed(ZenmeshError):
-    """A task ended without a result. The node still has its output, log and files, under `task_id`."""
+    """A task finished without a result.
+
+    Its output, log and files are still available through `Client.task(error.task_id)`. `exit_status` is the program's
+    exit status, or None if there is none.
+    """
 
     def __init__(self, message: str, task_id: str = "", exit_status: int | None = None) -> None:
         super().__init__(message)
@@ -87,13 +95,13 @@ class TaskFailed(ZenmeshError):
 
 
 class TaskCancelled(TaskFailed):
-    """Somebody cancelled the task."""
+    """The task was cancelled before it produced a result."""
 
     _general_code = Code.CANCELLED
 
 
 class WaitTimeout(ZenmeshError, TimeoutError):
-    """The caller's timeout passed. The task, move or proposal goes on."""
+    """The caller's timeout expired. The task, migration or proposal itself is not cancelled."""
 
     _general_code = Code.WAIT_TIMEOUT
 

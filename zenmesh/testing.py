@@ -22,7 +22,10 @@ __all__ = ["ScenarioFailed", "run_scenario"]
 
 
 class ScenarioFailed(AssertionError):
-    """A check broke, or an action did nothing. `run` is the whole result."""
+    """Raised by `run_scenario` when a check fails or, in strict mode, when an action has no effect.
+
+    `run` contains the full result.
+    """
 
     def __init__(self, message: str, run: dict[str, Any]) -> None:
         super().__init__(message)
@@ -32,15 +35,13 @@ class ScenarioFailed(AssertionError):
 def run_scenario(
     file: str | os.PathLike[str], *, strict: bool = True, trace: str | os.PathLike[str] | None = None
 ) -> dict[str, Any]:
-    """Run a scenario as `zenmesh chaos live FILE --no-root --json` does, and return that JSON.
+    """Run a scenario file on real local nodes, and return the result of `zenmesh chaos live FILE --no-root --json`.
 
-    With `strict`, an action that did nothing fails the run, because it has tested nothing. `trace` names an HTML
-    file for the timeline.
+    With `strict`, an action that had no effect fails the run, because it tested nothing. `trace` is the path of an
+    HTML file to write the timeline to.
 
-    Raises:
-        ScenarioFailed: a check broke, or with `strict` an action did nothing.
-        UsageError: the file is no valid scenario.
-        Unavailable: the run could not take place.
+    Raises `ScenarioFailed` if the run fails, `UsageError` if the file is not a valid scenario, and `Unavailable` if
+    the scenario could not be run.
     """
     __tracebackhide__ = True  # pytest then shows the caller's line
     page = () if trace is None else ("--trace", os.fspath(trace))
@@ -49,13 +50,13 @@ def run_scenario(
     try:
         run: dict[str, Any] = json.loads(done.stdout)
     except ValueError:
-        raise Unavailable(f"the run ended without a result: {done.stderr.decode(errors='replace')}") from None
+        raise Unavailable(f"the run exited without a result: {done.stderr.decode(errors='replace')}") from None
     if error := run.get("error"):
         raise (UsageError if error["kind"] == "usage" else Unavailable)(error["message"])
     problems = [f"{one['checker']}: {one['what']} ({one['swarm'] or 'all'})" for one in run["violations"]]
     if strict:
         skipped = run["happened"]["did_nothing"]
-        problems += [f"{one['do']} at {one['at_ms']} ms did nothing: {one['why']}" for one in skipped]
+        problems += [f"{one['do']} at {one['at_ms']} ms had no effect: {one['why']}" for one in skipped]
     if problems:
         faults = [f"at {fault['at_ms']} ms: {fault['what']}" for fault in run["faults"]]
         kept = [f"homes and logs: {run['directory']}"] if run["directory"] else []

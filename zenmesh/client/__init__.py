@@ -1,4 +1,4 @@
-"""The client of one node: its transports, its operations, and the handle of a task.
+"""The Python client for a node: transports, API operations and task handles.
 
-This package is internal. docs/reference/stability.md says which names keep working.
+This package is internal. docs/reference/stability.md lists the stable names.
 """

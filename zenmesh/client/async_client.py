@@ -1,7 +1,8 @@
-"""The client for asyncio and trio. Each method runs the method of the synchronous client in a worker thread.
+"""The client for asyncio and trio. Each method runs its synchronous counterpart in a worker thread.
 
-So both have one implementation and the same signatures, and packing a repository never blocks the event loop.
-A cancelled call returns at once. Its thread stops waiting soon after, but finishes a write that it has begun.
+Both clients therefore share one implementation and the same signatures, and packing a repository never blocks the
+event loop. A cancelled call returns immediately. Its thread stops waiting soon afterwards, but completes any write in
+progress.
 """
 
 from __future__ import annotations
@@ -73,14 +74,14 @@ def _iterate(
             while step := await in_thread(lambda: list(islice(items, 1))):
                 yield step[0]
         except BaseException:
-            threading.Thread(target=_close, args=(items,)).start()  # closing a batch calls the node
+            threading.Thread(target=_close, args=(items,)).start()  # closing a batch makes blocking requests
             raise
 
     return iterate
 
 
 def _close(items: Generator[object]) -> None:
-    with suppress(ValueError):  # the generator still runs in its abandoned thread, and stops there
+    with suppress(ValueError):  # the generator is still running in its abandoned thread, and stops there
         items.close()
 
 
@@ -93,14 +94,19 @@ def _async_task(method: Callable[P, Task]) -> Callable[P, AsyncTask]:
 
 
 class AsyncTask(_Wrapper[Task]):
-    """`Task`, with methods to await."""
+    """The asynchronous version of `Task`, with the same methods.
+
+    Await the methods, and use `async for` with those that yield. Cancelling a call does not cancel the task.
+    """
 
     @property
     def id(self) -> str:
+        """The task ID."""
         return self._sync.id
 
     @property
     def info(self) -> TaskInfo:
+        """The task's state, as most recently fetched from the node."""
         return self._sync.info
 
     def __repr__(self) -> str:
@@ -136,14 +142,16 @@ def _async_tasks(method: Callable[P, Generator[Task]]) -> Callable[P, Generator[
 
 
 class AsyncPlan(_Wrapper[Plan]):
-    """`Plan`, with methods to await."""
+    """The asynchronous version of `Plan`, with the same methods as coroutines."""
 
     @property
     def name(self) -> str:
+        """The plan's name."""
         return self._sync.name
 
     @property
     def info(self) -> PlanInfo:
+        """The plan's state, as most recently fetched from the node."""
         return self._sync.info
 
     refresh = _call(Plan.refresh)
@@ -162,7 +170,7 @@ def _async_plan(method: Callable[P, Plan]) -> Callable[P, AsyncPlan]:
 
 
 class AsyncMemory(_Wrapper[Memory]):
-    """`Memory`, with methods to await."""
+    """The asynchronous version of `Memory`, with the same methods. Await them, and use `async for` with `watch`."""
 
     put = _call(Memory.put)
     get = _call(Memory.get)
@@ -175,7 +183,14 @@ class AsyncMemory(_Wrapper[Memory]):
 
 
 class AsyncClient(_Wrapper[Client]):
-    """`Client`, with methods to await. Callbacks run in worker threads."""
+    """The asynchronous version of `Client`, for asyncio and trio. It has the same arguments and methods.
+
+    Await the methods, and use `async for` with those that yield. They return `AsyncTask` and `AsyncPlan` instead of
+    `Task` and `Plan`. Use `async with` to close the client automatically.
+
+    Each call in progress occupies a worker thread, so prefer `map` for thousands of tasks. Callbacks run in worker
+    threads.
+    """
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
-"""Many tasks of one type: submitted in groups, a bounded number ahead, and handed back in the order of their inputs.
+"""Run a batch of tasks of one type: submit them in groups, limit how many are pending, and yield them in input order.
 
-A task's key is made of the batch's key, its position and its input. So a group can be sent again after a restart
-of the node, and a batch that runs again under the same key finds its finished tasks.
+A task's idempotency key is derived from the batch key, its position and its input. A group can therefore be
+resubmitted after the node restarts, and rerunning a batch with the same key reuses its finished tasks.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from zenmesh.common.coded_rows import field_code, warnings_in
 from zenmesh.common.waiting import Deadline
 from zenmesh.errors import Rejected, UsageError, ZenmeshError
 
-AHEAD = 1000  # tasks that are submitted and not handed back yet
-MAX_KEY = 128  # characters of a batch's key that the node keeps
-GROUP = 100  # tasks in one request
+AHEAD = 1000  # maximum number of tasks submitted but not yet yielded
+MAX_KEY = 128  # the node stores this many characters of a batch key
+GROUP = 100  # tasks per request
 
 
 class Batch:
-    """One run of a batch. Without a `key` nobody can resume it, so it cancels its tasks if it is left early."""
+    """One run of a batch. Without a `key` it cannot be resumed, so leaving it early cancels the remaining tasks."""
 
     def __init__(self, session: Session, common: Fields, key: str | None, deadline: Deadline) -> None:
         self._session = session
@@ -66,7 +66,10 @@ class Batch:
             yield group
 
     def _submit(self, group: list[Fields]) -> Iterator[Task]:
-        """Submit a group. While the node is full, yield ended tasks: fetching their results makes room."""
+        """Submit a group.
+
+        While the node's queue is full, yield finished tasks, since fetching results frees space.
+        """
         while True:
             try:
                 rows = self._session.retry("task/submit-many", {**self._common, "items": group}, self._deadline)
@@ -74,10 +77,11 @@ class Batch:
                 if error.retry_after_s is None:
                     raise
                 if not self._pending:
-                    self._warn_once(f"the batch waits: {error}")
+                    self._warn_once(f"waiting to submit the batch: {error}")
                     self._deadline.pause(error.retry_after_s)
             except UsageError as error:
-                if error.error_code != Code.UNKNOWN_FIELD or not self._common.pop("batch", None):  # of an older node
+                # Older nodes lack it.
+                if error.error_code != Code.UNKNOWN_FIELD or not self._common.pop("batch", None):
                     raise
                 continue
             else:
@@ -90,7 +94,7 @@ class Batch:
                 self._warn_once(warning)
 
     def _next(self) -> Task:
-        """Wait for the oldest task. Only the results near it are fetched, so that memory stays bounded."""
+        """Wait for the oldest pending task. Only the next group of results is fetched, to bound memory use."""
         answers = self._session.poll(
             "task/wait-many",
             lambda: {"tasks": [id_ for id_ in islice(self._pending, GROUP) if id_ not in self._ended]},
@@ -101,7 +105,7 @@ class Batch:
             self._ended |= {row["id"]: row for row in rows}
         row = self._ended.pop(self._pending.popleft())
         if row["state"] == "CANCELLED" and field_code(row, "error") == Code.BATCH_CANCELLED:
-            self._cancel()  # those that were submitted since
+            self._cancel()  # cancel the tasks that were submitted after the batch was cancelled
             raise Rejected(Coded(Code.BATCH_CANCELLED, f"batch {self._key} was cancelled"))
         return Task(self._session, row)
 

@@ -1,4 +1,4 @@
-"""The client of one node. The command line, the web server and the MCP server use it too."""
+"""The synchronous client for a node, also used by the CLI, the web server and the MCP server."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from zenmesh.plans.plan_file import PlanFile
 
 _PAGE = 200
-_LOOK_S = 0.2  # the polling interval for a move or a drain
+_LOOK_S = 0.2  # polling interval for a migration or a drain
 
 
 def _log(warning: str) -> None:
@@ -55,18 +55,23 @@ def _log(warning: str) -> None:
 
 
 class Client:
-    """A client of one node. Many threads may share it. The first call raises NotRunning if no node runs.
+    """A client for one zenmesh node. `zenmesh.connect` is an alias of this class.
 
-    Args:
-        target: a home, or the URL of `zenmesh web`. The default is the task's socket inside a sandbox, else
-            $ZENMESH_URL, $ZENMESH_HOME or ~/.zenmesh.
-        credentials: for a URL, the file from `zenmesh access grant`. The default is $ZENMESH_CREDENTIALS.
-        reconnect_s: how long waits, reads and submissions try again after the node has gone.
-        on_warning: gets each warning, such as a file that was left out: a `str` with the attribute `code`. The
-            default is the logger "zenmesh".
-        on_transfer: gets the bytes done and the bytes in all while files travel.
-        restrictions: follow `to`, `exclude` and the caps in the user's settings file. With "default", an argument
-            replaces such a setting. With "strict", it must stay within it.
+    The client is thread-safe and can be used as a context manager. It connects lazily: if the node is not running,
+    the first call raises `NotRunning`. The `memory` attribute provides access to the federation's shared memory.
+
+    - `target`: the node's home directory, the URL of `zenmesh web`, or a custom `Transport`. Inside a sandbox, the
+      default is the task's socket. Otherwise it is `$ZENMESH_URL`, `$ZENMESH_HOME` or `~/.zenmesh`, in that order.
+    - `credentials`: the file written by `zenmesh access grant`, required for a URL. Defaults to
+      `$ZENMESH_CREDENTIALS`.
+    - `reconnect_s`: how many seconds waits, reads and submissions keep retrying after the connection to the node is
+      lost. Other writes raise `NotRunning`, and may or may not have taken effect.
+    - `on_warning`: called with each warning, for example about a skipped file. The warning is a `str` with a `code`
+      attribute. By default, warnings are logged to the "zenmesh" logger.
+    - `on_transfer`: called with the transferred and total byte counts during file transfers.
+    - `restrictions`: whether to apply `to`, `exclude` and the spending limits from your settings file. With
+      "default", an explicit argument overrides the setting. With "strict", the argument must stay within it. With
+      None, the file is ignored.
     """
 
     def __init__(
@@ -92,16 +97,22 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        """Close the connections. Tasks and leases go on."""
+        """Close the connections to the node. Tasks keep running and leases remain active."""
         self._ahead.stop()
         self._session.transport.close()
 
     def call(self, operation: str, fields: Mapping[str, object] | None = None) -> dict[str, Any]:
-        """Send any operation of the API once, and return its result."""
+        """Call any API operation by name, such as "task/show", and return its result.
+
+        The request is sent once and is not retried. An error response is raised as a subclass of `ZenmeshError`.
+        """
         return self._session.call(operation, fields)
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
-        """Forward one HTTP request to the node, and return the status and the body of its answer."""
+        """Send a raw HTTP request to the node, and return the response's status code and body.
+
+        `target` is the request path, such as "/v1/status". Error responses are returned, not raised.
+        """
         return self._session.transport.request(method, target, body)
 
     # tasks
@@ -121,28 +132,38 @@ class Client:
         project: str | None = None,
         **options: Unpack[TaskOptions],
     ) -> Task:
-        """Give a task to an agent of `type`. Returns once the task is on the node's disk.
+        """Submit a task to an agent of the given `type`, and return its `Task` once the node has persisted it.
 
-        The agent gets one of `input` (JSON), `text` and `data` (exact bytes). The same `key` returns the same task,
-        unless that failed. `continues` is a conversation's id, its last turn or that turn's id, or "last" for the
-        last conversation of `repo` or of the current directory. `type` is optional then. With `keep_limits`, the turn
-        has the last turn's `max_usd`, `max_tokens` and `deadline_s`, unless it names its own. `settings_of` begins
-        a new conversation with all that such a turn after that task would inherit, except for files and history.
-        `charge_to` names a task whose cost will include that of this one. `project` names one of `projects` in
-        place of a type: the task asks for a change there, or with `read_only` a question.
+        Specify at most one of `input` (a JSON value), `text` and `data` (bytes or a binary file). `TaskOptions` lists
+        the remaining keyword arguments, such as `repo`, `to` and `max_usd`.
 
-        With `best_of`, that many agents try, of one type or of several. The task ends with the smallest change
-        that passes `check` in your own sandbox, and `info["comparison"]` has all attempts.
+        - `key`: an idempotency key. Submitting the same key again returns the existing task, unless that task failed.
+        - `continues`: the conversation to continue, given as its ID, its last turn or that turn's ID. "last" selects
+          the latest conversation in `repo` or the current directory. `type` is then optional.
+        - `keep_limits`: inherit `max_usd`, `max_tokens` and `deadline_s` from the previous turn, unless specified.
+        - `settings_of`: a task ID. Start a new conversation with the settings that a `keep_limits` turn would inherit
+          from that task, but without its files and history.
+        - `charge_to`: the ID of a task whose reported cost will include the cost of this task.
+        - `project`: a name from `projects()`, instead of `type`. The task requests a change to that project, or asks
+          a question about it if `read_only` is set.
+
+        With `best_of=N`, N agents attempt the task, and `type` may be a list of types. The result is the smallest
+        change that passes `check` in your local sandbox, and `info["comparison"]` describes all attempts.
+
+        Raises `UsageError` for invalid arguments, and `Rejected` if the node refuses the task.
         """
         if len(given(input=input, text=text, data=data)) > 1:
-            raise UsageError("a task takes only one of input, text and data")
+            raise UsageError("only one of input, text and data can be specified")
         if project is not None:
             type, options = at_project(self.project(project), several(type), options)
         last_turn = self._continued(continues, options, key)
         if last_turn is not None and last_turn["state"] not in ENDED:
-            raise UsageError(f"task {last_turn['id'][:8]} has not ended: wait for it before you continue it")
+            raise UsageError(
+                f"task {last_turn['id'][:8]} has not finished: wait for it before continuing the conversation"
+            )
         fields = given(key=new_key() if key is None else key, continues=last_turn and last_turn["id"])
-        if keep_limits and last_turn is not None and "limits" in last_turn:  # an older node reports and keeps none
+        # Older nodes do not report or inherit limits.
+        if keep_limits and last_turn is not None and "limits" in last_turn:
             fields["keep_limits"] = True
         fields |= type_fields(type) | given(settings_of=settings_of, charge_to=charge_to)
         exact = data if text is None else text
@@ -173,16 +194,17 @@ class Client:
         return task
 
     def check(self, tasks: str | Sequence[str], *, check: str | None = None, setup: str | None = None) -> Task:
-        """Check the results of tasks in your own closed sandbox, by default with the commands that they were given.
+        """Run a check on the results of one or more tasks in your local closed sandbox.
 
-        Returns a new task, which ends as one with `best_of` does.
+        `tasks` is a task ID or a list of IDs. The `check` and `setup` commands default to those that the tasks were
+        submitted with. Returns a new task that compares the results, like a task submitted with `best_of`.
         """
         ids = [self.task(one).id if one == listing.LAST else one for one in several(tasks)]
         check_commands(fields := given(tasks=ids, check=check, setup=setup, key=new_key()))
         return Task(self._session, self._session.retry("task/check", fields))
 
     def preview(self, *, continues: str | None = None, **options: Unpack[TaskOptions]) -> Preview:
-        """List the files that `submit` would send with these arguments. Nothing is sent."""
+        """Return a `Preview` of the files that `submit` would send with these arguments, without sending anything."""
         last_turn = self._continued(continues, options)
         return preview_of(self._session, restricted(self._session, (), options, last_turn), last_turn)
 
@@ -199,7 +221,10 @@ class Client:
         return continues.wait_for_checkpoint()
 
     def task(self, id: str) -> Task:
-        """Find a task by its id, or by the beginning of it. "last" is the last turn in the current directory."""
+        """Return the task with the given ID or ID prefix. Raises `UsageError` if there is no such task.
+
+        "last" selects the latest turn submitted from the current directory.
+        """
         if id == listing.LAST:
             id = listing.last_in(self._session, None)["last_turn"]["id"]
         return Task(self._session, self._session.retry("task/show", {"task": id}))
@@ -212,7 +237,10 @@ class Client:
         swarm: str | None = None,
         parent: str | None = None,
     ) -> Generator[results.TaskInfo]:
-        """Yield the tasks that match, the newest first, without their results."""
+        """Yield information about the matching tasks, newest first, without their results.
+
+        Filter by `state`, agent `type`, the `swarm` that runs the task, or the ID of the `parent` task.
+        """
         fields = given(state=state, type=type, swarm=swarm, parent=parent, limit=_PAGE, results=False)
         while True:
             page = self._session.retry("task/list", fields)
@@ -222,16 +250,17 @@ class Client:
             fields["before"] = page["next"]
 
     def conversations(self, *, directory: StrPath | None = None) -> Generator[results.ConversationInfo]:
-        """Yield the conversations, or those that sent `directory`. The one with the newest turn comes first."""
+        """Yield all conversations, or only those about `directory`, starting with the most recently active."""
         for row in listing.rows(self._session, directory):
             yield listing.with_notes(self._session, row)
 
     def conversation(
         self, id: str = "last", *, directory: StrPath | None = None, after: str | None = None
     ) -> results.ConversationTurns:
-        """Return a conversation with its turns, or with those `after` one. `id` is that of any of its turns.
+        """Return a conversation and its turns.
 
-        "last" is the last conversation of `directory`, or of the current directory.
+        `id` is the ID of any of its turns, or "last" for the latest conversation in `directory` (default: the current
+        directory). If `after` is a turn ID, only later turns are included.
         """
         if id == listing.LAST:
             id = listing.last_in(self._session, directory)["id"]
@@ -241,10 +270,11 @@ class Client:
     def export_conversation(
         self, id: str = "last", *, program: str | None = None, directory: StrPath | None = None
     ) -> results.ExportedConversation:
-        """Write a conversation's messages as a new conversation of your own agent. `id` is as for `conversation`.
+        """Export a conversation's messages as a new session of your locally installed coding agent.
 
-        `program` is "claude" or "codex", by default the conversation's own. `directory` is where you will resume
-        it, by default the one that was sent.
+        `id` is interpreted as in `conversation`. `program` is "claude" or "codex", and defaults to the one that the
+        conversation used. `directory` is where you will resume the session, and defaults to the directory that was
+        sent. The result includes the command that resumes it.
         """
         from zenmesh.handover.inbound import export
 
@@ -252,9 +282,10 @@ class Client:
         return export(self._session, self.conversation(id, directory=directory), program, directory)
 
     def remove_conversation(self, id: str) -> results.Removed:
-        """Delete an ended conversation, and ask its lenders to delete their copies. `id` is as for `conversation`.
+        """Delete a finished conversation, and ask its lenders to delete their copies.
 
-        Its prompts also leave this user's history of the chat, and its applies can no longer be undone.
+        `id` is interpreted as in `conversation`. Its prompts are also removed from your chat history, and changes
+        applied from it can no longer be undone.
         """
         from zenmesh.conversation import notes, prompts
         from zenmesh.files.borrower import journal
@@ -263,7 +294,7 @@ class Client:
         if id == listing.LAST:
             id = listing.last_in(self._session, None)["id"]
         first, works = id, {id}
-        with suppress(UsageError):  # it is a task outside of any conversation, or unknown
+        with suppress(UsageError):  # the task is unknown or not part of a conversation
             found = self._session.retry("conversation/show", {"conversation": id, "results": False})
             first, works = found["id"], set(map(work_of, found["turns"]))
         typed = prompts.typed_in(self._session, id)
@@ -274,7 +305,7 @@ class Client:
         return removed
 
     def remove_tasks(self, ids: Sequence[str]) -> int:
-        """Delete up to 1,000 ended tasks with their results and keys. Return how many were deleted."""
+        """Delete up to 1,000 finished tasks, with their results and idempotency keys. Return the number deleted."""
         return int(self.call("task/rm", {"tasks": ids})["removed"]) if ids else 0
 
     def map(
@@ -287,10 +318,16 @@ class Client:
         timeout: float | None = None,
         **options: Unpack[TaskOptions],
     ) -> Generator[Any]:
-        """Run one task for each input, and yield the results in order. Raises TaskFailed at the first failure.
+        """Run one task per input, and yield the results in input order.
 
-        Strings and bytes go as exact bytes unless `as_json` is set; other values go as JSON. A batch with a `key`
-        goes on when you leave the loop, and the same call finds its results. Without one, the rest is cancelled.
+        Strings and bytes are passed to the agent unchanged, unless `as_json` is set. Other values are encoded as
+        JSON. `options` are the same as for `submit`, and apply to every task.
+
+        If you stop iterating early, the remaining tasks are cancelled, unless you specify a `key`. With a key they
+        keep running, and repeating the call reuses their results.
+
+        Raises `TaskFailed` at the first failed task, and `WaitTimeout` if the whole batch takes longer than `timeout`
+        seconds.
         """
         with closing(self.map_tasks(type, inputs, as_json=as_json, key=key, timeout=timeout, **options)) as tasks:
             for task in tasks:
@@ -306,9 +343,9 @@ class Client:
         timeout: float | None = None,
         **options: Unpack[TaskOptions],
     ) -> Generator[Task]:
-        """As `map`, but yield each ended task, failed ones too."""
+        """Like `map`, but yield each finished `Task` instead of its result. Failed tasks are yielded too."""
         if isinstance(inputs, str | bytes):
-            raise UsageError("inputs is one text, which would make a task of each character: give a list")
+            raise UsageError("inputs must be a list, not a single string: each character would become a task")
         session = self._session
         items = (
             data_fields(session, one) if isinstance(one, str | bytes) and not as_json else json_fields(session, one)
@@ -321,18 +358,22 @@ class Client:
 
             common |= Project(session, [type], options).fields
         common |= option_fields(session, options)
-        yield from Batch(session, common, key, Deadline(timeout, "the batch did not end")).run(items)
+        yield from Batch(session, common, key, Deadline(timeout, "the batch did not finish")).run(items)
 
     # plans
 
     def run_plan(
         self, file: StrPath | PlanFile, *, dry_run: bool = False, keep_base: bool | Callable[[str], bool] = False
     ) -> Plan:
-        """Submit the steps of a plan file. A second run does only what is missing or has changed.
+        """Submit the steps of a plan file and return the `Plan`. Running it again submits only missing or changed
+        steps.
 
-        Raises UsageError with the line of each fault. With `dry_run`, nothing is submitted. With `keep_base`, and
-        while the plan runs, its steps start from the files of the last run, although you have changed yours. A
-        function decides that for each repository with a step that is done. It gets your change in words.
+        With `dry_run`, nothing is submitted. With `keep_base`, steps start from the same files as in the previous
+        run, even if you have changed yours since. This is always the case while the plan is still running.
+        `keep_base` can also be a function: it is called for each repository that has a completed step, with a
+        description of your changes, and returns whether to keep the old files.
+
+        Raises `UsageError`, with a line number for each error, if the file is invalid.
         """
         from zenmesh.plans.plan import run
         from zenmesh.plans.plan_file import PlanFile
@@ -341,35 +382,42 @@ class Client:
         return run(self._session, read, self.agents(), dry_run=dry_run, keep_base=keep_base)
 
     def plan(self, name: str) -> Plan:
-        """Find a plan by its name."""
+        """Return the plan with the given name."""
         from zenmesh.plans.plan import Plan
 
         return Plan(self._session, self._session.retry("plan/show", {"name": name}))
 
     def plans(self) -> list[results.PlanSummary]:
-        """List the plans, the newest first."""
+        """List the plans on this node, newest first."""
         return list(self._session.retry("plan/list")["plans"])
 
-    # changes to this node's projects
+    # reviews of changes to this node's projects
 
     def reviews(self, *, all: bool = False) -> list[results.Review]:
-        """List the changes that wait for your review, or `all` that the node keeps. The oldest comes first."""
+        """List the changes to your projects that are awaiting review, oldest first.
+
+        With `all`, list every review that the node still stores.
+        """
         return list(self._session.retry("review/list", {"all": all})["reviews"])
 
     def review(self, id: str) -> results.Review:
-        """Find a review by the beginning of its id, with its diff."""
+        """Return the review with the given ID or ID prefix, including its diff."""
         return self._review("show", id)
 
     def accept_review(self, id: str, *, branch: str | None = None, comment: str | None = None) -> results.Review:
-        """Accept a change and put it on a new branch. Your files and your other branches stay as they are."""
+        """Accept a change, commit it to a new branch, and return the updated review.
+
+        `branch` overrides the default branch name, and `comment` is shown to the borrower. Your working tree and
+        other branches are not modified.
+        """
         return self._review("accept", id, branch=branch, comment=comment)
 
     def reject_review(self, id: str, *, comment: str | None = None) -> results.Review:
-        """Refuse a change. The borrower reads `comment`."""
+        """Reject a change and return the updated review. `comment` is shown to the borrower."""
         return self._review("reject", id, comment=comment)
 
     def send_back(self, id: str, comment: str) -> results.Review:
-        """Have the agent work on a change again, with `comment` as its next turn."""
+        """Ask the agent to revise a change, with `comment` as its next prompt. Return the updated review."""
         return self._review("send-back", id, comment=comment)
 
     def _review(self, action: str, id: str, **fields: object) -> results.Review:
@@ -378,19 +426,25 @@ class Client:
     # agents and leases
 
     def agents(self) -> results.Agents:
-        """List this node's agents, and those that other swarms offer it."""
+        """List this node's agents and the agents that other swarms offer to it."""
         return cast("results.Agents", self._session.retry("agents"))
 
     def projects(self) -> list[results.OfferedProject]:
-        """List the projects that this swarm can ask, also those whose owners are offline."""
+        """List the projects that this swarm can send requests to, including those whose owners are offline."""
         return projects_in(self.agents())
 
     def project(self, name: str) -> results.OfferedProject:
-        """Find a project by its name, such as "api" or "alice/api". Raises Rejected if there is none."""
+        """Return the project with the given name, such as "api" or "alice/api".
+
+        Raises `Rejected` if there is no such project, and `UsageError` if the name is ambiguous.
+        """
         return find_project(name, self.projects())
 
     def all_agents(self, wait_s: float = 3) -> list[results.MemberAgents]:
-        """List every member's pools and agents, and who holds them. Waits up to `wait_s` for the members' answers."""
+        """List every member's pools and agents, and who is leasing them.
+
+        Waits up to `wait_s` seconds for the members to respond.
+        """
         return list(self._session.retry("federation/agents", {"wait_s": wait_s})["members"])
 
     def lease(
@@ -403,16 +457,20 @@ class Client:
         to: str | None = None,
         context: str | None = None,
     ) -> list[results.Lease]:
-        """Hold agents for your tasks. You may get fewer than `count`. The lender reads `context`."""
+        """Lease up to `count` agents of the given type for `duration_s` seconds, and return the granted leases.
+
+        You may receive fewer than you requested. `budget` caps the hourly price, `to` selects the lending swarm, and
+        `context` is a note for the lender. To run a task on a leased agent, pass the lease ID to `submit` as `lease`.
+        """
         fields = given(type=type, count=count, duration_s=duration_s, budget=budget, swarm=to, context=context)
         return list(self.call("lease/request", fields)["leases"])
 
     def release(self, lease: str) -> results.Lease:
-        """Give a held agent back."""
+        """End the lease with the given ID, returning the agent to its lender. Return the updated lease."""
         return cast("results.Lease", self.call("lease/release", {"lease": lease}))
 
     def leases(self) -> results.Leases:
-        """List the agents that this node holds, and those that it lent, and the bookings of both sides."""
+        """List this node's leases and bookings, both as a borrower and as a lender."""
         return cast("results.Leases", self._session.retry("leases"))
 
     def book(
@@ -428,9 +486,11 @@ class Client:
         dry_run: bool = False,
         context: str | None = None,
     ) -> results.Negotiation:
-        """Book the best offer that starts at `at` (default: now), or up to `within_s` later.
+        """Reserve agents in advance by booking the best offer. Return the offers and the outcome.
 
-        `at` may be a text such as "tomorrow 9:30". With `dry_run`, the offers are only listed.
+        The booking starts at `at` (default: now) or up to `within_s` seconds later, and lasts `duration_s` seconds.
+        `at` can be a string such as "tomorrow 9:30". With `dry_run`, the offers are listed but nothing is booked. The
+        other arguments are the same as for `lease`.
         """
         from zenmesh.common.times import parse_time
 
@@ -440,20 +500,24 @@ class Client:
         return cast("results.Negotiation", self.call("booking/request", fields))
 
     def release_booking(self, booking: str) -> results.Booking:
-        """Give a booking back."""
+        """Release a booking that this node made as a borrower, and return the updated booking."""
         return cast("results.Booking", self.call("booking/release", {"booking": booking}))
 
     def cancel_booking(self, booking: str) -> results.Booking:
-        """Cancel a booking that another swarm has at this node."""
+        """Cancel another swarm's booking of this node's agents, and return the updated booking."""
         return cast("results.Booking", self.call("booking/cancel", {"booking": booking}))
 
-    # moves
+    # migrations
 
     def migrate(
         self, agent: str, *, to: str | None = None, wait: bool = True, timeout: float | None = None
     ) -> results.Move:
-        """Move a working agent of this node to another swarm. The `state` of the answer says how that went."""
-        deadline = Deadline(timeout, f"{agent} did not move")
+        """Migrate one of this node's working agents to another swarm, optionally specified by `to`.
+
+        Returns the migration, whose `state` reports the outcome. By default, this waits for the migration to end, and
+        raises `WaitTimeout` after `timeout` seconds. With `wait=False`, it returns once the migration has started.
+        """
+        deadline = Deadline(timeout, f"the migration of {agent} did not finish")
         move = self.call("migrate", given(agent=agent, swarm=to))
         while wait and move["state"] == "MOVING":
             deadline.pause(_LOOK_S)
@@ -462,16 +526,23 @@ class Client:
         return cast("results.Move", move)
 
     def migrations(self) -> list[results.Move]:
-        """List the moves away from this node."""
+        """List this node's outgoing migrations."""
         return list(self._session.retry("migrations")["migrations"])
 
     def cancel_migration(self, id: str) -> results.Move:
-        """Cancel a move, so that the agent stays here. This is possible until the agent was handed over."""
+        """Cancel a migration, so that the agent remains on this node.
+
+        This fails once the agent has been transferred.
+        """
         return cast("results.Move", self.call("migration/cancel", {"move": id}))
 
     def drain(self, *, undo: bool = False, wait: bool = False, timeout: float | None = None) -> results.Drain:
-        """Take no new work, and move all work away. `wait` returns once no agent works and nothing moves."""
-        deadline = Deadline(timeout, "the node did not drain")
+        """Stop accepting new tasks and migrate running work to other swarms. Return the drain status.
+
+        With `undo`, resume accepting tasks. With `wait`, block until all agents are idle and no migration is in
+        progress, and raise `WaitTimeout` after `timeout` seconds.
+        """
+        deadline = Deadline(timeout, "the node did not finish draining")
         state = self.call("drain", {"undo": undo})
         while wait and state["draining"] and (state["working"] or state.get("moving")):
             deadline.pause(_LOOK_S)
@@ -481,47 +552,60 @@ class Client:
     # the federation
 
     def status(self) -> results.Status:
-        """Return the whole visible state of the node."""
+        """Return the node's full status, as reported by `zenmesh status --json`."""
         return cast("results.Status", self._session.retry("status"))
 
     def members(self) -> list[results.Member]:
-        """List the swarms that belong to the federation, or did."""
+        """List the federation's current and former members."""
         return list(self._session.retry("members")["members"])
 
     def propose(
         self, subject: results.Subject, action: str, details: Mapping[str, object], *, deadline_s: int = 60
     ) -> str:
-        """Ask the queens to decide, and return the id of the proposal. `details` name swarms by their ids."""
+        """Submit a proposal for the federation to vote on, and return the proposal ID.
+
+        `details` contains the parameters of `action`, and must refer to swarms by ID. `deadline_s` is the voting
+        period in seconds. Use `decision` to wait for the outcome. For example:
+        `propose("CUSTOM", "deploy", {"version": "v2"})`.
+        """
         fields = {"subject": subject, "action": action, "details": dict(details), "deadline_s": deadline_s}
         return str(self.call("propose", fields)["proposal"])
 
     def proposals(self) -> list[results.OpenProposal]:
-        """List the proposals that wait for votes."""
+        """List the proposals that are open for voting."""
         return list(self._session.retry("proposals")["proposals"])
 
     def vote(
         self, proposal: str, choice: Literal["approve", "reject", "abstain"], reason: str = "", *, keep: bool = False
     ) -> None:
-        """Cast this queen's vote. Without a quorum that raises NoQuorum, unless the node may `keep` it."""
+        """Cast this node's vote on a proposal, with an optional `reason`.
+
+        Raises `NoQuorum` if too few voters are reachable. With `keep`, the node stores the vote in that case instead.
+        """
         self.call("vote", given(proposal=proposal, choice=choice, reason=reason, keep=keep or None))
 
     def decision(self, proposal: str, timeout: float | None = None) -> results.ProvenDecision:
-        """Wait until a proposal is decided, and return the decision with its proof."""
+        """Wait until a proposal is decided, and return the decision with its proof.
+
+        Raises `WaitTimeout` after `timeout` seconds.
+        """
         deadline = Deadline(timeout, f"proposal {proposal[:8]} was not decided")
         while True:
             fields = {"proposal": proposal, "wait_s": max(0.001, min(POLL_S, deadline.left_s))}  # 0 does not wait
-            with suppress(NoQuorum):  # it is still open
+            with suppress(NoQuorum):  # the proposal is still open
                 return cast("results.ProvenDecision", self._session.retry("decisions", fields, deadline))
             deadline.pause()
 
     def decisions(self, since: int = 0) -> list[results.Decision]:
-        """List the decisions from the height `since` on."""
+        """List the federation's decisions, starting at the consensus height `since`."""
         return list(self._session.retry("decisions", {"since": since})["decisions"])
 
     def follow_decisions(self, since: int = 0, timeout: float | None = None) -> Generator[results.FollowedDecision]:
-        """Yield each decision from the height `since` on, in the order of all nodes, and wait for further ones.
+        """Yield each decision starting at height `since`, then wait for new ones. The order is the same on every
+        node.
 
-        Raises Rejected if the federation no longer keeps them all, and WaitTimeout after `timeout` seconds.
+        Raises `Rejected` if some of the requested decisions are no longer retained, and `WaitTimeout` after `timeout`
+        seconds.
         """
         fields = {"since": since}
         deadline = Deadline(timeout, "no further decision was made")

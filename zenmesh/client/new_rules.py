@@ -1,6 +1,7 @@
-"""Warns of tasks that have not ended, and have files that the user has ruled out since she sent them.
+"""Warn about unfinished tasks that contain files which the user has excluded since submitting them.
 
-The node cannot read her rules, so a retry or a step that waits takes those files along. She can cancel it.
+The node cannot read the user's ignore rules, so a retry or a queued step would still send those files unless the user
+cancels it.
 """
 
 from __future__ import annotations
@@ -28,28 +29,30 @@ Row = Mapping[str, Any]
 
 
 def warn_of_earlier_tasks(session: Session, sent: str) -> None:
-    """Warn of the other tasks from the directory of the root `sent`, once after each change of its exclusions."""
+    """Warn about other tasks sent from the same directory as the tree `sent`, once per change to its exclusions."""
     origin = origins.recall(bytes.fromhex(sent))
-    with suppress(ZenmeshError):  # the new task is submitted, so its caller must get it
+    with suppress(ZenmeshError):  # the new task is already submitted, so it must be returned to the caller
         if origin and origin.rules and _note_exclusions(session, place := Path(origin.directory), origin.rules):
             pages = (session.call("task/list", {"state": state, "results": False}) for state in ("QUEUED", "RUNNING"))
             rows = (row for page in pages for row in page["tasks"] if row.get("sent_files") != sent)
             for ids, names in _withdrawn(session, (row for row in rows if _is_from(place, row))):
-                who = f"task {ids[0]} has" if len(ids) == 1 else f"the tasks {some(ids)} have"
+                who = f"task {ids[0]} contains" if len(ids) == 1 else f"tasks {some(ids)} contain"
                 session.warn(Coded(Code.NEWER_RULES, _text(who, names, "task cancel ID")))
 
 
 def warn_of_open_steps(session: Session, plan: PlanInfo) -> None:
-    """Warn if the steps that have not ended have such files. Those of one repository have the same."""
+    """Warn if a plan's unfinished steps contain newly excluded files. Steps in one repository share their files."""
     tasks = {step["origin"]: step["task"] for step in plan["steps"] if step["origin"] and step["state"] not in ENDED}
     with suppress(ZenmeshError):
         rows = [session.call("task/show", {"task": task, "peek": True}) for task in tasks.values()]
         for _, names in _withdrawn(session, rows):
-            session.warn(Coded(Code.NEWER_RULES, _text("the open steps have", names, f"plan cancel {plan['name']}")))
+            session.warn(
+                Coded(Code.NEWER_RULES, _text("the unfinished steps contain", names, f"plan cancel {plan['name']}"))
+            )
 
 
 def _note_exclusions(session: Session, place: Path, rules: Rules) -> bool:
-    """Record the exclusions that hold for every task from `place`. Return True if they are new."""
+    """Record the exclusions that apply to every task sent from `place`. Return True if they have changed."""
     patterns = own_excludes(ignored=session.restrictions is None)
     common = Rules(patterns, ignore_files=rules.ignore_files, other_ignore_files=rules.other_ignore_files)
     if not common.has_exclusions:
@@ -63,14 +66,14 @@ def _note_exclusions(session: Session, place: Path, rules: Rules) -> bool:
 
 
 def _is_from(place: Path, row: Row) -> bool:
-    """Return True if a task has the files of `place`, or of a directory above or below it."""
+    """Return True if the task's files came from `place`, or from a directory above or below it."""
     if not ((sent := row.get("sent_files")) and (origin := origins.recall(bytes.fromhex(sent)))):
         return False
     return place.is_relative_to(origin.directory) or Path(origin.directory).is_relative_to(place)
 
 
 def _withdrawn(session: Session, rows: Iterable[Row]) -> Iterator[tuple[list[str], str]]:
-    """Yield the short ids of the tasks that share a root, and the names of its files that may no longer leave."""
+    """For each tree that was sent, yield the short IDs of its tasks and the names of its newly excluded files."""
     by_root = defaultdict[str, list[Row]](list)
     for row in rows:
         if sent := row.get("sent_files"):
@@ -82,4 +85,7 @@ def _withdrawn(session: Session, rows: Iterable[Row]) -> Iterator[tuple[list[str
 
 
 def _text(who: str, names: str, command: str) -> str:
-    return f"{who} {names}, which your rules now keep at home: `zenmesh {command}` keeps that from further lenders"
+    return (
+        f"{who} {names}, which your ignore rules now exclude: run `zenmesh {command}` to avoid sending that to more"
+        " lenders"
+    )

@@ -1,7 +1,7 @@
-"""Packs a repository into the user's own node before a turn, so that the turn reads only what has changed since.
+"""Pack a repository into the local node ahead of a turn, so that the turn only has to read what has changed since.
 
-No task names these chunks, so the node sends them to nobody. The turn scans the files anew, and this leaves no note
-of the rules. So it changes how long a turn takes, and never what the turn sends.
+No task references these chunks, so the node never sends them to anyone. The turn scans the files again, and packing
+ahead does not record the ignore rules. It therefore affects only how long a turn takes, never what it sends.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class PackingAhead:
-    """The thread that packs for one client. It does not keep the process from ending."""
+    """A client's background packing thread. It is a daemon thread, so it does not delay exit."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -32,7 +32,7 @@ class PackingAhead:
         self._thread: threading.Thread | None = None
 
     def start(self, options: TaskOptions, last_turn: Callable[[], TaskInfo | None]) -> None:
-        """Begin to pack, unless that is under way. Nothing is packed for a node on another host."""
+        """Start packing, unless it is already in progress or the node is remote."""
         if isinstance(self._session.transport, SocketTransport) and not (self._thread and self._thread.is_alive()):
             self._stopped = threading.Event()
             thread = threading.Thread(target=self._run, args=(options, last_turn, self._stopped), daemon=True)
@@ -40,14 +40,14 @@ class PackingAhead:
             self._thread = thread
 
     def stop(self) -> None:
-        """End the packing, and wait for that. The next send uses what is done."""
+        """Stop packing and wait for the thread. The next turn reuses whatever was packed."""
         self._stopped.set()
         if self._thread is not None:
             self._thread.join()
 
     def _run(self, options: TaskOptions, last_turn: Callable[[], TaskInfo | None], stopped: threading.Event) -> None:
         abandoned.set(stopped)
-        with suppress(Abandoned, ZenmeshError, OSError):  # the turn reports what is wrong
+        with suppress(Abandoned, ZenmeshError, OSError):  # the turn itself will report the error
             self._pack(options, last_turn())
 
     def _pack(self, options: TaskOptions, last_turn: TaskInfo | None) -> None:
@@ -60,7 +60,7 @@ class PackingAhead:
         from zenmesh.files.trees.node import AHEAD, NodeChunks
 
         def call(operation: str, body: bytes) -> bytes:
-            """Ask once: a node that is down causes no warning. An older node refuses the operation."""
+            """Send one request without retries, so a stopped node causes no warning. Older nodes reject it."""
             pause()
             return bytes_of(*self._session.transport.request("POST", f"/v1/{AHEAD.get(operation, operation)}", body))
 
@@ -75,7 +75,7 @@ class PackingAhead:
             elif last_turn and last_turn["ended_ms"] and last_turn["repo"] and (sent := last_turn.get("sent_files")):
                 known = Conversation(bytes.fromhex(sent), store, path, note=False)
                 if not (known.survey and known.origin and known.origin.directory == str(known.place)):
-                    return  # only the turn finds out what it may send from another directory
+                    return  # for a different directory, only the turn can determine what may be sent
                 survey, rules = known.survey, known.rules
             else:
                 return

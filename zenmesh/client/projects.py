@@ -1,4 +1,4 @@
-"""Lets a task name a project in place of a type."""
+"""Resolve the project that a task specifies instead of an agent type."""
 
 from __future__ import annotations
 
@@ -16,28 +16,28 @@ if TYPE_CHECKING:
 
 
 def projects_in(agents: Agents) -> list[OfferedProject]:
-    """Return the projects in the answer to `agents`. Raises an error if the node is too old to list them."""
+    """Return the projects in an `agents` response. Raises an error if the node is too old to list them."""
     if "projects" not in agents:
         raise node_too_old("projects")
     return agents["projects"]
 
 
 def find_project(name: str, projects: Sequence[OfferedProject]) -> OfferedProject:
-    """Return the project that `name` means. Raises Rejected and UsageError."""
+    """Return the project that `name` refers to. Raises Rejected or UsageError."""
     by_name = {project["name"]: project for project in projects}
     return by_name[full_name(name, by_name)]
 
 
 def at_project(project: OfferedProject, types: Sequence[str], options: TaskOptions) -> tuple[str, TaskOptions]:
-    """Return the type and the options of a task at a project. Raises UsageError.
+    """Return the agent type and options for a task on a project. Raises UsageError.
 
-    A project that takes no changes gets a question.
+    If the project does not accept changes, the task is made read-only.
     """
     if types:
-        raise UsageError("name a project or a type, not both")
+        raise UsageError("specify either a project or an agent type, not both")
     if options.get("repo") or options.get("dir"):
-        raise UsageError(f"the project {project['name']} gets only words, and none of your files")
+        raise UsageError(f"cannot send files to project {project['name']}: it accepts only a prompt")
     if (to := several(options.get("to"))) and project["owner"] not in to:
-        raise UsageError(f"the project {project['name']} is not at {', '.join(to)}: leave out --to")
+        raise UsageError(f"project {project['name']} is not hosted by {', '.join(to)}: omit --to")
     read_only = options.get("read_only") or not project["takes_changes"]
     return project["type"], options | {"to": [project["owner"]], "despite_block": (), "read_only": read_only}

@@ -1,4 +1,4 @@
-"""The transport to a node on another host: mutual TLS to its `zenmesh web`, with tokens that renew themselves."""
+"""The transport for a remote node: mutual TLS to its `zenmesh web` server, with automatic token renewal."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ import httpx
 
 from zenmesh.errors import NotRunning, Rejected, UsageError, ZenmeshError
 
-_RENEW_AFTER = 0.8  # of a token's lifetime
+_RENEW_AFTER = 0.8  # fraction of a token's lifetime
 _TIMEOUT = httpx.Timeout(150.0, connect=10.0, pool=None)  # longer than a long poll and the node's timeout
 
 
 class RemoteTransport:
-    """Sends requests to `url` with the file that `zenmesh access grant` wrote. Threads may share one."""
+    """Sends requests to `url`, authenticating with a file from `zenmesh access grant`. Thread-safe."""
 
     def __init__(self, url: str, credentials: Path) -> None:
-        """Load the credentials, but send nothing yet. Raises UsageError if the URL or the file is wrong."""
+        """Load the credentials without connecting. Raises UsageError if the URL or the file is invalid."""
         self._url = _checked(url)
         self._credentials = credentials.expanduser()
         self._http = httpx.Client(
@@ -31,11 +31,10 @@ class RemoteTransport:
         self._renew_at = 0.0
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
-        """Return the status and the body of the answer.
+        """Send a request, and return the response's status code and body.
 
-        Raises:
-            NotRunning: the server cannot be reached.
-            Rejected: the credentials do not fit this server, or no longer hold.
+        Raises NotRunning if the server is unreachable, and Rejected if the credentials are for another server or are
+        no longer valid.
         """
         token = self._current_token()
         answer = self._send(method, target, body, token)
@@ -72,17 +71,24 @@ class RemoteTransport:
             if isinstance(cause, ssl.SSLCertVerificationError):
                 remedy = f"{self._credentials} is for another node"
                 if "mismatch" in cause.verify_message:
-                    remedy = f"start it with `zenmesh web --name {self._url.host}`"
-                return Rejected(f"{self._url} is not trusted ({cause.verify_message.rstrip('.')}): {remedy}")
+                    remedy = f"start the server with `zenmesh web --name {self._url.host}`"
+                return Rejected(
+                    f"certificate verification failed for {self._url} ({cause.verify_message.rstrip('.')}): {remedy}"
+                )
             cause = cause.__cause__ or cause.__context__
         end = x509.load_pem_x509_certificate(self._credentials.read_bytes()).not_valid_after_utc
         if end <= datetime.now(UTC):
-            return Rejected(f"{self._credentials} expired on {end:%Y-%m-%d}: ask for a new `zenmesh access grant`")
-        return NotRunning(f"{self._url} does not answer ({error}): check that `zenmesh web` listens there")
+            return Rejected(
+                f"{self._credentials} expired on {end:%Y-%m-%d}: ask the node's operator to run `zenmesh access"
+                " grant` again"
+            )
+        return NotRunning(
+            f"cannot reach {self._url} ({error}): check that `zenmesh web` is listening at that address"
+        )
 
 
 def _checked(url: str) -> httpx.URL:
-    rule = f"{url} is not the address of a node: write https://HOST:PORT, as `zenmesh web` prints it"
+    rule = f"invalid node URL {url}: expected https://HOST:PORT, as printed by `zenmesh web`"
     try:
         parsed = httpx.URL(url)
     except httpx.InvalidURL:
@@ -97,7 +103,7 @@ def _tls_context(credentials: Path) -> ssl.SSLContext:
         context = ssl.create_default_context(cafile=credentials)
         context.load_cert_chain(credentials)
     except ssl.SSLError:
-        raise UsageError(f"{credentials} is not a credentials file: `zenmesh access grant` writes one") from None
+        raise UsageError(f"{credentials} is not a credentials file: create one with `zenmesh access grant`") from None
     except OSError as error:
-        raise UsageError(f"{credentials} cannot be read: {error.strerror}") from None
+        raise UsageError(f"cannot read {credentials}: {error.strerror}") from None
     return context

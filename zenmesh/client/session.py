@@ -1,4 +1,4 @@
-"""Operations on top of a transport: JSON, errors as classes, and calls that outlive a restart of the node."""
+"""API calls on top of a transport: JSON encoding, mapping errors to exceptions, and retries across node restarts."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
     from zenmesh.files import NodeChunks
 
 RECONNECT_S = 60.0
-POLL_S = 20  # how long the node may hold one long poll
-LONG_POLLS = 128  # the most long polls of one client at once, so that it cannot use up the node's connections
+POLL_S = 20  # maximum duration of one long poll
+LONG_POLLS = 128  # maximum concurrent long polls per client, so that it cannot exhaust the node's connections
 _RETRY_S = 0.2
-_MAX_DIGITS = 4300  # of an integer that Python reads
-_LAST_SECOND_S = 0.05  # the node waits in whole seconds, so the last one is polled at this pace
+_MAX_DIGITS = 4300  # Python's limit for parsing an integer
+_LAST_SECOND_S = 0.05  # the node waits in whole seconds, so the final second is polled at this interval
 
 T = TypeVar("T")
 Fields = Mapping[str, object]
@@ -31,7 +31,7 @@ Restrictions = Literal["default", "strict"] | None
 
 
 class Session:
-    """The state that a client shares with its tasks and its memory."""
+    """The connection state shared by a client, its tasks and its `Memory`."""
 
     def __init__(
         self,
@@ -46,7 +46,7 @@ class Session:
         self._on_warning = warn
         self._reconnect_s = reconnect_s
         self._on_transfer = on_transfer
-        self.features: Sequence[str] = ()  # as the node has last named them
+        self.features: Sequence[str] = ()  # as last reported by the node
         self._reached = False
         self._long_polls = threading.Semaphore(LONG_POLLS)
 
@@ -64,13 +64,16 @@ class Session:
             raise
 
     def retry(self, operation: str, fields: Fields | None = None, deadline: Deadline | None = None) -> dict[str, Any]:
-        """Send an operation that is safe to repeat, and return its result. Retry while the node restarts."""
+        """Send an idempotent operation and return its result, retrying while the node restarts."""
         return self._reconnecting(lambda: self.call(operation, fields), deadline or Deadline())
 
     def poll(
         self, operation: str, fields: Callable[[], Fields], deadline: Deadline, most_s: float = POLL_S
     ) -> Iterator[dict[str, Any]]:
-        """Yield the answers of an operation that takes `wait_s`, at least one. Raises WaitTimeout at the deadline."""
+        """Long-poll an operation that accepts `wait_s`, yielding at least one response.
+
+        Raises WaitTimeout at the deadline.
+        """
 
         def ask() -> dict[str, Any]:
             held = self._long_polls.acquire(timeout=min(1.0, deadline.left_s))
@@ -85,7 +88,7 @@ class Session:
             deadline.pause(_LAST_SECOND_S if deadline.left_s < 1 else 0)
 
     def has(self, feature: str) -> bool:
-        """Return True if the node has a feature. One that it lacked is asked for again: it may have been upgraded."""
+        """Return True if the node supports a feature. A missing feature is rechecked, in case of an upgrade."""
         if feature not in self.features:
             self.features = self.retry("status").get("features", ())
         return feature in self.features
@@ -106,7 +109,7 @@ class Session:
         return answer
 
     def _reconnecting(self, attempt: Callable[[], T], deadline: Deadline) -> T:
-        """Retry `attempt` while the node is down or busy. If the node has never answered, fail at once instead."""
+        """Retry `attempt` while the node is down or busy. Fail immediately if the node has never responded."""
         outage: Deadline | None = None
         while True:
             try:
@@ -114,7 +117,7 @@ class Session:
             except (NotRunning, Busy) as error:
                 if outage is None and self._reached and self._reconnect_s:
                     outage = Deadline(self._reconnect_s)
-                    self.warn(Coded(Code.RECONNECTING, f"{error}; trying again for {self._reconnect_s:g} s"))
+                    self.warn(Coded(Code.RECONNECTING, f"{error}; retrying for up to {self._reconnect_s:g} s"))
                 if outage is None or not outage.left_s:
                     raise
                 deadline.pause(_RETRY_S)
@@ -126,12 +129,12 @@ class _HasSession(Protocol):
 
 
 def session_of(owner: _HasSession) -> Session:
-    """Return the session of a client, a task or a plan. Front ends need it, and their users must not see it."""
+    """Return the session of a client, task or plan. Frontends need it, but it is not part of the public API."""
     return owner._session
 
 
 def given(**fields: object) -> dict[str, object]:
-    """Drop the fields that are None. An older node refuses fields that it does not know, even empty ones."""
+    """Drop the fields that are None, because older nodes reject unknown fields even if they are null."""
     return {name: value for name, value in fields.items() if value is not None}
 
 
@@ -143,14 +146,14 @@ def encode(value: object) -> bytes:
         wrong = error.object[error.start : error.end]
         for name, text in value.items() if isinstance(value, dict) else ():
             if isinstance(text, str) and wrong in text:
-                raise UsageError(f"{name} = {text[:200]!r}: not a text in UTF-8") from None
-        raise UsageError(f"{wrong!r} is not a text in UTF-8") from None
+                raise UsageError(f"{name} = {text[:200]!r}: not valid UTF-8") from None
+        raise UsageError(f"{wrong!r} is not valid UTF-8") from None
     except (TypeError, ValueError, RecursionError) as error:
-        raise UsageError(f"this cannot be sent as JSON: {error}") from None
+        raise UsageError(f"cannot encode the value as JSON: {error}") from None
 
 
 def _is_operation(name: str) -> bool:
-    """Return True if a node of this version has the operation. In a sandbox without msgspec that is unknown."""
+    """Return True if this version defines the operation. Always False in a sandbox without msgspec."""
     try:
         from zenmesh.results import RESULTS
     except ImportError:
@@ -159,7 +162,7 @@ def _is_operation(name: str) -> bool:
 
 
 def result_of(status: int, body: bytes) -> dict[str, Any]:
-    """Return the result in an answer, or raise the error in it."""
+    """Return the result in a response, or raise the error that it contains."""
     try:
         return dict(_loads(bytes_of(status, body))["result"])
     except (ValueError, KeyError, TypeError, RecursionError) as error:
@@ -167,7 +170,7 @@ def result_of(status: int, body: bytes) -> dict[str, Any]:
 
 
 def bytes_of(status: int, body: bytes) -> bytes:
-    """Return the body of an answer, or raise the error in it."""
+    """Return the body of a response, or raise the error that it contains."""
     if status == 200:
         return body
     try:
@@ -190,4 +193,4 @@ def _loads(body: bytes) -> Any:
 
 
 def _unreadable(status: int) -> ZenmeshError:
-    return OperationFailed(f"the node answered HTTP {status} without valid JSON")
+    return OperationFailed(f"the node returned HTTP {status} with a body that is not valid JSON")

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from zenmesh.files import Chunks, Preview
     from zenmesh.results import TaskInfo
 
-# A request has at most 1 MiB. Larger inputs travel as files.
+# A request is limited to 1 MiB. Larger inputs are uploaded as files.
 MAX_JSON = 1_000_000
 MAX_DATA = MAX_JSON * 3 // 4  # before base64
 MAX_ATTACHMENTS = 10
@@ -34,18 +34,18 @@ MAX_ATTACHMENT = 20 * 1024 * 1024  # bytes
 Patterns = str | Sequence[str]
 Paths = StrPath | Sequence[StrPath]
 
-# All other settings go to the node as they are.
+# All other settings are passed to the node unchanged.
 _OF_FILES = ("repo", "dir", "exclude", "include", "history", "attach", "personal")
 _CONVERTED = (*_OF_FILES, "to", "despite_block", "deadline_s", "attached", "handover", "checks", "start_in")
 
 
 def new_key() -> str:
-    """Return a key that no task has. It makes a submission safe to repeat when its answer is lost."""
+    """Return a new idempotency key, which makes a submission safe to retry if the response is lost."""
     return default_key(os.urandom(RANDOM_BYTES))
 
 
 def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | None = None) -> dict[str, object]:
-    """Return the fields for `options`, after uploading the directory or repository that they name."""
+    """Upload the directory or repository specified in `options`, and return the request fields for all options."""
     if unknown := sorted(options.keys() - TaskOptions.__optional_keys__):
         raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
     check_commands(options)
@@ -65,19 +65,19 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
 
 
 def _plain(name: str, value: Any) -> object:
-    """Return the field of a setting that needs no conversion. None if it is not set."""
+    """Return the request value of a setting that needs no conversion, or None if it is not set."""
     if SETTINGS[name].type is list:
         return several(value) or None
     return None if value is False else value
 
 
 def blocked_swarms(session: Session) -> list[str]:
-    """Return the members that get tasks only by name."""
+    """Return the blocked members, which receive tasks only when explicitly named."""
     return _blocked(session) or []
 
 
 def _blocked(session: Session) -> list[str] | None:
-    """Ask the node for its blocks. An older node and the socket of a task do not tell them."""
+    """Fetch the blocked members. Return None from an older node or a task socket, which do not report them."""
     with suppress(Rejected):
         blocked: list[str] | None = session.retry("status").get("blocked")
         return blocked
@@ -85,7 +85,7 @@ def _blocked(session: Session) -> list[str] | None:
 
 
 def _despite_block(session: Session, options: TaskOptions) -> Sequence[str] | None:
-    """Return the field, unless the node is too old to know it."""
+    """Return the `despite_block` field, or None if it is unset or the node is too old to support it."""
     passed = options.get("despite_block")
     if passed is None or not options.get("to") or _blocked(session) is None:
         return None
@@ -93,7 +93,7 @@ def _despite_block(session: Session, options: TaskOptions) -> Sequence[str] | No
 
 
 def _chat_fields(session: Session, options: TaskOptions, last: TaskInfo | None, files: str) -> dict[str, object]:
-    """Return the fields that only a turn of a chat has. An older node knows none, and checks each turn."""
+    """Return the request fields specific to chat turns. Older nodes support none of them and check every turn."""
     if not (options.get("checks") and session.has("chats")):
         return {}
     fields = given(checks=options.get("checks"), start_in=options.get("start_in"))
@@ -107,7 +107,7 @@ def _chat_fields(session: Session, options: TaskOptions, last: TaskInfo | None, 
 
 
 def _handover(session: Session, options: TaskOptions) -> dict[str, str] | None:
-    """Upload the history that a new conversation begins with, and return its field."""
+    """Upload the imported history that a new conversation starts with, and return the `handover` field."""
     if (handover := options.get("handover")) is None:
         return None
     from zenmesh.handover.state import pack
@@ -116,18 +116,18 @@ def _handover(session: Session, options: TaskOptions) -> dict[str, str] | None:
 
 
 def type_fields(types: str | Sequence[str] | None) -> dict[str, object]:
-    """Return the fields for one type, or for the types of several attempts."""
+    """Return the request fields for one agent type, or for several types in a best-of-N task."""
     names = several(types)
     return given(type=names[0] if names else None, other_types=names[1:] or None)
 
 
 def attachments(session: Session, paths: Paths) -> list[str] | None:
-    """Upload images and documents, and return their roots."""
+    """Upload the attached images and documents, and return their root hashes."""
     named = [Path(path).expanduser() for path in ([paths] if isinstance(paths, str | os.PathLike) else paths)]
     if not named:
         return None
     if len(named) > MAX_ATTACHMENTS:
-        raise UsageError(f"{len(named)} files are attached, and the limit is {MAX_ATTACHMENTS}")
+        raise UsageError(f"too many attachments: got {len(named)}, but the limit is {MAX_ATTACHMENTS}")
     from zenmesh.files import pack_file
 
     return [pack_file(path.name, _attachment(path), session.chunks()).hex() for path in named]
@@ -136,25 +136,25 @@ def attachments(session: Session, paths: Paths) -> list[str] | None:
 def _attachment(path: Path) -> bytes:
     try:
         if path.exists() and not path.is_file():
-            raise UsageError(f"{path} cannot be attached: it is not a regular file")
+            raise UsageError(f"cannot attach {path}: not a regular file")
         with path.open("rb") as file:
             content = file.read(MAX_ATTACHMENT + 1)
     except OSError as error:
-        raise UsageError(f"{path} cannot be attached: {error.strerror}") from None
+        raise UsageError(f"cannot attach {path}: {error.strerror}") from None
     if len(content) > MAX_ATTACHMENT:
-        raise UsageError(f"{path} cannot be attached: it has more than {MAX_ATTACHMENT >> 20} MiB")
+        raise UsageError(f"cannot attach {path}: it exceeds the limit of {MAX_ATTACHMENT >> 20} MiB")
     return content
 
 
 def _personal(session: Session, options: TaskOptions) -> str | None:
-    """Upload the personal files that `options` name, and return their root."""
+    """Upload the personal files specified in `options`, and return their root hash."""
     if not (named := options.get("personal")):
         return None
     from zenmesh.personal.sending import Personal
 
     personal = Personal(named)
     if remarks := personal.remarks:
-        more = f" (and {len(remarks) - 1} more: `zenmesh chat --dry-run`)" * (len(remarks) > 1)
+        more = f" (and {len(remarks) - 1} more: see `zenmesh chat --dry-run`)" * (len(remarks) > 1)
         session.warn(Serious(Code.SETTINGS_NOTE, f"{remarks[0]}{more}"))
     if not personal.files:
         return None
@@ -164,7 +164,7 @@ def _personal(session: Session, options: TaskOptions) -> str | None:
 
 
 def can_steer(session: Session) -> bool:
-    """Return True if the node supports steering. An older node and the socket of a task do not."""
+    """Return True if the node supports steering messages. Older nodes and task sockets do not."""
     with suppress(Rejected):
         return session.has("steering")
     return False
@@ -177,7 +177,7 @@ def preview_of(session: Session, options: TaskOptions, last_turn: TaskInfo | Non
 
     def send(store: Chunks) -> bytes:
         if (root := file_fields(session, options, last_turn, lambda: store).get("files")) is None:
-            raise UsageError("the task would send no files: it has no repository and no directory")
+            raise UsageError("no files to preview: the task specifies neither a repository nor a directory")
         return bytes.fromhex(str(root))
 
     listed, personal = preview(send, session.chunks()), Personal(options.get("personal") or {})
@@ -188,20 +188,20 @@ def preview_of(session: Session, options: TaskOptions, last_turn: TaskInfo | Non
 
 
 def json_fields(session: Session, value: object) -> dict[str, object]:
-    """Return the fields for an input in JSON."""
+    """Return the request fields for a JSON input."""
     text = encode(value)
     return {"input": value} if len(text) <= MAX_JSON else {**_as_file(session, text), "input_json": True}
 
 
 def data_fields(session: Session, data: str | bytes | BinaryIO) -> dict[str, object]:
-    """Return the fields for an input of exact bytes."""
+    """Return the request fields for a raw text or binary input."""
     if isinstance(data, str):
         return data_fields(session, text_bytes(data))
     if isinstance(data, bytes | bytearray):
         return {"data": base64.b64encode(data).decode()} if len(data) <= MAX_DATA else _as_file(session, bytes(data))
     import tempfile
 
-    with tempfile.TemporaryFile() as copy:  # a pipe does not tell its size, and may hold more than fits in memory
+    with tempfile.TemporaryFile() as copy:  # a pipe's size is unknown, and its contents may not fit in memory
         shutil.copyfileobj(data, copy)
         size = copy.tell()
         copy.seek(0)
@@ -209,11 +209,11 @@ def data_fields(session: Session, data: str | bytes | BinaryIO) -> dict[str, obj
 
 
 def text_bytes(text: str) -> bytes:
-    """Return `text` in UTF-8. Bytes that Python escaped in an argument or a file name come back as they were."""
+    """Encode `text` as UTF-8, restoring any bytes that Python surrogate-escaped in an argument or file name."""
     try:
         return text.encode(errors="surrogateescape")
     except UnicodeEncodeError as error:
-        raise UsageError(f"the text holds an unpaired surrogate at position {error.start}") from None
+        raise UsageError(f"the text contains an unpaired surrogate at position {error.start}") from None
 
 
 def _as_file(session: Session, content: bytes | BinaryIO) -> dict[str, object]:
@@ -225,16 +225,16 @@ def _as_file(session: Session, content: bytes | BinaryIO) -> dict[str, object]:
 def file_fields(
     session: Session, options: TaskOptions, last_turn: TaskInfo | None, chunks: Callable[[], Chunks]
 ) -> dict[str, object]:
-    """Upload the directory or repository that `options` name, and return its fields."""
+    """Upload the directory or repository specified in `options`, and return the request fields that describe it."""
     repo, directory, exclude = options.get("repo"), options.get("dir"), several(options.get("exclude"))
     include = several(options.get("include"))
     if repo is not None and directory is not None:
-        raise UsageError("send a repository or a directory, not both")
+        raise UsageError("specify either a repository or a directory, not both")
     if options.get("history") and repo is None and not (last_turn and last_turn.get("repo")):
-        raise UsageError("only a repository has a history: add --repo DIR")
+        raise UsageError("sending git history requires a repository: add --repo DIR")
     named = directory if repo is None else repo
     if named == "":  # an unset variable must not send the current directory
-        raise UsageError("the name of the directory is empty; the current directory is '.'")
+        raise UsageError("the directory path is empty: use '.' for the current directory")
     path = None if named is None else Path(named).expanduser()
     if exclude:
         check_excludes(exclude, path, last_turn)
@@ -253,10 +253,10 @@ def file_fields(
                 )
         return made | {"files": root.hex(), "repo": False, "want_files": True}
     if last_turn is not None and last_turn.get("repo"):
-        expired = f"the node no longer has the files of task {last_turn['id'][:8]}, nor their excludes"
+        expired = f"the node no longer stores the files or exclude patterns of task {last_turn['id'][:8]}"
         if path is None:
-            raise UsageError(f"{expired}: start a new conversation, or name the repository again")
-        session.warn(Coded(Code.OTHER_FILES, f"{expired}: the repository is sent as for a new task"))
+            raise UsageError(f"{expired}: start a new conversation, or specify the repository again")
+        session.warn(Coded(Code.OTHER_FILES, f"{expired}: sending the repository as if this were a new task"))
     if path is not None:
         from zenmesh.files import send_directory, send_repository
         from zenmesh.files.trees.memo import remembering
@@ -267,12 +267,12 @@ def file_fields(
             root = send_repository(path, chunks(), session.warn, exclude, include)
             return _repository_fields(session, chunks(), root, path, options, None)
     if exclude or include:
-        raise UsageError("there is nothing to exclude or include: the task has no repository and no directory")
+        raise UsageError("exclude and include patterns require a repository or a directory")
     return {}
 
 
 def check_excludes(patterns: list[str], directory: Path | None, last_turn: TaskInfo | None) -> None:
-    """Raise UsageError for a pattern that cannot match what it was meant to keep at home."""
+    """Raise UsageError for a pattern that cannot match the files it was meant to exclude."""
     from zenmesh.files.borrower import origins
     from zenmesh.files.git.ignore_text import flaw_in_exclude
 
@@ -293,7 +293,7 @@ def _repository_fields(
 ) -> dict[str, object]:
     from zenmesh.files import add_git, has_history
 
-    if not session.has("history"):  # an older node passes on no git data
+    if not session.has("history"):  # older nodes do not forward git data
         if options.get("history"):
             raise node_too_old("--history")
         return {"files": root.hex(), "repo": True, "want_files": True}
@@ -305,15 +305,15 @@ def _repository_fields(
 
 
 def work_of(turn: TaskInfo) -> str:
-    """Return the id under which `apply` records a turn. Turns with the same files share it; the last one wins."""
+    """Return the ID under which `apply` records a turn. Turns with the same files share it, and the last one wins."""
     return turn.get("first_turn") or turn["id"]
 
 
 def is_rewind(turn: TaskInfo) -> bool:
-    """Return True if a turn only records a rewind. It is done, although no agent has run it."""
+    """Return True if a turn only records a rewind. Such a turn is DONE even though no agent ran it."""
     return turn["state"] == "DONE" and not turn["attempts"] and turn.get("summary") == "/rewind"
 
 
 def several(value: str | Sequence[str] | None) -> list[str]:
-    """Return an argument that may be one text or many as a list."""
+    """Normalize an argument that may be a string, a sequence of strings or None to a list."""
     return [value] if isinstance(value, str) else list(value or ())

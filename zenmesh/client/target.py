@@ -1,4 +1,4 @@
-"""Finds a program's node: a home on this machine, a URL, or the socket of the task that it runs in."""
+"""Locate the node to connect to: a local home, a URL, or the socket of the task that the program is running in."""
 
 from __future__ import annotations
 
@@ -14,31 +14,33 @@ StrPath = str | os.PathLike[str]
 
 
 def is_home(target: StrPath | None) -> bool:
-    """Return True if `target`, or the environment in its absence, names a home on this machine."""
+    """Return True if `target`, or the default from the environment, refers to a local home."""
     return not _task_socket(target) and not _is_url(_named(target))
 
 
 def home_named(target: StrPath | None) -> Path:
-    """Return the directory that `target` names, if `is_home` is true of it."""
+    """Return the home directory that `target` refers to. Requires `is_home(target)`."""
     return Path(os.path.expanduser(_named(target))).resolve()
 
 
 def open_transport(
     target: StrPath | None, credentials: StrPath | None, task_timeout_s: float = TIMEOUT_S
 ) -> Transport:
-    """Return the transport to `target`, without a request. Raises UsageError."""
+    """Create the transport for `target`, without connecting. Raises UsageError."""
     if socket := _task_socket(target):
         return SocketTransport(lambda: _existing_task_socket(Path(socket)), task_timeout_s)
     named = _named(target)
     if _is_url(named):
         credentials = credentials or os.environ.get("ZENMESH_CREDENTIALS")
         if not credentials:
-            raise UsageError(f"{named} needs credentials: the file that `zenmesh access grant` writes on that host")
+            raise UsageError(
+                f"{named} requires credentials: create a credentials file with `zenmesh access grant` on that host"
+            )
         from zenmesh.client.remote import RemoteTransport
 
         return RemoteTransport(named, Path(credentials).expanduser())
     if credentials:
-        raise UsageError(f"credentials need a URL that begins with https://, not {named}")
+        raise UsageError(f"credentials can only be used with an https:// URL, got {named}")
     home = home_named(target)
     return SocketTransport(lambda: _control_socket(home), keep_alive=True)
 
@@ -58,14 +60,17 @@ def _task_socket(target: StrPath | None) -> str | None:
 def _existing_task_socket(path: Path) -> Path:
     if not path.exists():
         raise UsageError(
-            "this agent has no task socket now: it exists only during a task that was submitted with "
-            "--ask, --memory-prefix or --subtask-depth"
+            "no task socket is available: it exists only while the agent is running a task submitted with --ask,"
+            " --memory-prefix or --subtask-depth"
         )
     return path
 
 
 def _control_socket(home: Path) -> Path:
-    """Return the socket's path. If the home's path is long, the node listens elsewhere: see `control.path`."""
+    """Return the control socket's path.
+
+    If the home's path is too long for a socket, it is read from `control.path`.
+    """
     direct = home / "control.sock"
     if len(os.fsencode(direct)) <= MAX_ADDRESS:
         return direct
@@ -75,6 +80,9 @@ def _control_socket(home: Path) -> Path:
     except (OSError, ValueError, IndexError):
         return direct
     mode = found.st_mode & ~stat.S_ISGID  # a directory inherits this bit, for example on a volume
-    if (mode, found.st_uid) != (stat.S_IFDIR | 0o700, os.geteuid()):  # in /tmp, another user could make it
-        raise NotRunning(f"{path.parent} is not your private directory, so its socket may not be your node's")
+    if (mode, found.st_uid) != (stat.S_IFDIR | 0o700, os.geteuid()):  # in /tmp, another user could create it
+        raise NotRunning(
+            f"refusing to connect: {path.parent} is not a private directory owned by you, so its socket may not"
+            " belong to your node"
+        )
     return path

@@ -1,4 +1,4 @@
-"""The handle of one task: waiting, live output, its result and its files."""
+"""The `Task` handle: wait for a task, stream its output, and retrieve its result and files."""
 
 from __future__ import annotations
 
@@ -35,24 +35,33 @@ ATTACHED_EVERY_S = 10.0  # the node waits 30 s for the next heartbeat
 
 
 class Event(NamedTuple):
-    """One line of live output. `kind` is text, thought or tool for a coding agent, stdout or stderr for a program."""
+    """One line of a task's live output.
+
+    `seq` is the sequence number, which `Task.events` accepts as `after`. `kind` is "text", "thought" or "tool" for a
+    coding agent, and "stdout" or "stderr" for a plain program. `text` is the raw line: use `str(event)` to print it
+    safely.
+    """
 
     seq: int
     kind: str
     text: str
 
     def __str__(self) -> str:
-        """The line, safe to print: another swarm wrote it."""
+        """Return the line with control characters replaced, since it comes from another swarm."""
         return printable(self.text if self.kind in ("text", "stdout", "stderr") else f"[{self.kind}] {self.text}")
 
 
 def printable(text: str) -> str:
-    """Replace control characters by question marks."""
+    """Replace control characters with question marks."""
     return "".join(one if one.isprintable() or one == "\t" else "?" for one in text)
 
 
 class Task:
-    """A task that the node keeps. `info` is what the node last said about it. `Client.task(id)` finds it again."""
+    """A handle to a task, as returned by `Client.submit` and `Client.task`.
+
+    The node stores the task, so it outlives this object and your program. `id` is the task ID, which you can pass to
+    `Client.task` later. `info` is the state most recently fetched from the node.
+    """
 
     def __init__(self, session: Session, info: dict[str, Any]) -> None:
         self._session = session
@@ -64,11 +73,15 @@ class Task:
         return f"<Task {self.id[:8]} {self.info['type']} {self.info['state']}>"
 
     def refresh(self) -> TaskInfo:
-        """Fetch the current state of the task."""
+        """Fetch the task's current state from the node, store it in `info`, and return it."""
         return self._update(self._session.retry("task/show", {"task": self.id}))
 
     def wait(self, timeout: float | None = None, *, on_change: Callable[[TaskInfo], None] | None = None) -> TaskInfo:
-        """Wait until the task has ended, successfully or not. Raises WaitTimeout; the task then goes on."""
+        """Wait until the task has finished, successfully or not, and return its final `info`.
+
+        `on_change` is called with the task's state as it is updated. Raises `WaitTimeout` after `timeout` seconds, in
+        which case the task keeps running.
+        """
         answers = self._session.poll(
             "task/wait",
             lambda: given(task=self.id, seen=self.info["revision"] if on_change else None),
@@ -82,7 +95,10 @@ class Task:
         return self.info
 
     def wait_for_checkpoint(self) -> TaskInfo:
-        """Wait while the coding agent of a cancelled task still saves its work. That takes a few seconds."""
+        """Wait until the coding agent of a cancelled task has saved its work, and return `info`.
+
+        Saving takes a few seconds. This returns immediately if no checkpoint is pending.
+        """
         while self.info.get("checkpoint_due"):
             time.sleep(CHECKPOINT_POLL_S)
             self.refresh()
@@ -91,7 +107,11 @@ class Task:
     def events(
         self, timeout: float | None = None, *, after: int = 0, on_change: Callable[[TaskInfo], None] | None = None
     ) -> Generator[Event]:
-        """Yield the live output as lines, after the event `after`, until the task has ended. Raises WaitTimeout."""
+        """Yield the task's live output line by line until the task finishes.
+
+        To resume a stream, pass the `seq` of the last event that you received as `after`. `on_change` is called with
+        the task's state as it is updated. Raises `WaitTimeout` after `timeout` seconds.
+        """
         for event in self._events({}, after, self._deadline(timeout), on_change):
             yield Event(event["seq"], event["kind"], event["text"])
 
@@ -104,10 +124,14 @@ class Task:
         on_change: Callable[[TaskInfo], None] | None = None,
         attached: bool = False,
     ) -> Generator[TaskEvent]:
-        """Yield events of all kinds, until the task has ended: lines, tool calls, diffs, to-do lists, waits, cost.
+        """Yield structured events until the task finishes: output lines, tool calls, diffs, to-do lists, waits and
+        cost.
 
-        Without `follow`, yield only the events that have come so far. An older node has only lines.
-        With `attached`, the agent may ask questions and waits for `answer`, until 30 s after you close the generator.
+        With `follow=False`, yield only the events recorded so far. Older nodes provide only output lines. `timeout`,
+        `after` and `on_change` are the same as for `events`.
+
+        With `attached=True`, the agent may ask questions and wait for you to call `answer`. This lasts until 30
+        seconds after you close the generator.
         """
         with self._attached() if attached and "question" in self.info else nullcontext():
             yield from self._typed_events(self._deadline(timeout), after, follow, on_change)
@@ -138,7 +162,7 @@ class Task:
         fields: dict[str, object] = {"typed": True}
         try:
             first = self._session.retry("task/events", {"task": self.id, "after": after, **fields})
-        except UsageError:  # an older node does not know the field; any other error recurs below
+        except UsageError:  # older nodes reject the field; any other error recurs below
             first, fields = self._session.retry("task/events", {"task": self.id, "after": after}), {}
         if first["task"]["state"] not in ENDED:
             self._update(first["task"])
@@ -153,7 +177,7 @@ class Task:
     ) -> Generator[TaskEvent]:
         cursor = {"task": self.id, "after": after, **fields}
         for page in self._session.poll("task/events", lambda: cursor, deadline):
-            if page["task"]["state"] not in ENDED:  # the row of an ended task comes without its result here
+            if page["task"]["state"] not in ENDED:  # this response omits the result of a finished task
                 self._update(page["task"])
             if on_change:
                 on_change(page["task"])
@@ -164,11 +188,15 @@ class Task:
             cursor["after"] = page["next"]
 
     def say(self, text: str, attach: Paths = (), *, key: str | None = None) -> Task:
-        """Send a message to the agent of this conversation. Returns once the message is on the node's disk.
+        """Send a message to this conversation's agent, and return the turn that receives it.
 
-        Returns the turn that gets it: the last one while it runs, else a new one that goes on with its files. If a
-        turn ends just before the message arrives, its `info["next_turn"]` names the new turn made for the message.
-        Raises Rejected if a new turn would send a file that your rules have excluded since.
+        If a turn is running, the message steers it. Otherwise, a new turn continues with the previous turn's files.
+        If a turn finishes just before the message arrives, its `info["next_turn"]` is the ID of the new turn created
+        for the message.
+
+        `attach` lists images or documents to attach, and `key` is an idempotency key. The call returns once the node
+        has persisted the message. Raises `Rejected` if a new turn would send a file that your ignore rules now
+        exclude.
         """
         fields = given(text=text, attachments=attachments(self._session, attach), key=key or new_key())
         return self._steer("task/say", fields)
@@ -181,14 +209,17 @@ class Task:
         text: str | None = None,
         approve: bool | None = None,
     ) -> Task:
-        """Answer the question `id`, or the open one: by field in `answers`, or with any `text`.
+        """Answer the agent's question, and return the turn that receives the answer.
 
-        A plan takes `approve`, and `text` as a comment. Returns the turn that has the answer: a new one if the last
-        turn has ended with a plan. Your node's own questions, such as whether the agent may request a change, take a
-        yes only with their `id`.
+        `id` identifies the question, and defaults to the open one. Answer field by field with `answers`, or in free
+        form with `text`. To respond to a proposed plan, set `approve` and optionally add a comment in `text`. If the
+        last turn ended with a plan, the answer starts a new turn.
+
+        Questions from your own node, such as whether the agent may request a change, can be approved only by
+        specifying their `id`.
         """
         if id is None and (question := self.refresh().get("question")) and not question["id"].startswith(CONSENT):
-            id = question["id"]  # a repeated request must not answer the next question
+            id = question["id"]  # a retried request must not answer the next question
         by_field = answers and {name: several(value) for name, value in answers.items()}
         return self._steer("task/answer", given(id=id, answers=by_field, text=text, approve=approve, key=new_key()))
 
@@ -197,22 +228,23 @@ class Task:
             raise node_too_old()
         self._check_next_turn()
         row = self._session.retry(operation, {"task": self.id, **fields})
-        if row["state"] in ENDED:  # the row of an ended task comes without its result
+        if row["state"] in ENDED:  # the response omits the result of a finished task
             row = self._session.retry("task/show", {"task": row["id"]})
         turn = self if row["id"] == self.id else Task(self._session, {**row, "warnings": []})
         turn._update(row)
         return turn
 
     def _check_next_turn(self) -> None:
-        """Raise Rejected if words would begin a turn with files that the user has ruled out since she sent them.
+        """Raise Rejected if a message would start a new turn with files that the user has excluded since sending
+        them.
 
-        A turn that runs has those files already, and must stay open to corrections. So that only gets a warning.
+        A running turn already has those files and must still accept corrections, so it only causes a warning.
         """
         from zenmesh.files import DirectoryError
         from zenmesh.files.borrower.withdrawn import withdrawn_from
 
         last: Mapping[str, Any] = self.info
-        with suppress(UsageError, Rejected):  # it is no turn, or a task's socket refuses this operation
+        with suppress(UsageError, Rejected):  # not a conversation turn, or a task socket forbids this operation
             found = self._session.retry("conversation/show", {"conversation": self.id, "results": False})
             last = self._session.retry("task/show", {"task": found["last_turn"]["id"], "peek": True})
         if not (sent := last.get("sent_files")):
@@ -227,25 +259,26 @@ class Task:
             self._warn_once(str(error))
             return
         if names and has_ended:
-            advice = f"`zenmesh task submit --continue {short}` goes on without that"
+            advice = f"use `zenmesh task submit --continue {short}` to continue without the excluded files"
             raise Rejected(
                 Coded(
                     Code.NEWER_RULES,
-                    f"a new turn would send {names} again, which your rules now keep at home: {advice}",
+                    f"a new turn would resend {names}, which your ignore rules now exclude: {advice}",
                 )
             )
         if names:
-            advice = f"`zenmesh task cancel {short}` keeps that from further lenders"
+            advice = f"run `zenmesh task cancel {short}` to avoid sending that to more lenders"
             self._warn_once(
-                Coded(Code.NEWER_RULES, f"task {short} has {names}, which your rules now keep at home: {advice}")
+                Coded(
+                    Code.NEWER_RULES, f"task {short} contains {names}, which your ignore rules now exclude: {advice}"
+                )
             )
 
     def result(self, timeout: float | None = None) -> Any:
-        """Wait, and return the agent's answer: a JSON value, or the text that a plain program printed.
+        """Wait for the task to finish, and return its result: a JSON value, or the text that a plain program printed.
 
-        Raises:
-            TaskFailed, TaskCancelled: it ended without an answer.
-            WaitTimeout: it goes on.
+        Raises `TaskFailed` if the task failed, and `TaskCancelled` if it was cancelled. Raises `WaitTimeout` after
+        `timeout` seconds, in which case the task keeps running.
         """
         info = self.wait(timeout)
         code = field_code(info, "error")
@@ -259,18 +292,19 @@ class Task:
             self._session.warn(
                 Coded(
                     Code.INEXACT_OUTPUT,
-                    f"task {self.id[:8]} printed bytes that are not UTF-8: only its raw output is exact",
+                    f"the output of task {self.id[:8]} is not valid UTF-8: use the raw output to get the exact bytes",
                 )
             )
         return value
 
     def review(self, timeout: float | None = None, *, follow: bool = True) -> Task:
-        """Wait until the project's owner has decided on this task's change, following any turns that she sends back.
+        """Wait until the project's owner has reviewed this task's change, and return the reviewed turn.
 
-        Returns the decided turn. Its `info["review"]` has the decision, or is None if the turn changed nothing.
-        Without `follow`, it waits only for the decision on this turn.
+        The turn's `info["review"]` contains the decision, or is None if the turn changed nothing. If the owner sends
+        the change back for revision, this follows the new turns until the final decision. With `follow=False`, it
+        waits only for the decision on this turn. Raises `WaitTimeout` after `timeout` seconds.
         """
-        deadline = Deadline(timeout, f"the change of task {self.id[:8]} was not reviewed")
+        deadline = Deadline(timeout, f"the change from task {self.id[:8]} was not reviewed")
         answers = self._session.poll("task/review", lambda: {"task": self.id, "follow": follow}, deadline)
         row = next(answer["task"] for answer in answers if not answer["open"])
         turn = self if row["id"] == self.id else Task(self._session, {**row, "warnings": []})
@@ -278,11 +312,14 @@ class Task:
         return turn
 
     def output(self, timeout: float | None = None) -> bytes:
-        """Wait, and return exactly what the program printed, also if it failed."""
+        """Wait for the task to finish, and return the exact bytes that the program printed, even if it failed.
+
+        Raises `WaitTimeout` after `timeout` seconds.
+        """
         return b"".join(self.iter_output(timeout))
 
     def iter_output(self, timeout: float | None = None) -> Generator[bytes]:
-        """Wait, and yield the program's exact output in pieces. Use this if it does not fit in memory."""
+        """Like `output`, but yield the bytes in chunks. Use this for output that may not fit in memory."""
         self.wait(timeout)
         found = self._session.retry("task/output", {"task": self.id})
         for warning in found["warnings"]:
@@ -295,11 +332,11 @@ class Task:
             yield base64.b64decode(found["output"] or "")
 
     def logs(self) -> str:
-        """Return the end of the agent's log: what it wrote apart from its answer."""
+        """Return the tail of the agent's log, which contains everything that it wrote other than its result."""
         return str(self._session.retry("task/logs", {"task": self.id})["log"])
 
     def cancel(self) -> bool:
-        """Stop the task and its subtasks. Return False if it had ended already."""
+        """Cancel the task and its subtasks. Return False if it had already finished."""
         try:
             self._update(self._session.call("task/cancel", {"task": self.id}))
         except Rejected:
@@ -309,7 +346,10 @@ class Task:
         return True
 
     def download(self, directory: StrPath) -> list[str]:
-        """Write the files that the agent made into a new or empty directory. Return the paths that it deleted."""
+        """Download the files that the agent created or modified into `directory`, which must be new or empty.
+
+        Returns the paths that the agent deleted. Raises `UsageError` if the task has returned no files.
+        """
         from zenmesh.files import deleted, download
 
         root = self._result_root()
@@ -317,7 +357,10 @@ class Task:
         return deleted(root, self._session.chunks())
 
     def changes(self, directory: StrPath | None = None, *, include: Patterns = ()) -> list[Change]:
-        """List the files that the agent added, modified, deleted or renamed. The arguments are those of `apply`."""
+        """List the files that the agent added, modified, deleted or renamed.
+
+        The arguments are the same as for `apply`.
+        """
         from zenmesh.files import changes
 
         arguments = (
@@ -330,7 +373,10 @@ class Task:
         return changes(*arguments, checked=self._checked)
 
     def diff(self, directory: StrPath | None = None, *, limit: int | None = None, include: Patterns = ()) -> bytes:
-        """Return the changes of `apply` as a patch for `git apply`, or only the patch's first `limit` bytes."""
+        """Return the agent's changes as a patch for `git apply`, without modifying your files.
+
+        `limit` truncates the patch to that many bytes. The other arguments are the same as for `apply`.
+        """
         from zenmesh.files import diff
 
         if self.refresh().get("works_on") and self.info["state"] in ENDED:
@@ -341,7 +387,8 @@ class Task:
             if found["diff_cut"]:
                 self._warn_once(
                     Coded(
-                        Code.UNREADABLE, f"this is only the beginning of the diff: {self.info['swarm']} has all of it"
+                        Code.UNREADABLE,
+                        f"the diff is truncated: the full diff is available only on {self.info['swarm']}",
                     )
                 )
             return str(found["diff"] or "").encode()[:limit]
@@ -365,14 +412,17 @@ class Task:
         paths: Patterns = (),
         lacking: bool = False,
     ) -> list[Change]:
-        """Merge the agent's changes into the directory that was sent, or into `directory`: all or nothing.
+        """Merge the agent's changes into your files, and return the list of changes. The merge is all or nothing.
 
-        `include` takes new files that your git rules ignore. With `conflicts`, git's markers show each conflict.
-        `paths` takes only these files and directories. `lacking` takes only what your files lack after an earlier
-        apply, and leaves the rest of that alone.
+        - `directory`: where to apply the changes. Defaults to the directory that was sent.
+        - `include`: patterns for new files to apply even though git ignores them.
+        - `conflicts`: write git-style conflict markers instead of raising an error.
+        - `paths`: apply only these files and directories.
+        - `lacking`: after an earlier apply, write only the changes that are missing from your files, and leave the
+          rest untouched.
 
-        Raises:
-            zenmesh.files.Conflict: you changed the same lines meanwhile. Nothing was written.
+        Raises `zenmesh.files.Conflict`, without writing anything, if you have changed the same lines in the meantime.
+        Raises `UsageError` if the task has returned no files.
         """
         from zenmesh.files import apply
 
@@ -390,7 +440,10 @@ class Task:
         )
 
     def undo(self, directory: StrPath | None = None, *, conflicts: bool = False) -> list[Change]:
-        """Undo `apply`, and keep the edits that you have made since. Raises the same errors as `apply`."""
+        """Revert `apply`, preserving any edits that you have made since. Return the list of changes.
+
+        The arguments and errors are the same as for `apply`.
+        """
         from zenmesh.files import undo
 
         return undo(optional_path(directory), self._session.warn, conflicts=conflicts, task=work_of(self.info))
@@ -410,12 +463,15 @@ class Task:
         owner: str = "",
         inert: bool = False,
     ) -> Branch:
-        """Make a git branch with the agent's commits, on top of what was sent. Your files and index stay as they are.
+        """Create the git branch `name` with the agent's commits on top of the files that were sent, and return it.
 
-        A later turn of the conversation goes on with the same branch. `source` names another branch of the agent.
-        Tasks with the same `owner` may replace each other's branch, as the turns of a conversation do.
-        With `inert`, the branch is fit to push: no commit message has your prompt, mentions anybody or closes an
-        issue, and no commit has lines that a later one removes.
+        Your working tree and index are not modified. Later turns of the conversation can update the same branch.
+        `directory` and `include` are the same as for `apply`.
+
+        - `source`: use this branch from the agent's repository instead of its current one.
+        - `owner`: tasks with the same owner may overwrite each other's branch, like the turns of a conversation.
+        - `inert`: make the branch safe to push. Commit messages do not contain your prompt, mention users or close
+          issues, and no commit contains lines that a later commit removes.
         """
         return self._branch(name, optional_path(directory), source, include, owner, inert)
 
@@ -456,18 +512,23 @@ class Task:
         return branch
 
     def _secrets(self, place: Path) -> Secrets:
-        """Return the values that no commit message or pull request may have: of her files, and of the transcript."""
+        """Collect the secrets to mask in commit messages and pull requests, from untracked files and the
+        transcript.
+        """
         from zenmesh.handover.masking import Secrets
 
         secrets = Secrets()
         secrets.add_untracked_files(place)
-        with suppress(UsageError, Rejected):  # it is no turn, or a task's socket refuses this operation
+        with suppress(UsageError, Rejected):  # not a conversation turn, or a task socket forbids this operation
             for turn in self._session.retry("conversation/show", {"conversation": self.id})["turns"]:
                 secrets.add_seen(f"{turn['prompt']}\n{turn['result']}")
         return secrets
 
     def _request(self) -> str:
-        """Return the beginning of the prompt that led to these files. A rewind has those of an earlier turn."""
+        """Return the start of the prompt that produced these files.
+
+        For a rewind, that is an earlier turn's prompt.
+        """
         info = self.info
         while is_rewind(info) and (earlier := info.get("continues")):
             info = cast("TaskInfo", self._session.retry("task/show", {"task": earlier}))
@@ -475,24 +536,24 @@ class Task:
 
     @property
     def _checked(self) -> str | None:
-        """The tree on which the task's check has passed: empty if that is not known, and None if none has passed."""
+        """The ID of the tree on which the check passed: empty if unknown, or None if no check has passed."""
         check = self.info.get("check")
         return check.get("tree") or "" if check and check["status"] == "passed" else None
 
     def _warn_of_outcome(self) -> None:
-        """Say what speaks against this work. Each way of showing or taking it does so."""
+        """Warn if the work is unfinished or has not passed its check. Called whenever it is shown or applied."""
         self._warn_of_check()
         if (state := self.info["state"]) != "DONE":
-            how = UNFINISHED.get(state, "has not ended")
-            self._warn_once(Coded(Code.UNFINISHED, f"task {self.id[:8]} {how}, so its changes may be unfinished"))
+            how = UNFINISHED.get(state, "is still in progress")
+            self._warn_once(Coded(Code.UNFINISHED, f"task {self.id[:8]} {how}, so its changes may be incomplete"))
         if (check := self.info.get("check")) and check["status"] != "passed":
-            outcome = "has failed" if check["status"] == "failed" else "has not run"
+            outcome = "failed" if check["status"] == "failed" else "was not run"
             self._warn_once(
-                Serious(Code.UNCHECKED, f"the check `{printable(check['command'])}` {outcome} on this work")
+                Serious(Code.UNCHECKED, f"the check `{printable(check['command'])}` {outcome} on these changes")
             )
 
     def _warn_of_check(self) -> None:
-        """Say why a check that has passed may fail on a fresh checkout, also if the task ended long ago."""
+        """Warn if a check that passed may fail on a fresh checkout, even if the task finished long ago."""
         if check := self.info.get("check"):
             for warning in check.get("warnings", ()):
                 self._warn_once(Coded(Code.UNCHECKED, warning, self.id))
@@ -508,55 +569,64 @@ class Task:
         return self.info
 
     def _warn_of_withdrawn(self, lenders: list[str]) -> None:
-        """Warn if a retry or a move took files to further lenders against a newer rule."""
+        """Warn if a retry or migration sent files that are now excluded to additional lenders."""
         from zenmesh.files.borrower.withdrawn import withdrawn_from
 
         with suppress(ZenmeshError):
             sent = self.info.get("sent_files")
             if sent and (names := withdrawn_from(bytes.fromhex(sent), self._session.chunks())):
-                went = f"task {self.id[:8]} went on at {', '.join(lenders)} with {names}"
-                advice = f"once it has ended, `zenmesh conversation rm {self.id[:8]}` takes all its files back"
-                self._warn_once(Coded(Code.NEWER_RULES, f"{went}, which your rules now keep at home: {advice}"))
+                went = f"task {self.id[:8]} continued on {', '.join(lenders)} with {names}"
+                advice = (
+                    f"once it has finished, run `zenmesh conversation rm {self.id[:8]}` to delete the lenders' copies"
+                    " of its files"
+                )
+                self._warn_once(Coded(Code.NEWER_RULES, f"{went}, which your ignore rules now exclude: {advice}"))
 
     def _deadline(self, timeout: float | None) -> Deadline:
-        return Deadline(timeout, f"task {self.id[:8]} did not end")
+        return Deadline(timeout, f"task {self.id[:8]} did not finish")
 
     def _result_root(self) -> bytes:
         self.refresh()
         info, short = self.wait_for_checkpoint(), self.id[:8]
         if info.get("works_on"):
-            raise UsageError(f"task {short} works on a project of {info['swarm']}: no files come back, only its diff")
+            raise UsageError(
+                f"task {short} works on a project owned by {info['swarm']}, so it returns only a diff and no files"
+            )
         self._warn_of_later_work()
         if info["files"] is not None:
             for sentence in left_out_in(self.logs()):
                 self._warn_once(prefixed(f"at {info['swarm']}: ", sentence))
             return bytes.fromhex(info["files"])
         if info["state"] not in ENDED:
-            raise UsageError(f"task {short} is still {info['state'].lower()}, and has saved no work yet: wait for it")
+            raise UsageError(
+                f"task {short} is still {info['state'].lower()} and has not saved any changes yet: wait for it to"
+                " finish"
+            )
         in_plan_mode = info.get("plan") or (info["state"] == "DONE" and info.get("repo"))  # a repo may require it
         if in_plan_mode and info.get("sent_files"):  # a turn returns no changes until its plan is approved
             from zenmesh.files.trees.packer import Packer
 
             return Packer(self._session.chunks()).finish()
         if not info.get("want_files", True):
-            raise UsageError(f"task {short} did not ask for files: submit it with --repo, or with --files")
-        raise UsageError(f"task {short} ended, but it has no files: none came back, or they are older than 7 days")
+            raise UsageError(f"task {short} was not set up to return files: submit it with --repo or --files")
+        raise UsageError(f"task {short} has no files: it returned none, or they expired after 7 days")
 
     def _warn_of_later_work(self) -> None:
-        """Warn if a later turn has other files.
+        """Warn if a later turn returned different files.
 
-        People keep using the id of the first turn, because `say` takes the id of any turn.
+        Users often keep using the first turn's ID, because `say` accepts the ID of any turn.
         """
         if "first_turn" not in self.info or not self.info.get("conversation"):
             return
-        with suppress(UsageError, Rejected):  # a task's socket refuses this operation
+        with suppress(UsageError, Rejected):  # a task socket forbids this operation
             fields = {"conversation": self.id, "after": self.id, "results": False}
             for turn in reversed(self._session.retry("conversation/show", fields)["turns"]):
                 if work_of(turn) == work_of(self.info) and turn["files"] not in (None, self.info["files"]):
                     self._warn_once(
                         Coded(
                             Code.LATER_WORK,
-                            f"this is an earlier turn: task {turn['id'][:8]} has the agent's later changes too",
+                            f"this is not the latest turn: task {turn['id'][:8]} also includes the agent's later"
+                            " changes",
                         )
                     )
                     return
@@ -564,13 +634,18 @@ class Task:
     def _roots(self) -> tuple[bytes, bytes]:
         result, sent = self._result_root(), self.info.get("sent_files")
         if not sent:
-            raise UsageError(f"task {self.id[:8]} got no repository or directory, so there is nothing to compare")
+            raise UsageError(
+                f"task {self.id[:8]} was submitted without a repository or directory, so there is nothing to compare"
+                " against"
+            )
         _follow_excludes(self.info)
         return bytes.fromhex(sent), result
 
 
 def _follow_excludes(turn: Mapping[str, Any]) -> None:
-    """Add what the user's settings exclude today to the rules of a turn, if its conversation follows them."""
+    """Add the current excludes from the user's settings file to a turn's rules, if its conversation uses that
+    file.
+    """
     from zenmesh.conversation import notes, settings
     from zenmesh.files.borrower import origins
 
@@ -579,7 +654,7 @@ def _follow_excludes(turn: Mapping[str, Any]) -> None:
 
 
 def left_out_in(log: str) -> list[Coded]:
-    """Return the sentences of a task's log about files that its lender did not send back."""
+    """Return the notices in a task's log about files that the lender did not send back."""
     from zenmesh.files.lender.left_behind import without_caches
 
     notes = (note for note in map(note_in, log.splitlines()) if note and note.code in OF_FILES)
@@ -600,10 +675,10 @@ def _value_of(output: bytes) -> Any:
 
 
 def _lenders(info: TaskInfo) -> list[str]:
-    """Return the swarms that have had the task, in the order of their first attempts."""
+    """Return the swarms that have attempted the task, ordered by first attempt."""
     return list(dict.fromkeys(attempt["swarm"] for attempt in info.get("attempts", ())))
 
 
 def check_next_turn(task: Task) -> None:
-    """Raise Rejected as `Task.say` does, for a front end that passes words on by itself."""
+    """Raise Rejected in the same cases as `Task.say`, for frontends that forward messages themselves."""
     task._check_next_turn()

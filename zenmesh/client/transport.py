@@ -18,23 +18,29 @@ from zenmesh.errors import Busy, NotRunning
 TIMEOUT_S = 75.0  # longer than the server waits for the node
 MAX_ANSWER = 256 * 1024 * 1024
 _MAX_HEAD = 64 * 1024
-_LOOK_S = 1.0  # after this long without an answer, check whether the node is suspended
+_LOOK_S = 1.0  # after this long without a response, check whether the node is suspended
 _FULL_PAUSE_S = 0.05
 _REUSE_S = 1.0  # far below the node's idle timeout, so it never closes a connection during a request
 
 
 class Transport(Protocol):
-    """Carries requests to one node. Many threads use it at once."""
+    """The interface through which a `Client` sends HTTP requests to a node.
+
+    Pass an implementation as the client's `target` to use a custom connection. It must be thread-safe.
+    """
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
-        """Return the HTTP status and the body of the answer. Raises NotRunning or Busy when none comes."""
+        """Send a request for the path `target`, and return the response's status code and body.
+
+        Raises `NotRunning` or `Busy` if there is no response.
+        """
 
     def close(self) -> None:
-        """Free its connections."""
+        """Close all open connections."""
 
 
 class _Full(Exception):
-    """The node had no room for the connection, and did not read the request."""
+    """The node was at its connection limit and did not read the request."""
 
 
 class _Idle(NamedTuple):
@@ -56,9 +62,10 @@ class _Idle(NamedTuple):
 
 
 class SocketTransport:
-    """HTTP to the Unix socket that `locate` returns. Each connection calls it, since a restart may move the socket.
+    """HTTP over the Unix socket whose path `locate` returns.
 
-    With `keep_alive`, one connection stays open for the next request.
+    `locate` is called for each new connection, because a restart may move the socket. With `keep_alive`, one
+    connection is kept open for the next request.
     """
 
     def __init__(self, locate: Callable[[], Path], timeout_s: float = TIMEOUT_S, *, keep_alive: bool = False) -> None:
@@ -77,7 +84,9 @@ class SocketTransport:
             with suppress(_Full):
                 return self._exchange(head.encode() + body)
             if not deadline.left_s:
-                raise Busy(f"the node runs, but had too many connections for {self._timeout_s:.0f} s", 5.0)
+                raise Busy(
+                    f"the node is running, but has been at its connection limit for {self._timeout_s:.0f} s", 5.0
+                )
             pause(pause_s)
             pause_s = min(2 * pause_s, _LOOK_S)
 
@@ -87,16 +96,16 @@ class SocketTransport:
     def _exchange(self, request: bytes) -> tuple[int, bytes]:
         sock, keep = self._reuse() or self._connect(), False
         try:
-            with suppress(BrokenPipeError, ConnectionResetError):  # an early refusal; the answer has the reason
+            with suppress(BrokenPipeError, ConnectionResetError):  # refused early; the response says why
                 sock.sendall(request)
             self._await_answer(sock)
             status, body = _read_answer(sock)
             keep = self._keep_alive and status == 200 and not self._idle
             return status, body
         except TimeoutError as error:
-            raise Busy(f"the node runs, but did not answer within {self._timeout_s:.0f} s", 5.0) from error
+            raise Busy(f"the node is running, but did not respond within {self._timeout_s:.0f} s", 5.0) from error
         except (OSError, ValueError) as error:
-            raise NotRunning(f"the node closed the connection without an answer ({error})") from error
+            raise NotRunning(f"the node closed the connection without responding ({error})") from error
         finally:
             if keep:
                 self._idle.append(_Idle(sock, time.time(), os.getpid()))
@@ -122,14 +131,14 @@ class SocketTransport:
             raise _Full from None
         except (FileNotFoundError, ConnectionRefusedError):
             raise NotRunning(
-                f"no node serves {path.parent}: start it with `zenmesh up`, or wait if it is starting"
+                f"no node is running in {path.parent}: start one with `zenmesh up`, or wait if it is still starting"
             ) from None
         except OSError as error:
-            raise NotRunning(f"{path} cannot be reached: {error}") from error
+            raise NotRunning(f"cannot connect to {path}: {error}") from error
 
     def _await_answer(self, sock: socket.socket) -> None:
         """Return once data has arrived. Raises TimeoutError, or Busy if the node is suspended."""
-        left = self._timeout_s  # not by the clock, which also runs while this process is suspended
+        left = self._timeout_s  # count down, since the clock keeps running while this process is suspended
         while left > 0:
             sock.settimeout(min(_LOOK_S, left))
             left -= _LOOK_S
@@ -140,7 +149,9 @@ class SocketTransport:
             pause()
             suspended = sockets.suspended_peer(sock)
             if suspended is not None:
-                raise Busy(f"the node is suspended, by Ctrl-Z perhaps: `kill -CONT {suspended}` lets it go on", 5.0)
+                raise Busy(
+                    f"the node is suspended, possibly by Ctrl-Z: run `kill -CONT {suspended}` to resume it", 5.0
+                )
         raise TimeoutError
 
 
@@ -151,30 +162,30 @@ def _close_all(idle: list[_Idle]) -> None:
 
 
 def _read_until(sock: socket.socket, data: bytearray, enough: Callable[[], bool]) -> None:
-    with suppress(ConnectionResetError):  # follows the answer if the node closed without reading the request
+    with suppress(ConnectionResetError):  # raised after the response if the node did not read the request
         while not enough() and (part := sock.recv(1 << 16)):
             data += part
             if len(data) > MAX_ANSWER:
-                raise ValueError(f"an answer of over {MAX_ANSWER} bytes")
+                raise ValueError(f"the response exceeds {MAX_ANSWER} bytes")
 
 
 def _read_answer(sock: socket.socket) -> tuple[int, bytes]:
-    """Return status and body. Raises ValueError when the answer is not whole."""
+    """Read an HTTP response and return its status code and body. Raises ValueError if it is incomplete."""
     raw = bytearray()
     _read_until(sock, raw, lambda: b"\r\n\r\n" in raw or len(raw) > _MAX_HEAD)
     if not raw:
-        raise ValueError("it stopped, and its log says why")
+        raise ValueError("it has stopped; see its log for the reason")
     head, found, body = raw.partition(b"\r\n\r\n")
     first, *lines = head.decode("latin-1").lower().split("\r\n")
     version, _, rest = first.partition(" ")
     if not found or not version.startswith("http/1."):
-        raise ValueError("not an HTTP answer")
+        raise ValueError("not an HTTP response")
     status = int(rest.partition(" ")[0])
     headers = {name.strip(): value for name, _, value in (line.partition(":") for line in lines)}
     length = int(headers["content-length"]) if "content-length" in headers else None
     _read_until(sock, body, lambda: length is not None and len(body) >= length)
     if length not in (None, len(body)):
-        raise ValueError("the answer was cut off")
+        raise ValueError("the response was truncated")
     if status == 503 and "retry-after" in headers:
         raise _Full
     return status, bytes(body)

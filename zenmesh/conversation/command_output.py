@@ -1,4 +1,4 @@
-"""Makes an attachment of the output of a command that the user has run herself."""
+"""Turn the output of a shell command that the user ran into an attachment."""
 
 from __future__ import annotations
 
@@ -8,14 +8,14 @@ from typing import NamedTuple
 
 from zenmesh.handover.masking import Secrets, without_places
 
-KEPT = 1 << 20  # bytes at the end of an output that are searched for secrets
-SENT = 50_000  # bytes at its end that are sent; a summary and its errors come last
+KEPT = 1 << 20  # this many trailing bytes of output are scanned for secrets
+SENT = 50_000  # this many trailing bytes are sent, since summaries and errors come last
 
 _TERMINAL_CODE = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b\n]*(?:\x07|\x1b\\)|[\x00-\x08\x0e-\x1f]")
 
 
 class Attachment(NamedTuple):
-    """The text that would leave, and what it lacks of the output."""
+    """The text to send, the number of secrets masked in it, and whether it was truncated."""
 
     text: str
     masked: int
@@ -23,9 +23,9 @@ class Attachment(NamedTuple):
 
 
 def attachment_of(command: str, output: bytes, ending: str, directory: Path) -> Attachment:
-    """Return a command with its output and its `ending`, without secrets. Raises DirectoryError.
+    """Format a command, its output and its exit status (`ending`), with secrets masked. Raises DirectoryError.
 
-    The secrets are masked before the cut, which could otherwise leave a part of one.
+    Secrets are masked before truncation, which could otherwise leave part of one exposed.
     """
     text = _TERMINAL_CODE.sub("", output.decode(errors="replace"))
     lines = [line.rstrip("\r").rpartition("\r")[2] for line in text.split("\n")]  # a progress bar redraws its line
@@ -37,6 +37,6 @@ def attachment_of(command: str, output: bytes, ending: str, directory: Path) -> 
     is_cut = len(data) > SENT or len(output) >= KEPT
     parts = [f"$ {without_places(secrets.mask(command), directory)}"]
     if is_cut:
-        parts.append("[the beginning of the output is left out]")
+        parts.append("[earlier output omitted]")
     parts += [data[-SENT:].decode(errors="ignore"), f"[{ending}]"]
     return Attachment("\n".join(parts) + "\n", secrets.masked.total(), is_cut)

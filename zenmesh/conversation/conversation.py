@@ -1,4 +1,6 @@
-"""A dialogue with a coding agent about one directory: send a turn, follow it, take its work, and go on."""
+"""A multi-turn conversation with a coding agent about one directory: send turns, follow them and apply their
+changes.
+"""
 
 from __future__ import annotations
 
@@ -31,13 +33,13 @@ _OF_A_TURN = ("max_usd", "max_tokens")
 
 
 def limits_after(last: TaskInfo) -> dict[str, Any]:
-    """Return the limits of a chat's next turn. A turn from elsewhere can lower one, but neither raise nor drop it."""
+    """Return the limits for a chat's next turn. A turn from another client can only lower a limit."""
     limits: dict[str, Any] = dict(last.get("limits", {}))
     return limits | {name: min(own, limits.get(name, own)) for name, own in notes.recall(last).limits.items()}
 
 
 def has_own_check(turn: TaskInfo) -> bool:
-    """Return False if the turn has changed no file, so that its check tells nothing new."""
+    """Return False if the turn changed no files, in which case its check result is not new."""
     from zenmesh.files.git.returned import tree_id
 
     check, unchanged = turn.get("check"), tree_id(bytes.fromhex(turn.get("sent_files") or ""), {})
@@ -53,7 +55,7 @@ def next_turn(
     replaced: str | None = None,
     charge_to: str | None = None,
 ) -> Task:
-    """Submit the turn of a chat after `last`, or a first one with the settings of the turn `replaced`."""
+    """Submit the chat turn that follows `last`, or a first turn that inherits the settings of the turn `replaced`."""
     if isinstance(last, str):
         last = turn_to_continue(client._session, last, None)
     if last and last.info.get("works_on"):
@@ -70,16 +72,18 @@ def next_turn(
 
 
 class Conversation:
-    """A conversation that exists, or a new one that the first `send` begins. The node keeps it, not this object.
+    """A multi-turn conversation with a coding agent, as in `zenmesh chat`.
 
-    One thread may `follow` while another sends or cancels.
+    To resume a conversation, specify `id`: the ID of any of its turns, or "last" for the latest conversation in
+    `repo` or the current directory. "last" prefers a conversation on the branch that is checked out. Without `id`,
+    the first `send` starts a new conversation with an agent of the given `type`.
 
-    Args:
-        id: the id of any of its turns, or "last" for the last conversation of `repo` or the current directory.
-            One of the branch that is checked out there comes first.
-        type: the type of agent for a new conversation.
-        options: as for `Client.submit`. Each turn gets them, and you may change `options` between turns.
-            A limit that they do not name stays as it was, also after a turn from elsewhere.
+    `options` are the same as for `Client.submit` and apply to every turn. You can modify the `options` attribute
+    between turns. Limits that you do not specify carry over, even after a turn sent by another client.
+
+    The `id` attribute is the conversation ID, and `task` is the latest known turn. Both are None before the first
+    turn. The node stores the conversation, so it outlives this object. One thread may call `follow` while another
+    sends or cancels.
     """
 
     def __init__(
@@ -88,9 +92,9 @@ class Conversation:
         self._client = client
         self.type = type
         self.options = options
-        if options.get("to") and options.get("despite_block") is None:  # a later block holds for the later turns
+        if options.get("to") and options.get("despite_block") is None:  # a block added later applies to later turns
             options["despite_block"] = ()
-            with suppress(NotRunning):  # the first turn says so
+            with suppress(NotRunning):  # the first turn will report this
                 options["despite_block"] = blocked_swarms(client._session)
         self.id: str | None = None
         self.task: Task | None = None  # the last turn that was sent or found
@@ -98,7 +102,7 @@ class Conversation:
         if id is not None:
             found = client.conversation(last_of_branch(client._session, self._directory)["id"] if id == LAST else id)
             if type not in (None, found["type"]):
-                raise UsageError(f"conversation {found['id'][:8]} is with {found['type']}, not {type}")
+                raise UsageError(f"conversation {found['id'][:8]} uses agent type {found['type']}, not {type}")
             self.id, self.type, self.task = found["id"], found["type"], client.task(found["last_turn"]["id"])
 
     def __repr__(self) -> str:
@@ -106,28 +110,31 @@ class Conversation:
 
     @property
     def start_in(self) -> str:
-        """The directory in which the agent begins, below the one that is sent."""
+        """The agent's working directory, relative to the directory that is sent. Empty for the top level."""
         return (self.task.info if self.task else self.options).get("start_in") or ""
 
     def info(self) -> ConversationTurns:
-        """Fetch the conversation's title, lender and cost from the node, without its turns."""
+        """Fetch the conversation's title, lender and cost, without its turns.
+
+        Raises `UsageError` before the first turn.
+        """
         if self.id is None or self.task is None:
-            raise UsageError("the conversation has no turn yet")
+            raise UsageError("the conversation has no turns yet")
         found = self._client.conversation(self.id, after=self.task.id)
-        if found["last_turn"]["id"] != self.task.id:  # another client has sent it
+        if found["last_turn"]["id"] != self.task.id:  # another client sent a turn
             self.task = self._client.task(found["last_turn"]["id"])
         found["turns"] = []
         return found
 
     def turns(self) -> list[Turn]:
-        """List the turns with their prompts and answers, the oldest first."""
+        """List all turns with their prompts and replies, oldest first."""
         return [] if self.id is None else self._client.conversation(self.id)["turns"]
 
     def prepare(self) -> None:
-        """Make the next `send` quick: pack the repository into your own node, and have a lender start the agent.
+        """Speed up the next `send` by packing the repository into your node and asking a lender to start the agent.
 
-        It returns at once, and raises no error. The lender learns only the type of the agent. `send` still takes the
-        files and the options as they are then.
+        This runs in the background, returns immediately and never raises. The lender learns only the agent type.
+        `send` still uses the files and options as they are when you call it.
         """
         last = self.task
         if self.type is not None:
@@ -141,15 +148,20 @@ class Conversation:
         self._client._ahead.start(self.options.copy(), last_turn)
 
     def send(self, text: str, *, attach: Sequence[StrPath] = (), plan: bool = False) -> Task:
-        """Begin the next turn with the directory as it is now, or steer the turn that runs.
+        """Send a message to the agent, and return the turn that receives it.
 
-        Returns the task in which the agent gets the message. With `plan`, it changes nothing until you approve.
+        If a turn is running, the message steers it. Otherwise, a new turn starts with the directory's current
+        contents. `attach` lists images or documents to attach. With `plan`, the agent proposes a plan and changes
+        nothing until you approve it. Raises `UsageError` if `plan` is set while a turn that is not in plan mode is
+        running.
         """
         self._client._ahead.stop()
         last = self._last_turn()
         if self.task and last and last.info["state"] not in ENDED:
             if plan and not last.info.get("plan"):
-                raise UsageError("a turn runs, and cannot change to plan mode: wait for its end, or cancel it")
+                raise UsageError(
+                    "cannot switch to plan mode while a turn is running: wait for it to finish, or cancel it"
+                )
             self.task = (self.task if self.task.id == last.id else last).say(text, attach)
             return self.task
         options = self.options.copy()
@@ -159,7 +171,10 @@ class Conversation:
         return self.task
 
     def follow(self, first: Task | None = None) -> Generator[Task]:
-        """Yield `first` or the last turn, then each later one. Read a turn to its end before you take the next."""
+        """Yield `first` (default: the latest turn), then each later turn.
+
+        Wait for each turn to finish before advancing, because iteration stops as soon as there is no later turn.
+        """
         turn = first or self.task
         while turn is not None:
             yield turn
@@ -168,21 +183,29 @@ class Conversation:
             turn = self._client.task(later[0]["id"]) if later else None
 
     def cancel(self) -> bool:
-        """Stop the turn that runs, and those that wait behind it. The work is kept. Return False if none ran."""
+        """Cancel the running turn and any queued turns, keeping the work done so far.
+
+        Return False if there were none.
+        """
         waiting = [turn["id"] for turn in self.turns() if turn["state"] not in ENDED]
         return sum(self._client.task(id_).cancel() for id_ in reversed(waiting)) > 0
 
     def switch(self) -> Switch | None:
-        """Return the branch of the last turn and the one that is checked out now, if they differ."""
+        """Detect a branch switch: return the last turn's git branch and the current one, or None if they are the
+        same.
+        """
         from zenmesh.files.borrower.switching import switch_since
 
-        with suppress(ZenmeshError, OSError):  # the next turn says what is wrong with the directory
+        with suppress(ZenmeshError, OSError):  # the next turn will report any problem with the directory
             if self.task is not None and (sent := (last := self.info()["last_turn"]).get("sent_files")):
                 return switch_since(work_of(last), bytes.fromhex(sent), self._place(sent))
         return None
 
     def changes(self, *, include: Patterns = ()) -> list[Change]:
-        """List the files that `apply` would change: those that lack work of the agent, as they are now."""
+        """List the files that `apply` would change, given their current contents.
+
+        `include` is as for `Task.apply`.
+        """
         from zenmesh.files import changes
         from zenmesh.files.borrower.pending import lacking
 
@@ -198,7 +221,7 @@ class Conversation:
         return changes(*arguments, checked=work._checked, choose=lacking)
 
     def diff(self, *, limit: int | None = None, include: Patterns = ()) -> bytes:
-        """Return the changes that `apply` would make as a patch, or only the first `limit` bytes of that patch."""
+        """Return the changes that `apply` would make as a patch, truncated to `limit` bytes if specified."""
         from zenmesh.files import diff
         from zenmesh.files.borrower.pending import lacking
 
@@ -213,7 +236,10 @@ class Conversation:
         return diff(*arguments, several(include), checked=work._checked, choose=lacking)
 
     def apply(self, *, include: Patterns = (), conflicts: bool = False, paths: Patterns = ()) -> list[Change]:
-        """Merge the work that your files lack into them, as `Task.apply` does: all of it, or only `paths`."""
+        """Merge the agent's unapplied changes into your files, and return the list of changes.
+
+        The arguments and errors are the same as for `Task.apply`. `paths` cannot be used while a turn is running.
+        """
         if (work := self.last_work()) is None:
             return []
         if paths:
@@ -222,18 +248,24 @@ class Conversation:
         return work.apply(self._directory, include=include, conflicts=conflicts, paths=paths, lacking=True)
 
     def undo(self, *, conflicts: bool = False) -> list[Change]:
-        """Take back the last apply of this conversation, as `Task.undo` does."""
+        """Revert this conversation's most recent apply, like `Task.undo`. Raises `UsageError` if there is none."""
         place, applies = self._applies(self.turns())
         if not applies:
-            raise UsageError("nothing of this conversation is applied")
+            raise UsageError("nothing to undo: no changes from this conversation are applied")
         return self._undo(place, applies[0], conflicts)
 
     def commit(self, message: str = "", *, hooks: bool = False, rewrite: bool = False) -> Branch:
-        """Apply the agent's new work, and commit all its work on the current branch. Your changes stay uncommitted.
+        """Apply the agent's new changes and commit all of its work to the current branch. Return the updated
+        `Branch`.
 
-        Its commits keep their messages. `message` is for what it left uncommitted. Your own git makes the commits,
-        and signs them if it can. Your hooks run only with `hooks`: they may run the agent's code.
-        Its merge or rebase stays one, and your own merge is concluded. A rebase of pushed commits needs `rewrite`.
+        Your own changes remain uncommitted. The agent's commits keep their messages, and `message` is used for any
+        changes that it left uncommitted. The commits are created by your local git, which signs them if it can. Your
+        git hooks run only with `hooks=True`, because they may execute code that the agent wrote.
+
+        A merge or rebase by the agent is preserved as such, and a merge that you have in progress is concluded.
+        Rebasing commits that were already pushed requires `rewrite=True`.
+
+        Raises `UsageError` if a turn is running or the agent has saved no changes, and the same errors as `apply`.
         """
         from zenmesh.files.git.own_commit import OwnGit
 
@@ -248,10 +280,10 @@ class Conversation:
         from zenmesh.files.git.rules import matcher
 
         if (work := self.last_work()) is None:
-            raise UsageError("the agent has saved no work yet")
-        self._check_ended("its work may be unfinished")
-        if patterns := several(self.options.get("exclude")):  # no turn may have had them yet
-            matcher(patterns)  # refuses a broken one, which would stay in the rules
+            raise UsageError("the agent has not saved any changes yet")
+        self._check_ended("its changes may be incomplete")
+        if patterns := several(self.options.get("exclude")):  # they may be newer than the last turn
+            matcher(patterns)  # reject an invalid pattern before it is stored in the rules
             origins.add_excludes(work._roots()[0], patterns)
         return work
 
@@ -266,14 +298,14 @@ class Conversation:
             work.apply(self._directory)
         elif self.switch():  # it was applied on another branch
             work.apply(self._directory, lacking=True)
-        elif rest := origin.unapplied.get(result.hex()):  # and not the files that the user has taken back
+        elif rest := origin.unapplied.get(result.hex()):  # skip the files that the user has reverted
             work.apply(self._directory, paths=rest)
 
     def _commits(self, work: Task) -> Commits:
         from zenmesh.files.borrower import committing
 
         sent, result = work._roots()
-        turns: dict[str, committing.Turn] = {}  # of the turns that got the same files, the last has all changes
+        turns: dict[str, committing.Turn] = {}  # among turns with the same input files, the last has all changes
         for turn in self.lineage():
             if (got := turn.get("sent_files")) and (gave := turn["files"]):
                 prompt = turns[name].prompt if (name := work_of(turn)) in turns else turn["prompt"]
@@ -284,7 +316,7 @@ class Conversation:
         return committing.Commits(list(turns.values()), *arguments, work._checked, mask)
 
     def lineage(self) -> list[Turn]:
-        """List the turns that the next one builds on, the oldest first: all but those that were rewound."""
+        """List the turns that the next turn builds on, oldest first. Unlike `turns`, this omits rewound turns."""
         by_id = {turn["id"]: turn for turn in self.turns()}
         turn, found = next(reversed(by_id.values()), None), []
         while turn is not None:
@@ -294,17 +326,20 @@ class Conversation:
         return found[::-1]
 
     def rewind(self, turns: int = 1, *, conflicts: bool = False) -> list[Change]:
-        """Take back the last turns: the agent forgets them, and their applies are undone. Return what changed here.
+        """Discard the last `turns` turns, and return the resulting changes to your files.
 
-        Without any turn left, the next `send` begins a new conversation. It has the files' rules and the settings
-        of this one, and what is left of its budget. Raises the same errors as `undo`.
+        The agent forgets those turns, and any changes applied from them are undone. If no turns remain, the next
+        `send` starts a new conversation with the same ignore rules and settings, and the remaining budget.
+
+        Raises `UsageError` if a turn is running or there are too few turns. `conflicts` and the other errors are the
+        same as for `undo`.
         """
         from zenmesh.files.borrower.applying import check_undo
 
         line = self.lineage()
         if self.task is None or not 1 <= turns <= len(line):
-            raise UsageError(f"the conversation has {len(line)} turns, so it cannot go back by {turns}")
-        self._check_ended("it cannot go back")
+            raise UsageError(f"cannot rewind by {turns}: the conversation has {len(line)} turns")
+        self._check_ended("the conversation cannot be rewound")
         self.task.wait_for_checkpoint()
         kept = {(work_of(turn), turn["files"]) for turn in line[:-turns]}
         place, applies = self._applies(line[-turns:])
@@ -320,18 +355,24 @@ class Conversation:
         return [undone[path] for path in sorted(undone)]
 
     def branch(self, name: str, *, source: str | None = None, include: Sequence[str] = ()) -> Branch:
-        """Put the agent's work on a git branch, as `Task.branch` does."""
+        """Create a git branch with the agent's work, like `Task.branch`.
+
+        Raises `UsageError` if there is no work yet.
+        """
         if (work := self.last_work()) is None:
-            raise UsageError("the agent has saved no work yet")
+            raise UsageError("the agent has not saved any changes yet")
         return work.branch(name, self._directory, source=source, include=include)
 
     def last_work(self) -> Task | None:
-        """Return the last turn that has files. These include the unapplied work of all earlier turns."""
+        """Return the latest turn that returned files, or None.
+
+        Its files include the unapplied work of earlier turns.
+        """
         if self.task is None:
             return None
         if self.task.refresh().get("works_on"):
             raise UsageError(
-                f"this conversation changes a project of {self.task.info['swarm']}, and none of your files"
+                f"this conversation changes a project owned by {self.task.info['swarm']}, not your files"
             )
         self.task.wait_for_checkpoint()
         found = self.info()["last_work"]
@@ -348,12 +389,12 @@ class Conversation:
         from zenmesh.files.borrower import origins
 
         if (last := self.info()["last_turn"].get("sent_files")) and (sent := turn.get("sent_files")):
-            origins.keep_rules(bytes.fromhex(last), bytes.fromhex(sent))  # what she has excluded since stays at home
+            origins.keep_rules(bytes.fromhex(last), bytes.fromhex(sent))  # keep any exclusions added since
         row = self._client.call("conversation/rewind", {"task": turn["id"]})
         self.task = self._client.task(row["id"])
 
     def _begin_again(self) -> None:
-        """Forget all turns. The node passes their settings on, except for those that choose the files."""
+        """Discard all turns. The node carries their settings over, except for those that select the files."""
         from zenmesh.files import has_history
         from zenmesh.files.borrower import origins
 
@@ -364,17 +405,17 @@ class Conversation:
             options["repo" if last.get("repo") else "dir"] = self._directory or origin.directory
             if last.get("repo") and has_history(bytes.fromhex(sent), self._client._session.chunks()):
                 options["history"] = True
-        self._replaced = last["id"] if "limits" in last else None  # an older node keeps no settings for a turn
+        self._replaced = last["id"] if "limits" in last else None  # older nodes do not store a turn's settings
         if "dismissed" in last:
             self._client.call("conversation/dismiss", {"conversation": last["id"]})
         self.id = self.task = None
 
     def _check_ended(self, why: str) -> None:
         if self.info()["last_turn"]["state"] not in ENDED:
-            raise UsageError(f"a turn runs, so {why}: wait for its end, or cancel it")
+            raise UsageError(f"a turn is running, so {why}: wait for it to finish, or cancel it")
 
     def _place(self, sent: str) -> Path:
-        """Return the directory that corresponds to the files of a turn now. Raises DirectoryError."""
+        """Return the local directory that currently corresponds to a turn's files. Raises DirectoryError."""
         from zenmesh.common.manifest import read_root
         from zenmesh.files.borrower import origins
         from zenmesh.files.borrower.conversation import place_of
@@ -385,7 +426,7 @@ class Conversation:
             return place_of(checkout, optional_path(self._directory), origins.recall(root))
 
     def _applies(self, turns: Sequence[Turn]) -> tuple[Path, list[Applied]]:
-        """Return the directory, and the applies of these turns that can be undone there, the newest first."""
+        """Return the directory and these turns' applies that can still be undone there, newest first."""
         from zenmesh.files.borrower import journal
         from zenmesh.files.trees.errors import explained
 
@@ -405,7 +446,7 @@ class Conversation:
         return changes
 
     def _tell_committed(self, place: Path, applied: Applied, undone: Sequence[Change]) -> None:
-        """Name the undone files that the user has committed since their turn was sent."""
+        """Warn about restored files that the user has committed since their turn was sent."""
         from zenmesh.files.borrower.git_sending import committed_between
         from zenmesh.files.git import git
         from zenmesh.files.git.commits import GitData
@@ -415,34 +456,38 @@ class Conversation:
             if record := GitData(applied.sent, self._client._session.chunks()).sent():
                 committed = committed_between(place, record.head, git.commit_of(place, "HEAD"))
                 if names := some([printable(one.path) for one in undone if os.fsencode(one.path) in committed]):
-                    text = f"only your files are restored: your commits to {names} stay"
+                    text = f"only the working tree was restored: your commits to {names} are unchanged"
                     self._client._session.warn(Coded(Code.OTHER_FILES, text))
 
     def _tell_taken_away(self, work: Task) -> None:
-        """Name the applied work of earlier turns that git has taken away since. The last turn's patch lacks it."""
+        """Warn about applied changes from earlier turns that a git operation has removed.
+
+        The last patch omits them.
+        """
         from zenmesh.common.manifest import shown
         from zenmesh.files.borrower.pending import taken_away
         from zenmesh.files.git.sent_tree import SentTree
         from zenmesh.files.trees.errors import explained, some
 
-        with suppress(ZenmeshError), explained():  # the caller meets the same error, if it matters
+        with suppress(ZenmeshError), explained():  # if it matters, the caller hits the same error
             place, applies = self._applies(self.lineage())
             sent = SentTree(work._roots()[0], work._session.chunks())
             for task, paths in reversed(list(taken_away(sent, place, applies))):
                 if task != work_of(work.info):
-                    advice = f"`zenmesh task apply {task[:8]}` brings them back"
+                    advice = f"run `zenmesh task apply {task[:8]}` to restore them"
                     work._warn_once(
-                        f"you lack an earlier turn's changes to {some(list(map(shown, paths)))}: {advice}"
+                        f"an earlier turn's changes to {some(list(map(shown, paths)))} are missing from your files:"
+                        f" {advice}"
                     )
 
     def _tell_lasting(self, rewound: Sequence[Turn], handled: Container[tuple[str, str | None]]) -> None:
-        """Name the rewound turns that were applied, and whose journals are gone."""
+        """Warn about rewound turns that were applied but cannot be undone because their journals are gone."""
         from zenmesh.files.borrower import origins
 
         for turn in rewound:
             origin = origins.recall(bytes.fromhex(sent)) if (sent := turn.get("sent_files")) else None
             if origin and turn["files"] in origin.applied and (work_of(turn), turn["files"]) not in handled:
-                text = f"your files keep what they have of task {turn['id'][:8]}"
+                text = f"the changes applied from task {turn['id'][:8]} cannot be undone and remain in your files"
                 self._client._session.warn(Coded(Code.OTHER_FILES, text))
 
     @property
@@ -451,10 +496,10 @@ class Conversation:
 
 
 def check_ended(conversation: Conversation, why: str) -> None:
-    """Raise as `Conversation.commit` does while a turn runs, for a front end."""
+    """Raise UsageError if a turn is running, like `Conversation.commit`. For use by frontends."""
     conversation._check_ended(why)
 
 
 def tell_taken_away(conversation: Conversation, work: Task) -> None:
-    """Warn as `Conversation.apply` does, for a front end that writes the files by itself."""
+    """Emit the same warnings as `Conversation.apply`, for frontends that write the files themselves."""
     conversation._tell_taken_away(work)

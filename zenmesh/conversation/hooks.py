@@ -1,7 +1,7 @@
-"""Remembers for each repository whether the user lets its hooks run. They run outside of every sandbox.
+"""Remember, per repository, whether the user allows its git hooks to run. Hooks run outside any sandbox.
 
-Her consent covers the hooks' files as they were then. It does not matter who has changed one since: an agent's work
-also arrives by a merge, or from another conversation.
+Consent covers the hook files as they were at the time. Any later change requires new consent, whoever made it,
+because an agent's work can also arrive through a merge or from another conversation.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 from zenmesh.files.git.hooks import OF_A_COMMIT, commit_hooks, configured_hooks, hooks_directory
 
-# The settings of pre-commit, prek, hk, Lefthook, Husky, lint-staged, commitlint and Overcommit, and of usual runners.
+# Config files of pre-commit, prek, hk, Lefthook, Husky, lint-staged, commitlint, Overcommit and common task runners.
 _SETTINGS = re.compile(
     r"(^|/)(\.pre-commit-|prek\.toml|hk\.pkl|\.?lefthook|\.husky|\.?lint-?staged|\.?commitlint|\.overcommit|\.git-?hooks/)"
     r"|^(package\.json|Makefile|justfile)$"
@@ -32,7 +32,7 @@ class Hooks:
     def __init__(self, top: Path) -> None:
         self.names = commit_hooks(top)
         self.allowed: bool | None = None if self.names else False
-        self.changed: list[str] = []  # since she has allowed them
+        self.changed: list[str] = []  # hook files changed since the user allowed them
         self._note = origins.state_directory() / "hooks" / origins.name_of(git.directory_of(top)).hex()
         self._files = _files_of_hooks(top) if self.names else {}
         with suppress(OSError, ValueError):
@@ -48,7 +48,7 @@ class Hooks:
 
 
 def _files_of_hooks(top: Path) -> dict[str, str]:
-    """Return the hash of each hook in the working tree, of their settings, and of the files that those name."""
+    """Hash the hooks in the working tree, their config files, and the files that they refer to."""
     commands = configured_hooks(top, OF_A_COMMIT)
     known = git.known_in(top)
     paths = set(map(os.fsdecode, known.tracked | known.untracked))

@@ -1,6 +1,6 @@
-"""Finds conversations, and adds from the client's notes and files their directory and whether their work is applied.
+"""Look up conversations, and add what only the client knows: their directory and whether their changes are applied.
 
-The node gets only a hash and the base name of a directory, never its path.
+The node receives only a directory's hash and base name, never its path.
 """
 
 from __future__ import annotations
@@ -23,34 +23,34 @@ if TYPE_CHECKING:
 
 LAST = "last"
 _PAGE = 50
-_SEARCHED = 200  # conversations of a directory, for the one of a branch
+_SEARCHED = 200  # conversations to search when looking for one on the current branch
 _NAME = 128  # characters
 
 Info = TypeVar("Info", bound="ConversationInfo")
 
 
 def submit(session: Session, fields: dict[str, object]) -> dict[str, Any]:
-    """Send `task/submit`, with the directory by which the conversation is found later."""
+    """Send `task/submit`, tagged with the directory so that the conversation can be looked up later."""
     if not ((root := fields.get("files")) and (directory := _directory_of(str(root)))):
         return session.retry("task/submit", fields)
     from zenmesh.files.borrower import origins
 
     try:
         task = session.retry("task/submit", fields | place_fields(directory))
-    except UsageError:  # an older node does not know the fields; any other error recurs
+    except UsageError:  # older nodes reject the fields; any other error recurs
         task = session.retry("task/submit", fields)
     origins.note_branch(task["id"], bytes.fromhex(str(root)))
     return task
 
 
 def place_fields(directory: StrPath) -> dict[str, object]:
-    """Return the fields that tell the node which directory a task was sent from."""
+    """Return the request fields that identify the directory from which a task was sent."""
     name = os.fsencode(Path(directory).name or "/").decode(errors="replace")[:_NAME]
     return {"origin": _origin(directory), "repository": name}
 
 
 def rows(session: Session, directory: StrPath | None, page: int = _PAGE) -> Iterator[ConversationInfo]:
-    """Yield the conversations as the node knows them, the newest first."""
+    """Yield the conversations as reported by the node, newest first."""
     fields = given(origin=None if directory is None else _origin(directory), limit=page)
     while True:
         found = session.retry("conversation/list", fields)
@@ -61,23 +61,23 @@ def rows(session: Session, directory: StrPath | None, page: int = _PAGE) -> Iter
 
 
 def last_in(session: Session, directory: StrPath | None) -> ConversationInfo:
-    """Return the last conversation of a directory, or else of the nearest one above it in the same repository."""
+    """Return the latest conversation in a directory, or else in its nearest parent within the same repository."""
     here = Path(os.path.realpath(Path(directory or ".").expanduser()))
     places = [here, *here.parents]
     top = next((number for number, place in enumerate(places) if os.path.lexists(place / ".git")), 0)
     for place in places[: top + 1]:
         for row in rows(session, place, 1):
             return row
-    raise UsageError(f"there is no conversation in {here}: `zenmesh conversation list` shows all")
+    raise UsageError(f"no conversation found in {here}: run `zenmesh conversation list` to see all conversations")
 
 
 def last_of_branch(session: Session, directory: StrPath | None) -> ConversationInfo:
-    """Return the last conversation of the branch that is checked out. If it has none, return `last_in`."""
+    """Return the latest conversation on the current git branch, falling back to `last_in`."""
     from zenmesh.files.borrower import switching
 
     last = last_in(session, directory)
     sent = last["last_turn"].get("sent_files")
-    with suppress(ZenmeshError, OSError):  # the directory is no repository
+    with suppress(ZenmeshError, OSError):  # the directory is not a repository
         place = Path((sent and _directory_of(sent)) or directory or ".").expanduser()
         names = switching.names_of(place, switching.current_branch(place))
         for row in islice(rows(session, place), _SEARCHED):
@@ -87,13 +87,13 @@ def last_of_branch(session: Session, directory: StrPath | None) -> ConversationI
 
 
 def turn_to_continue(session: Session, name: str, directory: StrPath | None, key: str | None = None) -> Task:
-    """Return the turn that `continues=name` refers to, perhaps without its result. A repeated `key` gives the same.
+    """Resolve `continues=name` to a turn, possibly without its result. The same `key` resolves to the same turn.
 
-    A conversation has the id of its first turn. That id refers to the first turn while all later turns failed or were
+    A conversation's ID is the ID of its first turn. It resolves to the first turn if all later turns failed or were
     cancelled, and otherwise to the last turn.
     """
     id_ = last_in(session, directory)["last_turn"]["id"] if name == LAST else name
-    with suppress(UsageError, Rejected):  # an older node, a task's socket, or a task that is no turn
+    with suppress(UsageError, Rejected):  # an older node, a task socket, or a task outside any conversation
         found = show(session, id_, results=False)
         good = [turn for turn in found["turns"] if turn["state"] not in ("FAILED", "CANCELLED")]
         stays = found["turns"][0]["id"] == found["id"] and all(turn["id"] == found["id"] for turn in good)
@@ -107,14 +107,14 @@ def turn_to_continue(session: Session, name: str, directory: StrPath | None, key
 
 
 def show(session: Session, id_: str, **fields: object) -> dict[str, Any]:
-    """Send `conversation/show`. Its answer also names the node's features, unless the node is older."""
+    """Send `conversation/show`, and record the features that newer nodes report in the response."""
     found = session.retry("conversation/show", given(conversation=id_, **fields))
     session.features = found.pop("features", ())
     return found
 
 
 def with_notes(session: Session, row: Info) -> Info:
-    """Add `directory`, `branch` and `applied` to a conversation's row, from this user's notes and files."""
+    """Add `directory`, `branch` and `applied` to a conversation's row, using the client's local state and files."""
     sent = row["last_turn"].get("sent_files")
     row["directory"] = directory = _directory_of(sent) if sent else None
     row["repository"] = row["repository"] or (directory and Path(directory).name)
@@ -124,7 +124,7 @@ def with_notes(session: Session, row: Info) -> Info:
 
 
 def is_applied(session: Session, turn: TaskInfo) -> bool | None:
-    """Whether the user's files have a turn's changes. None if it has nothing to apply, or that is unknown."""
+    """Return whether a turn's changes are in the user's files, or None if there are none or it is unknown."""
     from zenmesh.files.borrower.pending import seems_applied
 
     with suppress(ZenmeshError):

@@ -1,4 +1,4 @@
-"""Finds the files that the user's own agent would read and a turn does not send, and lets her decide on them."""
+"""Find files that a local agent would read but that a turn would not send, and ask the user whether to send them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _INSTRUCTIONS = tuple(dict.fromkeys(name for preset in PRESETS.values() for name
 _DROPPABLE = "|".join(map(re.escape, (*_IMAGES, ".pdf")))
 _ABSOLUTE = r"(?:~?/|file://)"
 _QUOTED = r"""'(?:'\\''|'"'"'|[^'\n])+'|"[^"\n]+["]"""
-# Each looks ahead, so that words which name no file hide no later name. A screenshot's name has odd spaces.
+# Lookaheads keep a non-file match from hiding a later name. Screenshot names can contain unusual spaces.
 _MENTION = re.compile(rf"(?<![\w/])@(?=({_QUOTED}|(?:\\.|[^\s\\]){{1,1000}}))", re.ASCII)
 _DROP = re.compile(
     rf"""(?<!=)(?=['"]{_ABSOLUTE})(?=({_QUOTED}))"""
@@ -41,7 +41,7 @@ _MAX_ENDS = 20
 
 
 def file_named(typed: str, here: Path) -> Path | None:
-    """Return the file of a name. A terminal writes a dropped one as it is, quoted as for a shell, or as a URL."""
+    """Resolve a typed name to a file. Terminals insert dropped files as plain paths, shell-quoted paths or URLs."""
     names = [typed]
     with suppress(ValueError):
         names += words if len(words := shlex.split(typed)) == 1 else ()
@@ -53,7 +53,7 @@ def file_named(typed: str, here: Path) -> Path | None:
 
 
 def named_files(text: str, here: Path) -> Iterator[tuple[Path, bool]]:
-    """Yield each file after an @, and each dropped image or PDF, and whether its name means nothing at a lender."""
+    """Yield each @-mentioned file and each dropped image or PDF, and whether its path is valid only locally."""
     for match in sorted((*_MENTION.finditer(text), *_DROP.finditer(text)), key=lambda one: one.start()):
         word = match[1] or match[2]
         if match.re is _MENTION:
@@ -66,7 +66,7 @@ def named_files(text: str, here: Path) -> Iterator[tuple[Path, bool]]:
 
 
 def _is_drop(paste: str, here: Path) -> bool:
-    """Return True if a paste has only names of files. That is how a terminal passes on what is dragged into it."""
+    """Return True if pasted text contains only file names, which is how terminals deliver drag and drop."""
     readings = [paste.strip().splitlines()]
     with suppress(ValueError):
         readings.append(shlex.split(paste))
@@ -76,9 +76,10 @@ def _is_drop(paste: str, here: Path) -> bool:
 def missing_files(
     conversation: Conversation, directory: Path, text: str, pastes: Sequence[str] = ()
 ) -> dict[Path, bool]:
-    """Return the files in a prompt that the agent would lack, and for each whether the user must be asked first.
+    """Map each file in a prompt that the agent would not receive to whether attaching it requires confirmation.
 
-    She has not chosen an image whose path came in one of `pastes` among other words, as in a log.
+    An image path that appears among other text in one of `pastes`, such as a log, does not count as chosen by the
+    user.
     """
     if not (named := dict(named_files(text, directory / conversation.start_in))):
         return {}
@@ -95,43 +96,48 @@ def missing_files(
 async def attached(
     user: User, conversation: Conversation, directory: Path, text: str, chosen: list[Path], pastes: Sequence[str] = ()
 ) -> list[Path]:
-    """Return `chosen`, and the files in the prompt that go with it."""
+    """Return `chosen` plus the files mentioned in the prompt that should also be attached."""
     files = list(chosen)
     for path, asks in (await in_thread(lambda: missing_files(conversation, directory, text, pastes))).items():
         if path.resolve() in map(Path.resolve, files):
             continue
-        beside = f" beside {', '.join(one.name for one in files)}" * bool(files)
-        question = f"{path.name} does not travel with the repository. Attach it{beside}? The lender can read it then"
+        beside = f" in addition to {', '.join(one.name for one in files)}" * bool(files)
+        question = (
+            f"{path.name} is not sent with the repository. Attach it{beside}? The lender will be able to read it"
+        )
         if len(files) >= MAX_ATTACHMENTS:
-            user.tell(f"{path.name} stays here: a prompt takes {MAX_ATTACHMENTS} files", warning=True)
+            user.tell(f"{path.name} was not attached: the limit is {MAX_ATTACHMENTS} files per prompt", warning=True)
         elif asks and await user.choose(question, ["Yes"], careful=True) is None:
-            user.tell(f"{path.name} stays here")
+            user.tell(f"{path.name} was not attached")
         else:
             files.append(path)
-            user.tell(f"{path.name} is attached")
+            user.tell(f"Attached {path.name}")
     return files
 
 
 async def offer_instructions(user: User, conversation: Conversation, directory: Path) -> None:
-    """Ask about each ignored file of instructions once, and have the conversation send those that she allows."""
+    """Ask once about each git-ignored instruction file, and include those that the user allows."""
     for name in await in_thread(lambda: include_instructions(conversation, directory)):
-        question = f"git ignores {name}. Send it with your chats in this repository? The lender can read it then"
+        question = (
+            f"{name} is ignored by git. Send it with your chats in this repository? The lender will be able to read"
+            " it"
+        )
         agrees = await user.choose(question, ["Yes"], careful=True) is not None
         origins.write_note(_answer(directory / name), b"yes" * agrees)
         if agrees:
             _include(conversation, name)
-            user.tell(f"{name} goes along from now on, until you name it in .zenmeshignore")
+            user.tell(f"{name} will be sent from now on. To stop sending it, add it to .zenmeshignore")
         else:
-            user.tell(f"{name} stays here. `zenmesh chat --include {name}` sends it")
+            user.tell(f"{name} will not be sent. To send it, use `zenmesh chat --include {name}`")
 
 
 def include_instructions(conversation: Conversation, directory: Path) -> list[str]:
-    """Have the conversation send the ignored instructions that the user has allowed. Return the undecided ones."""
+    """Include the git-ignored instruction files that the user has allowed. Return those not yet decided."""
     start, undecided = Path(conversation.start_in), []
     names = [str(folder / name) for folder in (start, *start.parents) for name in _INSTRUCTIONS]
     if not (found := [os.fsencode(name) for name in names if os.path.isfile(directory / name)]):
         return []
-    with suppress(DirectoryError), explained():  # the turn says what is wrong with the directory
+    with suppress(DirectoryError), explained():  # the turn will report any problem with the directory
         ignored = git.run(directory, "check-ignore", "-z", "--stdin", stdin=b"\0".join(found), codes=(0, 1)).stdout
         for name in map(os.fsdecode, git.names(ignored)):
             if not (answer := _answer(directory / name)).exists():
@@ -146,7 +152,7 @@ def include_instructions(conversation: Conversation, directory: Path) -> list[st
 
 
 def private_files(files: set[Path], directory: Path, sent: str | None, given: Rules | None = None) -> set[Path]:
-    """Return the files that the rules of the repository and of the conversation do not send."""
+    """Return the files that the repository's or the conversation's rules exclude."""
     with explained(directory):
         survey = Survey(Path(os.path.realpath(directory)), repo=True)
         origin = origins.recall(bytes.fromhex(sent)) if sent else None
@@ -160,7 +166,7 @@ def private_files(files: set[Path], directory: Path, sent: str | None, given: Ru
 
 
 def _rules(conversation: Conversation) -> Rules:
-    """Return the rules of the user's options and of her settings."""
+    """Return the include and exclude rules from the user's options and settings file."""
     options, settings = conversation.options, restrictions(ignored=conversation._client._session.restrictions is None)
     return Rules(
         (*several(options.get("exclude")), *several(settings.get("exclude"))), (*several(options.get("include")),)

@@ -1,4 +1,4 @@
-"""Remembers what the user has chosen for a conversation, where its last turn does not show that."""
+"""Store the user's choices for a conversation that cannot be derived from its last turn."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from zenmesh.files.borrower import origins
 
 @dataclass
 class Note:
-    """The choices for one conversation."""
+    """The stored choices for one conversation."""
 
-    limits: dict[str, Any] = field(default_factory=dict)  # of the last turn from a chat
-    named: list[str] | None = None  # the project's settings that options have replaced. None: that is not known
-    project: dict[str, Any] = field(default_factory=dict)  # the `.zenmesh.toml` that it follows
-    restricted: bool = False  # it follows her settings file
+    limits: dict[str, Any] = field(default_factory=dict)  # limits of the last turn sent from a chat
+    named: list[str] | None = None  # project settings overridden by options, or None if unknown
+    project: dict[str, Any] = field(default_factory=dict)  # the `.zenmesh.toml` settings in use
+    restricted: bool = False  # whether the user's settings file applies
 
 
 def recall(turn: Mapping[str, Any]) -> Note:
-    """Return the note of a turn's conversation. It is empty if all turns came from elsewhere."""
+    """Return the note for a turn's conversation. It is empty if all turns were sent from another machine."""
     with suppress(OSError, ValueError, TypeError):
         return Note(**json.loads(_file(turn).read_bytes()))
     return Note()

@@ -1,4 +1,4 @@
-"""The coding agents that a node can use: its own, and those that others lend it."""
+"""Find the coding agents available to a node: its own, and those that other swarms offer to it."""
 
 from __future__ import annotations
 
@@ -14,28 +14,31 @@ from zenmesh.common.policy import access_text, allowed_text, forbidden_text, pay
 from zenmesh.conversation.listing import rows as conversations
 from zenmesh.errors import Rejected
 
-STARTING_S = 10  # after its start, a node may not have all offers
+STARTING_S = 10  # a node may still be receiving offers for this long after it starts
 _LOOK_S = 0.2
 _RECENT = 20  # conversations
-_NAMED = 5  # offline members in one sentence
+_NAMED = 5  # maximum number of members listed in one message
 _MAY_LEND = ("ACTIVE", "LEARNER", "SUSPENDED")  # older nodes suspend a member that stays offline
 
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """Agents of one type at one swarm. Empty `models` or `efforts` allow any that the agent knows."""
+    """The agents of one type offered by one swarm. Empty `models` or `efforts` allow any that the agent supports."""
 
     type: str
     swarm: str
-    preset: str  # empty if the agent is not a coding agent, or the lender's node is too old to say
+    preset: str  # empty if this is not a coding agent, or the lender is too old to report it
     abilities: tuple[str, ...]
     models: tuple[str, ...]
     efforts: tuple[str, ...]
-    works_on: bool = False  # True: it works on its lender's project, and takes no files
+    works_on: bool = False  # True if it works on its lender's project and accepts no files
 
 
 def coding_offers(client: Client, type_: str | None = None, to: Sequence[str] = ()) -> list[Offer]:
-    """List the coding agents, or all agents of `type_`, at the swarms `to` or at any. Raises Rejected for none."""
+    """List the coding agents, or all agents of `type_`, optionally only from the swarms `to`.
+
+    Raises Rejected if there are none.
+    """
     while True:
         found = client.agents()
         rows: list[Any] = [*found["agents"], *found["offers"]]
@@ -54,14 +57,14 @@ def coding_offers(client: Client, type_: str | None = None, to: Sequence[str] = 
 
 
 def _whom_to_ask(agents: Mapping[str, Any], status: Mapping[str, Any], type_: str | None, to: Sequence[str]) -> str:
-    """Name the members that can give this swarm access to their pools. Empty if no such pool is known."""
+    """Return a hint naming the members that could grant access to a matching pool, or "" if none is known."""
     pools = [(row["swarm"], row["type"]) for row in agents.get("without_access", ())]
     fitting = [(swarm, name) for swarm, name in pools if type_ in (None, name) and (not to or swarm in to)]
     return access_text(fitting, status["swarm"]) if fitting else ""
 
 
 def who_pays(client: Client, offers: Sequence[Offer]) -> str:
-    """Say whose key pays, if both the user and a teammate have a coding agent. `offers` are of one type."""
+    """Explain whose API key is billed if both the user and a teammate offer the agent. `offers` share one type."""
     if len(offers) < 2:
         return ""
     me = client.status()["swarm"]
@@ -73,7 +76,7 @@ def who_pays(client: Client, offers: Sequence[Offer]) -> str:
 def _withdrawn(
     client: Client, status: Mapping[str, Any], offers: list[Offer], type_: str | None, to: Sequence[str]
 ) -> str:
-    """Name the lender of a recent conversation who is online, and no longer offers its agent."""
+    """Return a message if a recent conversation's lender is online but no longer offers its agent."""
     others = (row for row in status["members"] if row["swarm_id"] != status["swarm_id"] and row["connected"])
     online = {row["swarm"] for row in others if not to or row["swarm"] in to}
     offered = {(offer.swarm, offer.type) for offer in offers}
@@ -84,7 +87,7 @@ def _withdrawn(
 
 
 def offline_members(status: Mapping[str, Any], among: Sequence[str] = ()) -> list[str]:
-    """Name the other members, or those `among` some, that the node cannot reach. It knows no offers of theirs."""
+    """List the unreachable members, optionally only those in `among`. Their offers are unknown to the node."""
     others = (row for row in status["members"] if row["swarm_id"] != status["swarm_id"] and not row["connected"])
     names = sorted(row["swarm"] for row in others if row["state"] in _MAY_LEND)
     return [name for name in names if not among or name in among]
@@ -98,7 +101,7 @@ def takes_only_words(client: Client, type_: str, to: Sequence[str] = ()) -> bool
 def _fits(offer: Offer, type_: str | None) -> bool:
     """Return True if the offer has the type `type_`.
 
-    Without a type, any coding agent fits, unless it works on its lender's project.
+    Without a type, any coding agent matches unless it works on its lender's project.
     """
     return offer.type == type_ if type_ else bool(offer.preset) and not offer.works_on
 
@@ -114,17 +117,20 @@ def _nothing(others: list[Offer], type_: str | None, to: Sequence[str], status: 
     if not type_ and any(offer.preset for offer in others):
         what += " for your own files"
     types = ", ".join(sorted({offer.type for offer in others} - {CHECKER}))
-    advice = "; ".join(filter(None, (ask, types and f"--type can name one of: {types}"))) or _ask_anybody(status)
+    advice = "; ".join(filter(None, (ask, types and f"use --type to choose one of: {types}"))) or _ask_anybody(status)
     if offline := offline_members(status, to):
         names = ", ".join(offline[:_NAMED]) + f" and {len(offline) - _NAMED} more" * (len(offline) > _NAMED)
-        away = f"{names} {'is' if len(offline) == 1 else 'are'} offline, and may lend one when back"
+        away = f"{names} {'is' if len(offline) == 1 else 'are'} offline and may offer one after reconnecting"
         advice = f"{away}; {advice}"
-    return f"{what} is on offer{' at ' * bool(to)}{', '.join(to)}; {advice}"
+    return f"{what} is available{' from ' * bool(to)}{', '.join(to)}; {advice}"
 
 
 def _ask_anybody(status: Mapping[str, Any]) -> str:
-    """Name the members that are online. A pool that its owner lends to nobody is not known here."""
+    """Suggest asking the online members for an agent. Pools that are not lent to anyone are not visible here."""
     me = status["swarm"]
     online = sorted(row["swarm"] for row in status["members"] if row["connected"] and row["swarm"] != me)
     who = f"ask {' or '.join(online[:_NAMED])}: " if online else ""
-    return f"{who}a teammate lends one with `zenmesh lend --preset`, or adds you with `zenmesh lend TYPE --add {me}`"
+    return (
+        f"{who}a teammate can lend one with `zenmesh lend --preset`, or grant you access with `zenmesh lend TYPE"
+        f" --add {me}`"
+    )

@@ -1,4 +1,4 @@
-"""Begins or resumes a conversation, with the options of a chat or an editor and the user's settings."""
+"""Start or resume a conversation, combining a chat's or editor's options with the user's settings file."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ from zenmesh.personal.settings_file import UserSettings
 
 @dataclass
 class Wishes:
-    """The user's options. `type` and `options` are completed from `settings`, for a new conversation."""
+    """The user's options. For a new conversation, `settings` provides defaults for `type` and `options`."""
 
     directory: Path  # the directory that a new conversation sends
     type: str | None = None
-    options: TaskOptions = field(default_factory=TaskOptions)  # `repo` only if the user has named it
+    options: TaskOptions = field(default_factory=TaskOptions)  # has `repo` only if the user specified it
     plan: bool = False
     attach: list[Path] = field(default_factory=list)
-    only_words: bool = False  # True if the agents of `type` work on their lender's project, and so take no files
+    only_words: bool = False  # True if agents of `type` work on their lender's project and accept no files
     settings: UserSettings | None = None
-    first: TaskOptions = field(default_factory=TaskOptions)  # only for the first conversation, and not after /new
-    start_in: str = ""  # where the user is, below `directory`
+    first: TaskOptions = field(default_factory=TaskOptions)  # first conversation only, not after /new
+    start_in: str = ""  # the user's working directory, relative to `directory`
 
     def __post_init__(self) -> None:
         self._given_type, self._given = self.type, self.options
@@ -35,11 +35,11 @@ class Wishes:
 
     @property
     def resuming(self) -> TaskOptions:
-        """The options for an existing conversation. No default replaces its agent, its lender or its limits."""
+        """The options for resuming a conversation. Defaults never override its agent, lender or limits."""
         return with_defaults(self.settings, [], self._given, Derived.CHAT)[1]
 
     def new(self, client: Client, type_: str, offers: Sequence[Offer] = ()) -> Conversation:
-        """Return a conversation that has no turn yet. `offers` tell whether its agent takes files."""
+        """Return a new conversation with no turns. `offers` determine whether its agent accepts files."""
         if own := [offer for offer in offers if offer.type == type_]:
             self.only_words = self.options.get("read_only") or all(offer.works_on for offer in own)
         options, self.first = self.options | self.first, {}
@@ -47,10 +47,10 @@ class Wishes:
             options["history"] = self._given.get("history", False)
         else:
             options["repo"], options["start_in"] = self.directory, self.start_in or None
-        if options.get("to"):  # the lenders of a handover pass no block
+        if options.get("to"):  # lenders chosen for an imported conversation do not bypass blocks
             options.setdefault("despite_block", ())
         return Conversation(client, type=type_, **options)
 
     def resumed(self, client: Client, id_: str) -> Conversation:
-        """Return an existing conversation."""
+        """Resume the existing conversation `id_`."""
         return Conversation(client, id_, type=self._given_type, **self.resuming)

@@ -1,4 +1,4 @@
-"""Merges a turn's work with the user's files in memory, for a front end that shows whole files."""
+"""Merge a turn's changes with the user's files in memory, for frontends that display whole files."""
 
 from __future__ import annotations
 
@@ -22,17 +22,17 @@ from zenmesh.files.trees.errors import Report, explained
 
 
 class Preview(NamedTuple):
-    """What an apply would do now. Conflicts have git's markers."""
+    """What an apply would do now. Conflicts are shown with git-style markers."""
 
     writes: dict[bytes, tuple[Blob | None, Blob | None]]  # each file before and after
     changes: list[Change]
     conflicts: dict[str, str]
-    warnings: list[str]  # about files that a diff cannot show plainly
+    warnings: list[str]  # about files whose changes a diff cannot show clearly
 
 
 @contextmanager
 def previewed(work: Task, directory: Path, paths: Sequence[str] = ()) -> Iterator[Preview]:
-    """Yield the preview of all work, or of `paths`. Its files can be read during the block. Raises ZenmeshError."""
+    """Preview all changes, or only `paths`. The files are readable within the block. Raises ZenmeshError."""
     (sent, result), store, tell = work._roots(), work._session.chunks(), work._warn_once
     with Report(tell) as report, explained():
         conversation = Conversation(sent, store, directory)

@@ -1,4 +1,4 @@
-"""Chooses the set-up, the check, the services and the image of a turn, from today's `.zenmesh.toml`."""
+"""Determine a turn's setup, check, services and image from the current `.zenmesh.toml`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from zenmesh.images.choosing import with_image
 from zenmesh.project.project_file import FILE, known_to_node, project_fields
 
 _OPTIONS = ("setup", "check", "check_rounds")
-# The node passes on a field that a turn does not name. These values take one back.
+# A turn inherits any field that it does not specify. These values reset a field instead.
 _UNSET: dict[str, object] = {
     "setup": "",
     "setup_files": [],
@@ -36,10 +36,10 @@ _UNSET: dict[str, object] = {
 
 
 class Project:
-    """The project's `fields` of a task that follows `parent`, or is a first one. Raises UsageError.
+    """Computes the project's request `fields` for a first task, or for one that follows `parent`. Raises UsageError.
 
-    In a chat, a command that the user has named wins over the file in later turns too. Any other turn follows the
-    file only if it names its repository.
+    In a chat, a command that the user specified keeps overriding the project file in later turns. Outside a chat, a
+    turn rereads the file only if it specifies its repository.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class Project:
             self._tell_if_changed(directory)
             return
         today = self._read(directory)
-        if note.named is None:  # an option of an unknown turn may have named a check that the file lacks
+        if note.named is None:  # a turn from another client may have specified a check that is not in the file
             note.named = [] if self._last_check in ("", today.get("check")) else ["setup", "check"]
         if not is_chat:
             note.named = [name for name in note.named if name not in today]
@@ -78,7 +78,7 @@ class Project:
         self.fields, note.project = with_image(session, fields, directory, agents, parent), today
 
     def remember(self, task: Mapping[str, Any]) -> None:
-        """Note the choices for the later turns of the submitted `task`."""
+        """Store the choices for the turns that follow the submitted `task`."""
         note = self._note
         if self._named:
             note.named = sorted({*(note.named or ()), *self._named})
@@ -90,22 +90,25 @@ class Project:
         return str(check["command"]) if self._parent and (check := self._parent.get("check")) else ""
 
     def _read(self, directory: Path) -> dict[str, object]:
-        """Return the file's settings in the form that a note has them."""
+        """Return the project file's settings in the form in which a `Note` stores them."""
         fields = project_fields(directory, self._session.warn, "check" in self._named or self._parent is not None)
         return dict(json.loads(json.dumps(fields)))
 
     def _tell_if_changed(self, directory: Path) -> None:
-        with suppress(UsageError):  # a broken file has changed too
+        with suppress(UsageError):  # an invalid file also counts as changed
             if self._note.named is None or self._read(directory) == self._note.project:
                 return
         self._session.warn(
             Serious(
-                Code.SETTINGS_NOTE, f"{FILE} has changed, and this turn keeps the old commands: --repo DIR reads it"
+                Code.SETTINGS_NOTE,
+                f"{FILE} has changed, but this turn uses the previous commands: specify --repo DIR to reload it",
             )
         )
 
     def _tell_of_check(self, check: str, *, is_followed: bool) -> None:
         if check != self._last_check:
             has = f"the check `{clean(check)}`" if check else "no check"
-            then = "and this turn follows it" if is_followed else "but this conversation keeps its own"
-            self._session.warn(Coded(Code.SETTINGS_NOTE, f"{FILE} has {has} now, {then}"))
+            then = (
+                "and this turn uses the new setting" if is_followed else "but this conversation keeps its own setting"
+            )
+            self._session.warn(Coded(Code.SETTINGS_NOTE, f"{FILE} now specifies {has}, {then}"))

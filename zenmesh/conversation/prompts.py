@@ -1,4 +1,4 @@
-"""The files with the prompts that the user has typed in chats: one for each directory, with a JSON text a line."""
+"""The chat's prompt history: one file per directory, with one JSON string per line."""
 
 from __future__ import annotations
 
@@ -11,33 +11,33 @@ from zenmesh.client.session import Session
 from zenmesh.errors import UsageError
 from zenmesh.files.borrower import origins
 
-_BEGINNING = 1000  # characters by which a prompt is recognised, since the node keeps only a part of a long one
+_BEGINNING = 1000  # prompts are matched by this many leading characters, since the node truncates long ones
 
 
 def file_of(directory: Path) -> Path:
-    """Return the file of the chats in `directory`."""
+    """Return the history file for chats in `directory`."""
     return _folder() / origins.name_of(directory).hex()
 
 
 def typed_in(session: Session, conversation: str) -> set[str]:
-    """Return the prompts of a conversation, with the words that steered its turns and answered their questions."""
+    """Return a conversation's prompts, including steering messages and answers to the agent's questions."""
     if not _folder().is_dir():
         return set()
-    with suppress(UsageError):  # it is a task outside of any conversation, or unknown
+    with suppress(UsageError):  # the task is unknown or not part of a conversation
         return set(map(_beginning, _texts(session, conversation)))
     return set()
 
 
 def forget(typed: Collection[str]) -> list[str]:
-    """Remove the result of `typed_in` from all files. Return a warning for each file that still has a part of it."""
+    """Remove the prompts from `typed_in` from all history files. Return a warning for each file that keeps some."""
     warnings = []
     for file in sorted(_folder().glob("*")) if typed else ():
-        with suppress(OSError):  # it has just gone
+        with suppress(OSError):  # the file was just deleted
             lines = file.read_bytes().splitlines(keepends=True)
             if len(kept := [line for line in lines if _text_of(line) not in typed]) < len(lines):
                 origins.write_note(file, b"".join(kept))
                 if any(_text_of(line) in typed for line in file.read_bytes().splitlines()):
-                    warnings.append(f"the chat's history keeps its prompts, because {file} cannot be replaced")
+                    warnings.append(f"failed to remove the prompts from the chat history: cannot replace {file}")
     return warnings
 
 

@@ -1,4 +1,4 @@
-"""Follows the changes that a conversation's agent has requested from other projects."""
+"""Track the changes that a conversation's agent has requested from other projects."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ OPEN = ("working", "waiting")
 
 
 class RequestWatch:
-    """Remembers how far each request was shown."""
+    """Tracks which stage of each change request has already been shown."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._stages: dict[str, str] = {}  # by turn of a request
+        self._stages: dict[str, str] = {}  # keyed by the request's turn ID
 
     @property
     def has_open(self) -> bool:
-        """True if a request may still bring news."""
+        """True if any request is still in progress or awaiting review."""
         return any(stage in OPEN for stage in self._stages.values())
 
     def news(self, turn: str) -> list[TaskInfo]:
-        """Return the turns of requests that have come further. `turn` is the last known one of the conversation."""
+        """Return the request turns whose stage has changed. `turn` is the conversation's latest known turn."""
         fields = {"conversation": turn, "after": turn, "results": False}
         rows: list[TaskInfo] = self._client.call("conversation/show", fields).get("requested", [])
         before, self._stages = self._stages, {row["id"]: stage_of(row) for row in rows}
@@ -33,7 +33,7 @@ class RequestWatch:
 
 
 def stage_of(turn: TaskInfo) -> str:
-    """Return the state of a turn's review, or else "working" or the state in which it has ended."""
+    """Return a turn's review state. Without a review, return its final state, or "working" if it has not finished."""
     if review := turn.get("review"):
         return review["state"]
     return turn["state"] if turn["ended_ms"] else "working"

@@ -1,7 +1,7 @@
-"""Applies the user's settings file to a task, for every front end.
+"""Apply the user's settings file to a task, for all frontends.
 
-Its *restrictions* say who gets her work, what that may cost, and which files stay at home. An option that she types
-replaces one. What a plan or a model asks for must stay within them.
+The file's *restrictions* limit which lenders receive tasks, what they may cost, and which files are sent. An option
+that the user types overrides a restriction. Requests from a plan or a model must stay within them.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ RESTRICTIONS = ("to", "exclude", *CAPS)
 
 
 def user_settings(warn: Callable[[str], None] = lambda _: None, *, ignored: bool = False) -> UserSettings | None:
-    """Read the settings file, unless an agent runs this program: its HOME may be the lender's. Raises UsageError."""
+    """Read the settings file, except inside an agent, whose HOME may be the lender's. Raises UsageError."""
     if ignored or os.environ.get("ZENMESH_SOCKET"):
         return None
     from zenmesh.common.directories import settings_file
@@ -35,11 +35,11 @@ def user_settings(warn: Callable[[str], None] = lambda _: None, *, ignored: bool
 def with_defaults(
     settings: UserSettings | None, types: Sequence[str], options: TaskOptions, turn: Derived | None
 ) -> tuple[list[str], TaskOptions]:
-    """Return the types and options of a command, with the user's defaults for those that it does not name."""
+    """Return a command's types and options, filling in unspecified ones from the user's defaults."""
     if settings is None:
         return list(types), options
     defaults = {name: value for name, value in settings.defaults(types, turn).items() if not options.get(name)}
-    defaults.pop("exclude", None)  # `restricted` adds them to those of each turn
+    defaults.pop("exclude", None)  # `restricted` adds these to each turn's excludes
     if defaults.get("to"):
         defaults["despite_block"] = ()
     if not types and turn is None and "type" in settings.values:
@@ -48,25 +48,25 @@ def with_defaults(
 
 
 def restrictions(*, ignored: bool = False) -> dict[str, Any]:
-    """Return the restrictions that the file has now. Raises UsageError."""
+    """Return the restrictions currently in the settings file. Raises UsageError."""
     values = settings.values if (settings := user_settings(ignored=ignored)) else {}
     return {name: values[name] for name in RESTRICTIONS if values.get(name)}
 
 
 def own_excludes(*, ignored: bool = False) -> tuple[str, ...]:
-    """Return the patterns of the files that she keeps at home in every project. Raises UsageError."""
+    """Return the patterns that the user excludes in every project. Raises UsageError."""
     return tuple(several(restrictions(ignored=ignored).get("exclude")))
 
 
 def askable(*, ignored: bool = False) -> list[str] | None:
-    """Return the projects that her own agent may ask: those of `ask`, and of the swarms of `to`. None means all."""
+    """Return the projects that the user's local agent may query, based on `ask` and `to`. None means all."""
     values = settings.values if (settings := user_settings(ignored=ignored)) else {}
     names = [*several(values.get("ask")), *(f"{swarm}/*" for swarm in several(values.get("to")))]
     return [*names, *changeable(ignored=ignored)] if names or "ask" in values else None
 
 
 def changeable(*, ignored: bool = False) -> list[str]:
-    """Return the projects at which her own agent may request changes without her yes."""
+    """Return the projects in which the user's local agent may request changes without confirmation."""
     return several(settings.values.get("request_changes")) if (settings := user_settings(ignored=ignored)) else []
 
 
@@ -78,9 +78,9 @@ def restricted(
     *,
     keep_limits: bool = False,
 ) -> TaskOptions:
-    """Return the options of a task under the user's restrictions, if the client follows them. Raises UsageError.
+    """Apply the user's restrictions to a task's options, if the client enables them. Raises UsageError.
 
-    They hold for a task that has her files, continues a conversation, or goes to a coding agent.
+    They apply to any task that sends files, continues a conversation or uses a coding agent.
     """
     if not (rules := restrictions(ignored=session.restrictions is None)):
         return options
@@ -88,18 +88,18 @@ def restricted(
         if not (last_turn or has_coding_agent(session.retry("agents"), types)):
             return options
         rules.pop("exclude", None)
-    if last_turn is not None:  # a conversation keeps what she has chosen for it
+    if last_turn is not None:  # a conversation keeps the user's earlier choices
         inherited = {"to", "conversation_usd", *(last_turn.get("limits", ()) if keep_limits else ())}
         rules = {name: value for name, value in rules.items() if name not in inherited or options.get(name)}
     return cast(TaskOptions, within(rules, options, strict=session.restrictions == "strict"))
 
 
 def within(rules: Mapping[str, Any], options: Mapping[str, Any], *, strict: bool) -> dict[str, Any]:
-    """Add `rules` to `options`. If they are `strict`, no option may go beyond one. Raises Rejected."""
+    """Add `rules` to `options`. If `strict`, options may not exceed the rules. Raises Rejected."""
     bound = dict(options)
     for name, rule in rules.items():
         own = options.get(name)
-        if name == "exclude":  # the last pattern that matches decides, so no `!` undoes one of hers
+        if name == "exclude":  # the last matching pattern wins, so a `!` cannot undo the user's excludes
             bound[name] = [*(one for one in several(own) if one not in several(rule)), *several(rule)]
         elif name in CAPS:
             bound[name] = rule if own is None else min(own, rule) if strict else own
@@ -110,12 +110,12 @@ def within(rules: Mapping[str, Any], options: Mapping[str, Any], *, strict: bool
             bound[name] = [swarm for swarm in several(own) if swarm in several(rule)]
             if not bound[name]:
                 allowed, named = ", ".join(several(rule)), ", ".join(several(own))
-                raise Rejected(f"`to` in your settings file allows only {allowed}, and not {named}")
+                raise Rejected(f"`to` in your settings file allows only {allowed}, not {named}")
     return bound
 
 
 def restricted_request(session: Session, fields: Mapping[str, Any]) -> dict[str, Any]:
-    """As `restricted`, for the fields of a `task/submit` that the page has filled in."""
+    """Like `restricted`, but for the fields of a `task/submit` request from the web UI."""
     named = {name: fields.get(name) for name in (*CAPS, "repo")} | {"to": fields.get("swarm") or fields.get("swarms")}
     bound = restricted(session, [fields.get("type", "")], cast(TaskOptions, named))
     added = {name: value for name in (*CAPS, "to") if (value := bound.get(name)) != named[name]}
@@ -125,6 +125,6 @@ def restricted_request(session: Session, fields: Mapping[str, Any]) -> dict[str,
 
 
 def has_coding_agent(agents: Mapping[str, Any], types: Sequence[str]) -> bool:
-    """Return True if a type is a coding agent for any project. One for its lender's project has only that lender."""
+    """Return True if any of `types` is a general coding agent. Project agents are tied to one lender anyway."""
     rows = (*agents["offers"], *agents["agents"])
     return any(row["type"] in types and row.get("coding_agent") and not row.get("works_on") for row in rows)

@@ -1,4 +1,4 @@
-"""Has the lender of a conversation's next turn start its agent, while the user types."""
+"""Ask a lender to start the agent for a conversation's next turn while the user is typing."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def request_standby(client: Client, type_: str, options: TaskOptions, last_turn: TaskInfo | None) -> None:
-    """Return at once. A failure is silent: the turn then starts its agent, and reports what is wrong."""
+    """Request a pre-started agent in the background. Errors are ignored, because the turn itself will report them."""
     session = client._session
     quiet = Session(session.transport, 0, lambda _: None, None, session.restrictions)
     threading.Thread(target=_request, args=(quiet, type_, options, last_turn), daemon=True).start()

@@ -1,4 +1,4 @@
-"""Submits a project's set-up and check without an agent: to the own sandbox, or to a lender's."""
+"""Run a project's setup and check without an agent, in the local sandbox or a lender's."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from zenmesh.project.project_file import NEEDS
 
 
 def submit_trial(session: Session, type_: str, title: str, options: TaskOptions) -> Task:
-    """Have a pool of this type try the project in `options["repo"]`. Raises UsageError and Rejected."""
+    """Submit a trial of the project in `options["repo"]` to a pool of this type. Raises UsageError or Rejected."""
     fields = {"key": new_key(), "type": type_} | data_fields(session, title)
     options = restricted(session, [type_], options)
     if type_ == CHECKER:
-        options.pop("to", None)  # her settings may name the lenders that she trusts
+        options.pop("to", None)  # the settings file may list trusted lenders, but this runs locally
     elif session.has(NEEDS):
         fields["trial"] = True
     else:
-        raise node_too_old("a check at a lender")
+        raise node_too_old("running a check on a lender")
     fields |= Project(session, [type_], options).fields | option_fields(session, options)
     return Task(session, listing.submit(session, fields))

@@ -1,4 +1,4 @@
-"""The user of a chat or an editor, as a command reaches her. No text that she is given is markup."""
+"""The interface through which commands interact with the user of a chat or editor. Text is never markup."""
 
 from __future__ import annotations
 
@@ -15,31 +15,31 @@ T = TypeVar("T")
 
 
 class User(Protocol):
-    """Shows and asks. A front end implements this, and `commands.py` decides."""
+    """Displays output and asks questions. Frontends implement this, and `commands.py` contains the logic."""
 
     def tell(self, text: str, *, warning: bool = False) -> None: ...
 
     def quote(self, text: str) -> None:
-        """Show a message or a program's output as it is."""
+        """Show a message or a program's output verbatim."""
 
     def done(self, summary: str, changes: Sequence[Change] = (), commits: Sequence[tuple[str, str]] = ()) -> None: ...
 
     def busy(self, activity: str) -> AbstractContextManager[None]: ...
 
     def terminal(self) -> AbstractAsyncContextManager[bool]:
-        """Leave the terminal to git during the block. Yields False if there is none."""
+        """Give git control of the terminal during the block. Yields False if there is no terminal."""
 
     async def choose(self, question: str, options: Sequence[str], *, careful: bool = False) -> int | None:
-        """Return the index of her choice, or None if she declines. With `careful`, declining is the default."""
+        """Return the index of the chosen option, or None if declined. With `careful`, the default is to decline."""
 
     async def edit(self, what: str, text: str) -> str:
-        """Let her change a text. Return nothing if she gives up, or cannot type here."""
+        """Let the user edit a text. Return "" if the user cancels or the frontend does not support editing."""
 
     async def show_diff(self, path: str) -> None:
-        """Show the work that her files lack, in the files whose names contain `path`."""
+        """Show the unapplied changes to files whose names contain `path`."""
 
     async def apply(self, paths: Sequence[str], conflicts: bool) -> None:
-        """Apply that work, with the review that is usual in this front end."""
+        """Apply the unapplied changes, using this frontend's usual review step."""
 
 
 async def waiting(user: User, activity: str, work: Callable[[], T]) -> T:
@@ -48,7 +48,7 @@ async def waiting(user: User, activity: str, work: Callable[[], T]) -> T:
 
 
 async def approved(user: User, what: str, text: str, question: str, *, careful: bool = False) -> str:
-    """Show a text until the user accepts it, and return it with her edits. Return nothing if she declines."""
+    """Show a text for the user to accept or edit, and return the accepted version, or "" if declined."""
     while text:
         user.quote(text)
         if (chosen := await user.choose(question, ["Yes", f"Edit the {what}"], careful=careful)) != 1:

@@ -1,12 +1,13 @@
-"""Lists what the ended turns of the newest conversations leave for the user.
+"""List the items from recently finished turns that need the user's attention.
 
-| what | it waits until |
+| item | listed until |
 |---|---|
-| work | she has applied it, or put it on a branch |
-| a failure, or a question that the agent decided alone | a chat, an editor or the page has shown it to her |
-| a plan | she has judged it |
+| changes | they are applied or saved to a branch |
+| a failure, or a question that the agent answered by itself | a chat, an editor or the web UI has shown it |
+| a plan | it is approved or rejected |
 
-Only a conversation's last turn counts. So nothing waits while she goes on with it, or after she has dismissed it.
+Only a conversation's last turn counts, so nothing is listed while the conversation continues or after it is
+dismissed.
 """
 
 from __future__ import annotations
@@ -25,12 +26,12 @@ if TYPE_CHECKING:
     from zenmesh.results import ConversationInfo, TaskInfo, Waiting, WaitingKind
 
 SEARCHED = 50  # conversations
-KEPT_S = 30 * 24 * 3600  # the node keeps no work for longer
+KEPT_S = 30 * 24 * 3600  # the node never keeps changes for longer than this
 BRIEF = 120  # characters of an error or a question
 
 
 def waiting(client: Client) -> list[Waiting]:
-    """Return what waits, from the newest conversation on. Raises ZenmeshError."""
+    """Return the items that need attention, newest conversation first. Raises ZenmeshError."""
     oldest_ms = (time.time() - KEPT_S) * 1000
     newest = islice(listing.rows(client._session, None, SEARCHED), SEARCHED)
     recent = takewhile(lambda row: row["updated_ms"] >= oldest_ms, newest)
@@ -46,15 +47,19 @@ def _items(client: Client, row: ConversationInfo) -> Iterator[Waiting]:
         yield _item(row, last, "failed", f"the turn failed ({_brief(last['error'] or '')})", resume)
     if (questions := last.get("decided_alone")) and not last.get("read"):
         more = f" and {len(questions) - 1} more" if questions[1:] else ""
-        yield _item(row, last, "decided_alone", f'the agent decided "{_brief(questions[0])}"{more} alone', resume)
+        yield _item(
+            row, last, "decided_alone", f'the agent decided "{_brief(questions[0])}"{more} without your input', resume
+        )
     if last["state"] == "DONE" and last.get("plan"):
-        yield _item(row, last, "plan", "its plan is not approved", resume)
+        yield _item(row, last, "plan", "its plan is awaiting approval", resume)
     if (work := row["last_work"]) and _is_left(client, work):
-        yield _item(row, work, "not_applied", "its changes are not applied", f"zenmesh task apply {work['id'][:8]}")
+        yield _item(
+            row, work, "not_applied", "its changes have not been applied", f"zenmesh task apply {work['id'][:8]}"
+        )
 
 
 def _is_left(client: Client, work: TaskInfo) -> bool:
-    """Return True for changes that the user has never taken. Only the machine that sent the files can know."""
+    """Return True if the changes were never applied or saved to a branch. Only the sending machine can tell."""
     from zenmesh.files.borrower import origins
 
     if not ((sent := work.get("sent_files")) and (result := work["files"])):

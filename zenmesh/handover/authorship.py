@@ -1,8 +1,7 @@
-"""Tells the user's own words from those that a lender's history only ascribes to her.
+"""Distinguish the user's real messages from those that a lender's history merely attributes to the user.
 
-An agent takes the user's messages as permission to act. So a message comes back in her role only if this side knows
-that she has sent it: her node has the prompts, and a local note has the hashes of those that she handed over.
-Each conversation has its own note.
+An agent treats user messages as permission to act. An exported message therefore keeps the user role only if it can
+be verified locally: the node stores the prompts, and a per-conversation file stores the hashes of imported messages.
 """
 
 from __future__ import annotations
@@ -16,28 +15,34 @@ from pathlib import Path
 from zenmesh.files.borrower import origins
 from zenmesh.handover.messages import Message, Role, messages_of
 
-QUOTED = "[The lender's history has this as a prompt, but the user is not known to have written it:]"
+QUOTED = "[The lender's history lists this as a prompt, but it could not be verified that the user wrote it:]"
 
 _OFFICIAL = re.compile(r"<(?=/?\s*(system-reminder|zenmesh-note))", re.IGNORECASE)
 
 
 def remember(conversation: str, messages: Iterable[tuple[str, str]]) -> None:
-    """Note the user's messages among those that she has handed over."""
+    """Record the hashes of the user's messages in an imported conversation."""
     hashes = " ".join(_hash(text) for role, text in messages if role == Role.USER)
     origins.write_note(_note(conversation), hashes.encode())
 
 
 def forget(conversation: str) -> list[str]:
-    """Delete the note of a conversation, because a hash confirms a guess. Return a warning if that fails."""
+    """Delete a conversation's hashes, which could be used to confirm a guessed prompt.
+
+    Return a warning on failure.
+    """
     try:
         _note(conversation).unlink(missing_ok=True)
     except OSError as error:
-        return [f"{error.filename} keeps the hashes of its first prompts: {error.strerror}"]
+        return [
+            f"failed to delete {error.filename}, which contains hashes of the conversation's first prompts:"
+            f" {error.strerror}"
+        ]
     return []
 
 
 def verified(conversation: str, messages: Iterable[Message], prompts: Collection[str]) -> list[Message]:
-    """Return a lender's messages, with each prompt that the user has not sent turned into a quotation."""
+    """Return a lender's messages, with each unverified prompt turned into a quotation."""
     handed_over: set[str] = set()
     with suppress(OSError):
         handed_over.update(_note(conversation).read_text(errors="replace").split())

@@ -1,7 +1,7 @@
-"""Masks secrets in messages. An agent may repeat what it has read, and a user may paste it.
+"""Mask secrets in messages, since an agent may repeat what it has read and a user may paste one.
 
-A value is a secret if a file of secrets that is not sent has it, if the transcript anywhere assigns it to a name such
-as API_KEY, or if it has the form of a well-known token.
+A value counts as a secret if it appears in a secrets file that is not sent, if the transcript assigns it to a name
+such as API_KEY anywhere, or if it matches a well-known token format.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from zenmesh.files.git import git
 from zenmesh.files.git.rules import Rules, decoded
 from zenmesh.files.trees.errors import explained
 
-PART = 12  # this many characters of a random value are masked too
+PART = 12  # substrings of a random value are also masked if they are at least this long
 _SHORT = 8  # a shorter value is masked only as a whole word
 
 _KINDS = "key|token|secret|passw(?:or)?d|pass|pwd|credential"
@@ -29,7 +29,7 @@ _ORDINARY = re.compile(r"true|false|none|null|\$\{?[A-Z_]+\}?", re.IGNORECASE)
 _SETTING = re.compile(
     r"""^[ \t#]*(?:export +)?([\w.-]+) *[=:] *(?:"((?:[^"\\]|\\.)*)"|'([^']*)'|(.*?)(?: +#.*)?\s*$)""", re.MULTILINE
 )
-# Files that have keys among ordinary settings, in any syntax. Only a value with the name of a secret counts there.
+# Files that mix keys with ordinary settings, in any syntax. In these, only values with secret-like names count.
 _WITH_KEYS = re.compile(
     rb"(.*[._-])?(secrets?|credentials?|local|service[_-]?account)"
     rb"(([._-].*)?\.(json|ya?ml|toml|ini|txt|py|php|exs))?"
@@ -47,9 +47,10 @@ _NAMED = re.compile(
     r""" *(?:"((?:[^"\\\n]|\\.)*)"|'([^'\n]*)'|([^\s"'(\[{<]+)(?!\S))""",
     re.IGNORECASE,
 )
-_ALONE = re.compile(rf"\A[!-~]{{{_SHORT},}}\Z(?<![\]}}])")  # all of a file such as master.key, unless it is JSON
+# The entire content of a file such as master.key, unless it is JSON.
+_ALONE = re.compile(rf"\A[!-~]{{{_SHORT},}}\Z(?<![\]}}])")
 _PGPASS = re.compile(r"^(?!#)(?:(?:\\.|[^:\\\n])*:){4}([^\r\n]{4,})", re.MULTILINE)  # after host:port:database:user:
-# The next three are searched in lines of JSON too, where quotes and line ends have backslashes.
+# The next three also run on JSON lines, where quotes and newlines are backslash-escaped.
 _ASSIGNED = re.compile(
     rf"""(?:{_KINDS})[\\"']{{0,4}} {{0,20}}[=:] {{0,20}}[\\"']{{0,4}}([\w+/=.~!@#%^&*-]{{8,500}}+)(?![(\[])""",
     re.ASCII,
@@ -67,7 +68,7 @@ _SMALL_LETTERS = bytes.maketrans(bytes(range(65, 91)), bytes(range(97, 123)))
 
 
 class Secrets:
-    """The values that must not leave, each with a label that tells the reader what it was."""
+    """A set of secret values to mask, each with a label that describes what was removed."""
 
     def __init__(self) -> None:
         self.masked: Counter[str] = Counter()  # by label
@@ -75,7 +76,10 @@ class Secrets:
         self._parts: dict[str, str] = {}  # the label of each part of a random value
 
     def add_files(self, directory: Path, exclude: Sequence[str] = (), include: Sequence[str] = ()) -> None:
-        """Add the values of the files of secrets that a task leaves out, here and in `~`. Raises DirectoryError."""
+        """Add the values from secrets files that a task does not send, in `directory` and in `~`.
+
+        Raises DirectoryError.
+        """
         with explained(directory):
             survey = Survey(directory, repo=True, note=False)
             paths = list(_secret_files(directory))
@@ -88,14 +92,16 @@ class Secrets:
             self._add_file(file)
 
     def add_untracked_files(self, directory: Path) -> None:
-        """Add the values of the files of secrets that git does not track, also if a task got them."""
+        """Add the values from untracked secrets files, even if they were sent with a task."""
         if paths := set(_secret_files(directory)):
             tracked = git.names(git.run(directory, "ls-files", "-z", codes=(0, 128)).stdout)
             for path in sorted(paths.difference(tracked)):
                 self._add_file(directory / os.fsdecode(path))
 
     def add_seen(self, line: str) -> None:
-        """Add the values that a line of a transcript shows as secrets. Their file may be gone, or elsewhere."""
+        """Add the values that look like secrets in a transcript line, since their file may be deleted or
+        elsewhere.
+        """
         data = line.encode(errors="replace")
         small = data.translate(_SMALL_LETTERS).decode("latin-1")  # IGNORECASE is slow
         for found in (*_ASSIGNED.finditer(small), *_IN_HEADER.finditer(small), *_IN_PROSE.finditer(small)):
@@ -106,7 +112,7 @@ class Secrets:
                 self._add(row, "a private key")
 
     def mask(self, text: str) -> str:
-        """Replace each secret by its label."""
+        """Replace each secret with its label."""
         spans = [(*found.span(), "a private key") for found in _KEY.finditer(text) if found[2]]
         for value, label in self._labels.items():
             if value in text:
@@ -132,7 +138,7 @@ class Secrets:
             elif "pgpass" in path.name:
                 for password in _PGPASS.findall(text):
                     for form in (password, re.sub(r"\\(.)", r"\1", password)):
-                        self._add(form, f"a password of {path.name}")
+                        self._add(form, f"a password from {path.name}")
             elif "\0" not in text:
                 self._add_keys(text, path.name)
 
@@ -141,7 +147,7 @@ class Secrets:
             if len(value := "".join(forms)) >= 4 and not _ORDINARY.fullmatch(value):
                 self._add(value, name)
         for value in (*_IN_URL.findall(text), *_ALONE.findall(text.strip())):
-            self._add(value, f"a secret of {file}")
+            self._add(value, f"a secret from {file}")
         self.add_seen(text)
 
     def _add_settings(self, text: str) -> None:
@@ -170,7 +176,7 @@ def _secret_files(directory: Path) -> Iterator[bytes]:
 
 
 def _has_secrets(folder: bytes, name: bytes) -> bool:
-    """The settings of a library have examples, whose words must stay readable."""
+    """Return True if a file may contain secrets. Vendored config files are skipped, as they only contain examples."""
     has_keys = bool(_WITH_KEYS.fullmatch(name)) or folder.endswith((b"/secrets", b"/.secrets"))
     return looks_secret(name, 0, bytes) or (has_keys and b"/vendor/" not in folder)
 
@@ -184,7 +190,10 @@ def _parts(word: str) -> Iterator[str]:
 
 
 def without_places(text: str, directory: Path) -> str:
-    """Make paths relative to the repository or to the home. They name the user, and are wrong at the lender."""
+    """Make paths relative to the repository or `~`.
+
+    Absolute paths reveal the username and are invalid on the lender.
+    """
     for place, short in ((directory, "."), (Path.home(), "~")):
         if place.name:
             text = re.sub(rf"(?<![\w.~-]){re.escape(str(place))}(?![\w-]|\.\w)", short, text)

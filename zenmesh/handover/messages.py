@@ -1,4 +1,4 @@
-"""The messages of a conversation, which are all that moves between two agents."""
+"""Conversation messages, the only data that is transferred between two agents."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from typing import NamedTuple
 
 MAX_TEXT = 200_000  # characters of all messages: about 50,000 tokens, so the agent has room left to work
 MAX_MESSAGE = MAX_TEXT // 4
-CUT = "[the middle of this long message is left out]"
-IMAGE, TAKEN_BACK, FORM = "an image", "a prompt that you took back", "a reply to a question or a tool call"
+CUT = "[the middle of this long message was omitted]"
+IMAGE, TAKEN_BACK, FORM = "an image", "a prompt that you rewound", "a reply to a question or a tool call"
 
 _CONTROLS = re.compile("[\0-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff\U000e0000-\U000e007f]")
-# Both programs put their own additions into the user's role, in tags such as <bash-stdout> or <environment_context>.
+# Both agents insert their own text into user messages, in tags such as <bash-stdout> or <environment_context>.
 _ADDED = re.compile(r"\s*(<[a-z]+[-_][\w-]*[ >]|<(\w+)[ >].*</\2>\s*\Z)", re.DOTALL)
-_PASTE = re.compile(r"</?pasted_content\b[^<>]*>")  # Claude Code's tags around a paste, which is the user's own
+_PASTE = re.compile(r"</?pasted_content\b[^<>]*>")  # Claude Code's tags around text that the user pasted
 _REMINDER = re.compile(r"<system-reminder>.*?(</system-reminder>|\Z)", re.DOTALL)
 
 
@@ -28,21 +28,21 @@ class Role(StrEnum):
 
 
 class Message(NamedTuple):
-    """One text of a conversation."""
+    """One message in a conversation: its author's `role` and its `text`."""
 
     role: Role
     text: str
 
 
 class Kept(NamedTuple):
-    """A record of the user that stays behind."""
+    """A user entry in the transcript that is not transferred."""
 
     kind: str
     text: str = ""
 
 
 def messages_of(role: Role, texts: Iterable[str]) -> list[Message]:
-    """Return the texts as messages, without control characters and without what a program has added."""
+    """Convert texts to messages, removing control characters and text inserted by the agent program."""
     plain = (_CONTROLS.sub("", text) for text in texts)
     if role is not Role.ASSISTANT:
         plain = (_PASTE.sub("", _REMINDER.sub("", text)) for text in plain if not is_added(text))
@@ -50,13 +50,13 @@ def messages_of(role: Role, texts: Iterable[str]) -> list[Message]:
 
 
 def is_added(text: str) -> bool:
-    """Return True if a text in the user's role seems to be a program's."""
+    """Return True if a user message appears to have been inserted by the agent program."""
     text = _REMINDER.sub("", _CONTROLS.sub("", text)).lstrip()
     return bool(_ADDED.match(text)) and not _PASTE.match(text)
 
 
 def kept_of(content: object) -> list[Kept]:
-    """Return the parts of a prompt that `messages_of` and `texts_of` leave out, other than zenmesh's own notes."""
+    """Return the parts of a prompt that `messages_of` and `texts_of` omit, other than zenmesh's own notes."""
     added = (text for text in texts_of(content) if is_added(text) and not text.startswith("<zenmesh-note>"))
     kinds = (
         [str(one.get("type")).lower() for one in content if isinstance(one, dict)]
@@ -64,11 +64,11 @@ def kept_of(content: object) -> list[Kept]:
         else []
     )
     files = [Kept(IMAGE if "image" in kind else "an attachment") for kind in kinds if kind != "text"]
-    return [*(Kept("text in a program's tags", text) for text in added), *files]
+    return [*(Kept("text in the agent's own tags", text) for text in added), *files]
 
 
 def texts_of(content: object) -> list[str]:
-    """Return the texts of a message's content, which is one text or a list of blocks."""
+    """Return the text parts of a message's content, which is either a string or a list of blocks."""
     match content:
         case str():
             return [content]
@@ -79,14 +79,14 @@ def texts_of(content: object) -> list[str]:
 
 
 def note(text: str) -> Message:
-    """Return a message from zenmesh to the agent. Its tag keeps it out of the next hand-over."""
+    """Return a message from zenmesh to the agent. Its tag excludes it from later imports and exports."""
     return Message(Role.USER, f"<zenmesh-note>{text}</zenmesh-note>")
 
 
 def newest(messages: Sequence[Message]) -> tuple[list[Message], int]:
-    """Return the newest messages that fit, and the number of older ones.
+    """Return the newest messages that fit the size limit, and the number of older ones omitted.
 
-    A summary may quote whatever the agent has read. So one is taken only if it stands for messages that are missing.
+    A summary may quote anything that the agent has read, so one is included only if it replaces missing messages.
     """
     room, start = MAX_TEXT, len(messages)
     while start and (room := room - len(messages[start - 1].text) * _is_said(messages[start - 1])) >= 0:
@@ -104,7 +104,7 @@ def _is_said(message: Message) -> bool:
 
 
 def _shortened(text: str) -> str:
-    """Cut the middle out of a long text. The cut splits no word, because half a secret would not be recognized."""
+    """Remove the middle of a long text. Words are never split, because half a secret would not be recognized."""
     if len(text) <= MAX_MESSAGE:
         return text
     head, tail = text[: MAX_MESSAGE // 2].rsplit(maxsplit=1)[:-1], text[-MAX_MESSAGE // 4 :].split(maxsplit=1)[1:]

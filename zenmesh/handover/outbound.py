@@ -1,4 +1,4 @@
-"""Finds a conversation of the user's own agent, and prepares the messages that may leave her machine."""
+"""Find a conversation with the user's local coding agent, and prepare its messages for sending to a lender."""
 
 from __future__ import annotations
 
@@ -13,16 +13,20 @@ from zenmesh.handover.messages import CUT, Kept, Message, Role, newest, note
 from zenmesh.handover.state import Handover, program_of
 from zenmesh.handover.transcripts import Program, Reader, Transcript
 
-_LISTED = 5  # conversations in an error
+_LISTED = 5  # maximum number of conversations listed in an error
 _NOTE = (
-    "This conversation began on the user's machine, and goes on here with a copy of the files. Only its messages "
-    "came along. Tool calls and their results are missing, so read files again. Secrets read [masked: NAME]."
+    "This conversation started on the user's machine and continues here with a copy of the files. Only its messages"
+    " were transferred. Tool calls and their results are omitted, so read files again. Secrets appear as [masked:"
+    " NAME]."
 )
 
 
 @dataclass(frozen=True)
 class Outbound:
-    """A local conversation as it would leave."""
+    """A local conversation, prepared for sending to a lender. Returned by `prepare`.
+
+    `messages` lists the `(role, text)` pairs that would be sent, with secrets masked.
+    """
 
     program: Program
     transcript: Transcript
@@ -30,20 +34,27 @@ class Outbound:
     older: int  # the number of messages that did not fit
     damaged: int  # the number of lines that could not be read
     masked: Mapping[str, int]  # how often each secret was masked, by its label
-    kept: Sequence[Kept] = ()  # the user's records that stay, each with its masked first line
+    kept: Sequence[Kept] = ()  # user entries that are not sent, each with its masked first line
 
     def handover(self, preset: str) -> Handover:
-        """Return the option `handover` of a task, for agents of `preset`."""
-        missing = f" Its first {self.older} messages are left out." if self.older else ""
+        """Return the value for the `handover` option of `Client.submit`.
+
+        `preset` is the coding agent that will continue the conversation: "claude" or "codex".
+        """
+        missing = f" Its first {self.older} messages were omitted." if self.older else ""
         return Handover(preset, [note(_NOTE + missing), *self.messages])
 
 
 def prepare(
     preset: str, directory: Path, id_: str = "", exclude: Sequence[str] = (), include: Sequence[str] = ()
 ) -> Outbound:
-    """Read the conversation whose id begins with `id_`, or the newest one of the repository `directory`.
+    """Read a conversation from your local coding agent and mask its secrets, without sending anything.
 
-    `exclude` and `include` are those of the task. Raises UsageError and DirectoryError.
+    `preset` is "claude" or "codex". `id_` is a conversation ID or ID prefix, and defaults to the latest conversation
+    in the repository `directory`. Pass the same `exclude` and `include` patterns as for the task, so that secrets
+    from files that are not sent are masked.
+
+    Raises `UsageError` if no matching conversation is found, and `DirectoryError` if the repository cannot be read.
     """
     program, directory, secrets = program_of(preset), directory.resolve(), Secrets()
     secrets.add_files(directory, exclude, include)
@@ -56,9 +67,9 @@ def prepare(
             kept = [Kept(kind, secrets.mask(text.strip().partition("\n")[0])) for kind, text in (*reader.kept, *cut)]
             return Outbound(program, transcript, masked, older, reader.damaged, counts, kept)
     if id_:
-        raise UsageError(f"conversation {id_} of {program.title} has no messages")
-    advice = f"`--from {preset}:ID` names one of another directory"
-    raise UsageError(f"{program.title} has no conversation of {directory} in {program.home}: {advice}")
+        raise UsageError(f"{program.title} conversation {id_} has no messages")
+    advice = f"use `--from {preset}:ID` to select one from another directory"
+    raise UsageError(f"no {program.title} conversation for {directory} found in {program.home}: {advice}")
 
 
 def first_prompt(messages: Sequence[Message]) -> str:
@@ -68,7 +79,7 @@ def first_prompt(messages: Sequence[Message]) -> str:
 
 
 def _begun_here(program: Program, directory: Path) -> Iterator[Transcript]:
-    """Yield the conversations of `directory`, and of those on the way down to the current one, the newest first."""
+    """Yield the conversations started in `directory` or between it and the current directory, newest first."""
     here = Path.cwd()
     places = {directory, *(place for place in (here, *here.parents) if place.is_relative_to(directory))}
     return (transcript for transcript in program.transcripts() if program.begun_in(transcript, places))
@@ -80,5 +91,5 @@ def _named(program: Program, id_: str, directory: Path) -> Transcript:
         return found[0]
     others = islice(found or _begun_here(program, directory), _LISTED)
     rows = "; ".join(f'{one.id} "{first_prompt(program.read(one, Reader()))}"' for one in others)
-    problem = f"{program.title} has {'several conversations' if found else 'no conversation'} with the id {id_}"
-    raise UsageError(f"{problem}. The newest{'' if found else ' here'}: {rows}" if rows else problem)
+    problem = f"{program.title} has {'several conversations' if found else 'no conversation'} with ID {id_}"
+    raise UsageError(f"{problem}. Most recent{'' if found else ' in this directory'}: {rows}" if rows else problem)

@@ -1,4 +1,4 @@
-"""The history of a lent agent, as a checkpoint holds it: its home, with a transcript and the adapter's record."""
+"""Pack and unpack a borrowed agent's history: its home directory, with a transcript and the adapter's record."""
 
 from __future__ import annotations
 
@@ -21,27 +21,27 @@ from zenmesh.handover.messages import Message, Role
 from zenmesh.handover.transcripts import Program, Reader, parsed
 from zenmesh.presets import MOVABLE, PRESETS, listed
 
-RECORD = b".zenmesh-conversation.json"  # of the lender's ACP adapter
+RECORD = b".zenmesh-conversation.json"  # written by the lender's ACP adapter
 MAX_HISTORY = 512 * MIB
 
 
 class Handover(NamedTuple):
-    """The messages that a new conversation begins with. Only agents of `preset` get the task."""
+    """The messages that a new conversation starts with. The task is sent only to agents of `preset`."""
 
     preset: str
     messages: Sequence[Message]
 
 
 def program_of(preset: str, home: Path | None = None) -> Program:
-    """Return the program of a preset. Raises UsageError."""
+    """Return the transcript reader and writer for a preset. Raises UsageError."""
     if preset not in MOVABLE:
-        raise UsageError(f"a conversation can move only between {listed(MOVABLE, 'and')}, and not {preset!r}")
+        raise UsageError(f"conversations can only be transferred between {listed(MOVABLE, 'and')}, not {preset!r}")
     program: type[Program] = resolve_name(PRESETS[preset].transcripts)
     return program(home)
 
 
 def pack(preset: str, messages: Sequence[tuple[str, str]], store: Chunks) -> bytes:
-    """Store the home of an agent that has had these messages, each a role and a text. Return its root."""
+    """Store an agent home whose transcript contains these `(role, text)` messages. Return its root hash."""
     id_, said = str(uuid4()), [Message(Role(role), text) for role, text in messages]
     name, transcript = program_of(preset).write(id_, said, Path("/"), at_lender=True)
     path = f"{_folder(preset)}/{name}".encode()
@@ -54,23 +54,23 @@ def pack(preset: str, messages: Sequence[tuple[str, str]], store: Chunks) -> byt
 
 
 def unpack(preset: str, root: bytes, store: Chunks, reader: Reader) -> list[Message]:
-    """Return the messages in the home `root`, which a lender has made. Raises UsageError and DirectoryError."""
+    """Return the messages in the lender-created agent home `root`. Raises UsageError or DirectoryError."""
     with tempfile.TemporaryDirectory() as scratch, explained("the lender's history"):
         program, contents = program_of(preset, Path(scratch, _folder(preset))), Contents(store)
         id_ = _session_in(root, store)
         for entry in _transcripts_in(root, store, f"{_folder(preset)}/".encode(), id_.encode()):
-            path = Path(scratch, os.fsdecode(entry.path))  # no path of a manifest leads out, and no link is made
+            path = Path(scratch, os.fsdecode(entry.path))  # manifest paths cannot escape, and no symlinks are created
             path.parent.mkdir(parents=True, exist_ok=True)
             with path.open("xb") as file:
                 file.writelines(contents.of(entry))
         for transcript in program.transcripts():
             if transcript.id == id_:
                 return program.read(transcript, reader)
-    raise UsageError(f"the lender's history has no transcript of {program.title}")
+    raise UsageError(f"the lender's history contains no {program.title} transcript")
 
 
 def _folder(preset: str) -> str:
-    """Return the program's directory in the home of a lent agent."""
+    """Return the agent's data directory, relative to the home of a borrowed agent."""
     return PRESETS[preset].own.directory({}).removeprefix("~/")
 
 
@@ -80,7 +80,7 @@ def _session_in(root: bytes, store: Chunks) -> str:
             match parsed(b"".join(Contents(store).of(entry)).decode(errors="replace")):
                 case {"session": str(id_)} if id_ and id_.isascii():
                     return id_
-    raise UsageError("the lender's history names no conversation")
+    raise UsageError("the lender's history does not contain a session ID")
 
 
 def _transcripts_in(root: bytes, store: Chunks, folder: bytes, id_: bytes) -> Iterator[Entry]:
@@ -89,5 +89,5 @@ def _transcripts_in(root: bytes, store: Chunks, folder: bytes, id_: bytes) -> It
         name = os.path.basename(entry.path)
         if entry.kind in FILES and entry.path.startswith(folder) and id_ in name and name.endswith(b".jsonl"):
             if (room := room - max(entry.size, MIB)) < 0:
-                raise UsageError(f"the lender's history has over {MAX_HISTORY // MIB} MiB")
+                raise UsageError(f"the lender's history exceeds the limit of {MAX_HISTORY // MIB} MiB")
             yield entry

@@ -1,4 +1,4 @@
-"""Reads and writes the files of JSON lines in which coding agents keep a conversation."""
+"""Read and write the JSON Lines files in which coding agents store their conversations."""
 
 from __future__ import annotations
 
@@ -19,28 +19,28 @@ from zenmesh.errors import UsageError
 from zenmesh.handover.messages import Kept, Message
 from zenmesh.presets import PRESETS
 
-MAX_LINE = 64 * MIB  # a longer record holds images or a tool's output
+MAX_LINE = 64 * MIB  # longer records contain images or tool output
 
 Record = dict[str, Any]
 
 
 class Transcript(NamedTuple):
-    """The file of one conversation."""
+    """The transcript file of one conversation."""
 
     id: str
     path: Path
 
 
 class Reader:
-    """Reads transcripts line by line. `watch` gets each line, also those that hold no message."""
+    """Reads transcripts line by line. `watch` is called with every line, including those without a message."""
 
     def __init__(self, watch: Callable[[str], None] = lambda line: None) -> None:
         self.damaged = 0  # the number of lines that were skipped
-        self.kept: list[Kept] = []  # the user's records that became no message
+        self.kept: list[Kept] = []  # user entries that were not converted to messages
         self._watch = watch
 
     def records(self, path: Path) -> Iterator[Record]:
-        """Yield the records of a file. Its program may still be writing the last line. Raises UsageError."""
+        """Yield a file's records, tolerating a last line that is still being written. Raises UsageError."""
         try:
             with ExitStack() as stack:
                 file: IO[bytes] = stack.enter_context(path.open("rb"))
@@ -54,14 +54,14 @@ class Reader:
                     elif line.endswith(b"\n") and line.strip():
                         self.damaged += 1
         except (OSError, zstandard.ZstdError) as error:
-            raise UsageError(f"{path} cannot be read: {getattr(error, 'strerror', None) or error}") from None
+            raise UsageError(f"cannot read {path}: {getattr(error, 'strerror', None) or error}") from None
 
 
 class Program(ABC):
-    """The format and the place of one program's transcripts. `home` is the program's directory."""
+    """The format and location of one coding agent's transcripts. `home` is the agent's data directory."""
 
     preset: ClassVar[str]
-    resume: ClassVar[str]  # the command that takes a conversation's id
+    resume: ClassVar[str]  # the command that resumes a conversation, given its ID
 
     def __init__(self, home: Path | None = None) -> None:
         self.title = PRESETS[self.preset].title
@@ -69,29 +69,29 @@ class Program(ABC):
 
     @abstractmethod
     def transcripts(self) -> list[Transcript]:
-        """List the conversations of all directories, the newest first."""
+        """List the conversations from all directories, newest first."""
 
     @abstractmethod
     def begun_in(self, transcript: Transcript, directories: Collection[Path]) -> bool:
-        """Return True if the user began this conversation in one of these directories."""
+        """Return True if the user started this conversation in one of these directories."""
 
     @abstractmethod
     def read(self, transcript: Transcript, reader: Reader) -> list[Message]:
-        """Return the messages, without those that the user has taken back. Raises UsageError."""
+        """Return the transcript's messages, except those that the user has rewound. Raises UsageError."""
 
     @abstractmethod
     def write(
         self, id_: str, messages: Sequence[Message], directory: Path, *, at_lender: bool = False
     ) -> tuple[str, bytes]:
-        """Return the path below `home`, and the content, of a new transcript."""
+        """Build a new transcript, and return its path relative to `home` and its content."""
 
     def unknown_format(self, path: Path) -> UsageError:
         """Return the error for a transcript that this version cannot read."""
-        return UsageError(f"{path.name} has a format that zenmesh does not know from {self.title}: update zenmesh")
+        return UsageError(f"{path.name} uses an unsupported {self.title} transcript format: upgrade zenmesh")
 
 
 def newest_first(paths: Iterable[Path]) -> list[Path]:
-    """Sort regular files by the time of their last change."""
+    """Return the regular files among `paths`, most recently modified first."""
     times = {}
     for path in paths:
         with suppress(OSError):
@@ -101,12 +101,12 @@ def newest_first(paths: Iterable[Path]) -> list[Path]:
 
 
 def json_lines(records: Iterable[Record]) -> bytes:
-    """Encode records. A program may search its lines as text, and find nothing in JSON with spaces."""
+    """Encode records as compact JSON Lines. Agents may search the raw text, which fails if it has extra spaces."""
     return b"".join(json.dumps(record, separators=(",", ":")).encode() + b"\n" for record in records)
 
 
 def timestamp() -> str:
-    """Return the present time as the programs write it."""
+    """Return the current time in the format that transcripts use."""
     return datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 

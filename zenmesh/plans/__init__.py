@@ -1,4 +1,4 @@
-"""Plans at the client: reading the file, choosing the files of its steps, and following a run.
+"""The client side of plans: parse the plan file, select the files for its steps, and follow a run.
 
-This package is internal. docs/reference/stability.md says which names keep working.
+This package is internal. docs/reference/stability.md lists the stable names.
 """

@@ -1,9 +1,10 @@
-"""Chooses the files from which the steps of a plan start: those of the last run, or the user's as they are now.
+"""Choose the files that a plan's steps start from: those of the previous run, or the user's current files.
 
-The node keeps a step only if it gets the very same root again. But a root also has times, the commit and the plan's
-own file. So the last run's root is sent again if the new one differs in nothing else, or if the plan keeps its base.
+The node reuses a step only if it receives exactly the same root hash. But a root also covers modification times, the
+commit and the plan file itself. The previous run's root is therefore resent if nothing else differs, or if the plan
+keeps its base.
 
-After a takeover, that root comes from another machine. A clone here then takes the place of its directory.
+After a failover, that root comes from another machine, and a local clone replaces its original directory.
 """
 
 from __future__ import annotations
@@ -33,9 +34,10 @@ if TYPE_CHECKING:
 
 
 class Bases:
-    """The files of a plan's last run. With `keep`, they count although the user has changed hers since.
+    """The files from a plan's previous run. With `keep`, they are reused even if the user's files have changed.
 
-    A function as `keep` gets the change in words, if that would repeat a step that is done.
+    If `keep` is a function, it is called with a description of the changes whenever they would rerun a completed
+    step.
     """
 
     def __init__(
@@ -51,7 +53,7 @@ class Bases:
         self._decide = keep if callable(keep) else None
 
     def choose(self, repo: Path, origin: str, now: str, steps: Sequence[str]) -> dict[str, dict[str, str]]:
-        """Return the fields `files` and `origin` for each step of a repository, whose files have the root `now`."""
+        """Return the `files` and `origin` fields for each step in a repository, whose current root hash is `now`."""
         rows = [row for row in self._last_run if row["origin"] == origin]
         rows = rows or [row for row in self._last_run if row["origin"]]
         last = {row["name"]: root for row in rows if (root := self._root_of(row["task"]))}
@@ -70,9 +72,11 @@ class Bases:
         return {name: kept.get(name, newest) for name in steps}
 
     def _is_of(self, repo: Path, last: str, now: str, *, may_adopt: bool) -> bool:
-        """Return True if the root `last` belongs to `repo`. One from another machine gets this clone and its rules.
+        """Return True if the root `last` belongs to `repo`. A root from another machine adopts this clone and its
+        rules.
 
-        Raises UsageError if the plan must keep such a root, and this repository could not get its branch.
+        Raises UsageError if the plan must keep such a root, but this repository lacks the commit needed to create its
+        branch.
         """
         old, new = bytes.fromhex(last), bytes.fromhex(now)
         if (note := origins.recall(old)) is not None:
@@ -84,7 +88,7 @@ class Bases:
                 chunks = self._session.chunks()
                 was, here = (root_of(root, chunks).checkout for root in (old, new))
                 head = (BaseTree(old, chunks).record or Sent()).head
-        except DirectoryError:  # the node has dropped them
+        except DirectoryError:  # the node no longer stores these files
             return False
         if was is None or here is None or was.prefix != here.prefix:
             return False
@@ -92,8 +96,8 @@ class Bases:
             if not self._keep:
                 return False
             raise UsageError(
-                f"{repo} lacks the commit {head[:12]}, from which the plan's last run started: fetch it. To run all"
-                " steps again instead, give the plan another name"
+                f"{repo} does not contain commit {head[:12]}, on which the plan's previous run was based: fetch it,"
+                " or rename the plan to rerun all steps"
             )
         origins.copy(new, old)
         return True
@@ -108,45 +112,45 @@ class Bases:
         return any(row["state"] == "DONE" and self._root_of(row["task"]) == root for row in self._last_run)
 
     def _stays(self, repo: Path, last: str, now: str) -> bool:
-        """Decide whether the root `last` is sent in place of `now`, and tell the user how they differ."""
+        """Decide whether to send the root `last` instead of `now`, and tell the user how they differ."""
         old, new, warn = bytes.fromhex(last), bytes.fromhex(now), self._session.warn
         try:
             with explained():
                 trees = BaseTree(old, self._session.chunks()), BaseTree(new, self._session.chunks())
                 chosen = _choice_of(old, trees[0]), _choice_of(new, trees[1])
                 if names := [name for name in chosen[0] if chosen[0][name] != chosen[1][name]]:
-                    warn(f"you have changed {' and '.join(names)} for {repo}, so its steps run again")
-                    return False  # files must never leave under rules that the user has replaced
+                    warn(f"you have changed {' and '.join(names)} for {repo}, so its steps will run again")
+                    return False  # never send files under rules that the user has replaced
                 decide = self._decide if self._decide is not None and self._has_done_step(last) else None
                 if (self._keep or decide) and (withdrawn := withdrawn_from(old, self._session.chunks())):
-                    warn(f"your rules now keep {withdrawn} at home, so the steps of {repo} run again")
+                    warn(f"your ignore rules now exclude {withdrawn}, so the steps for {repo} will run again")
                     return False
                 changes = " and ".join(self._changes(repo, old, new, *trees))
-        except DirectoryError:  # the node has dropped them
+        except DirectoryError:  # the node no longer stores these files
             return False
         if changes and decide:
             return decide(f"{changes} in {repo}")
         if changes and self._keep:
-            warn(f"the plan keeps the files of its last run, though you have changed {changes} in {repo}")
+            warn(f"the plan is using the files from its previous run, although you have changed {changes} in {repo}")
         elif changes:
-            warn(f"you have changed {changes} in {repo}, so its steps run again. --keep-base avoids that")
+            warn(f"you have changed {changes} in {repo}, so its steps will run again. Use --keep-base to avoid this")
         return self._keep or not changes
 
     def _changes(self, repo: Path, old: bytes, new: bytes, was: BaseTree, now: BaseTree) -> Iterator[str]:
         directory, name = os.path.split(os.fsencode(os.path.relpath(self._plan_file.resolve(), repo)))
         own = re.compile(rb"%s[.#]*%s(~|#|\.sw.)?" % (re.escape(os.path.join(directory, b"")), re.escape(name)))
-        paths = sorted(differing_paths(old, new, self._session.chunks()))  # `own` includes the copies of editors
+        paths = sorted(differing_paths(old, new, self._session.chunks()))  # `own` also matches editor backup files
         if files := [shown(path) for path in paths if not own.fullmatch(path) and was.sent(path) != now.sent(path)]:
             yield some(files)
         elif _rules_of(old).git != _rules_of(new).git:
             yield "git's ignore rules"
         before, after = was.record or Sent(), now.record or Sent()
-        if after.history is not None and before.head != after.head:  # only then does an agent see the commit
+        if after.history is not None and before.head != after.head:  # agents see the commit only if history is sent
             yield f"the commit from {before.head[:8]} to {after.head[:8]}"
 
 
 def _choice_of(root: bytes, tree: BaseTree) -> dict[str, object]:
-    """Return the settings with which the user chose what a root has."""
+    """Return the settings that determined which files a root contains."""
     rules, history = _rules_of(root), tree.record is not None and tree.record.history is not None
     return {
         "exclude": rules.exclude,

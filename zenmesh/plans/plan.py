@@ -1,4 +1,4 @@
-"""The handle of a plan: running it, following its steps, and its branches."""
+"""The `Plan` handle: run a plan, follow its steps, and create its branches."""
 
 from __future__ import annotations
 
@@ -28,7 +28,11 @@ LOOK_S = 1  # the polling interval for `on_change`
 
 
 class Plan:
-    """A plan that the node keeps. `info` is what the node last said about it. `Client.plan(name)` finds it again."""
+    """A handle to a plan, as returned by `Client.run_plan` and `Client.plan`.
+
+    The node stores the plan, so it outlives this object. `name` identifies the plan, and `info` is the state most
+    recently fetched from the node.
+    """
 
     def __init__(self, session: Session, info: dict[str, Any], branch: str = "") -> None:
         self._session, self._branch = session, branch
@@ -39,12 +43,16 @@ class Plan:
         return f"<Plan {self.name} {self.info['state']}>"
 
     def refresh(self) -> PlanInfo:
-        """Fetch the current state of the plan."""
+        """Fetch the plan's current state from the node, store it in `info`, and return it."""
         return self._update(self._session.retry("plan/show", {"name": self.name}))
 
     def wait(self, timeout: float | None = None, *, on_change: Callable[[PlanInfo], None] | None = None) -> PlanInfo:
-        """Wait until every step has ended, successfully or not. Raises WaitTimeout; the plan then goes on."""
-        deadline = Deadline(timeout, f"the plan {self.name} did not end")
+        """Wait until every step has finished, successfully or not, and return the final `info`.
+
+        `on_change` is called with the plan's state whenever it changes. Raises `WaitTimeout` after `timeout` seconds,
+        in which case the plan keeps running.
+        """
+        deadline = Deadline(timeout, f"plan {self.name} did not finish")
         answers = self._session.poll("plan/show", lambda: {"name": self.name}, deadline, LOOK_S)
         while self.info["state"] == "RUNNING":
             before = self.info
@@ -53,21 +61,21 @@ class Plan:
         return self.info
 
     def cancel(self) -> PlanInfo:
-        """Cancel the steps that have not ended. Raises Rejected if there is none."""
+        """Cancel all unfinished steps and return the updated `info`. Raises `Rejected` if there are none."""
         return self._update(self._session.call("plan/cancel", {"name": self.name}))
 
     def task(self, step: str) -> Task:
-        """Return the task of a step."""
+        """Return the task of the step with the given name. Raises `UsageError` if there is no such step."""
         for one in self.info["steps"]:
             if one["name"] == step:
                 return Task(self._session, self._session.retry("task/show", {"task": one["task"]}))
-        raise UsageError(f"the plan {self.name} has no step {step}")
+        raise UsageError(f"plan {self.name} has no step named {step}")
 
     def branches(self, name: str | None = None, *, inert: bool = False) -> dict[str, Branch]:
-        """Make a branch in each repository whose steps are all done, and return them by directory.
+        """Create a git branch in each repository whose steps have all succeeded. Return the branches by directory.
 
-        The branch's name is `name`, else the one in the file that `run_plan` read, else the plan's name.
-        Your files and your index stay as they are. `inert` is as for `Task.branch`.
+        `name` defaults to the `branch` field of the file passed to `run_plan`, or else to the plan's name. Your
+        working tree and index are not modified. `inert` is the same as for `Task.branch`.
         """
         return self._branches(name, inert)
 
@@ -89,7 +97,7 @@ class Plan:
         return made
 
     def _warn_of_steps_before(self, last: PlanStepInfo) -> None:
-        """Name the files that earlier steps of a repository have left at their lenders. The branch lacks them."""
+        """Warn about files that a repository's earlier steps did not return, since the branch will lack them."""
         for step in self.info["steps"]:
             if step["origin"] == last["origin"] and step is not last:
                 with suppress(UsageError, Rejected):  # its task was removed
@@ -114,7 +122,7 @@ def run(
     dry_run: bool = False,
     keep_base: bool | Callable[[str], bool] = False,
 ) -> Plan:
-    """Check a plan against the offers, and submit it. Raises UsageError with the line of each fault."""
+    """Validate a plan against the available agents and submit it. Raises UsageError with each error's line."""
     from zenmesh.plans.base import Bases
 
     state = next((plan["state"] for plan in session.retry("plan/list")["plans"] if plan["name"] == file.name), None)
@@ -145,12 +153,12 @@ def run(
 
 
 def _last_steps(plan: PlanInfo) -> list[PlanStepInfo]:
-    """Return the last step of each repository. Its changes make the branch."""
+    """Return the last step for each repository, whose changes become the branch."""
     return list({step["origin"]: step for step in plan["steps"] if step["origin"]}.values())
 
 
 def _remember(plan: PlanInfo, file: PlanFile, *, restricted: bool) -> None:
-    """Note what the node does not know: the plan's file, and whether its steps follow the user's settings."""
+    """Record locally what the node does not store: the plan's file, and whether the user's settings apply."""
     from zenmesh.conversation import notes
     from zenmesh.files.borrower import origins
 
@@ -161,7 +169,7 @@ def _remember(plan: PlanInfo, file: PlanFile, *, restricted: bool) -> None:
 
 
 def _check_branches(file: PlanFile, steps: list[Step]) -> None:
-    """Check before the plan runs that `branches` can make its branches afterwards. Raises UsageError."""
+    """Verify before the plan runs that its branches can be created afterwards. Raises UsageError."""
     from zenmesh import files
     from zenmesh.files.git import git
 
@@ -173,9 +181,11 @@ def _check_branches(file: PlanFile, steps: list[Step]) -> None:
         try:
             git.top_of(repo)
             if (other := of_repository.setdefault(git.directory_of(repo), step)) is not step:
-                why = "both are in one git repository, which gets one branch"
+                why = "both paths are in the same git repository, which gets a single branch"
                 file.fault(("steps", step.name, "repo"), f"repo must be the same as in step {other.name}: {why}")
-            advice = 'name another one at the top of the file, as branch = "NAME". No step runs again for that'
+            advice = (
+                'choose a different name with branch = "NAME" at the top of the file. This does not rerun any steps'
+            )
             files.check_branch(repo, file.branch, branch_owner(file.name), "plan", advice)
         except files.DirectoryError as error:
             file.fault(("steps", step.name, "repo"), str(error))

@@ -1,4 +1,4 @@
-"""Reads a plan: a TOML file of steps that need each other. All errors are reported at once, with their lines."""
+"""Parse a plan: a TOML file of steps and their dependencies. All errors are reported together, with line numbers."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from zenmesh.errors import UsageError
 from zenmesh.project.command_text import slip_in
 from zenmesh.project.project_file import parse_toml, read_toml_text
 
-MAX_BYTES = 900 * 1024  # the steps travel in one request
-MAX_FAULTS = 20  # the most errors that are reported
+MAX_BYTES = 900 * 1024  # all steps are sent in one request
+MAX_FAULTS = 20  # maximum number of errors reported
 
 _NAME = re.compile(r"\w[\w.-]{0,47}")
 _NAME_RULE = "up to 48 letters, digits, dots, dashes and underscores"
@@ -36,23 +36,23 @@ def _texts(value: object) -> bool:
     )
 
 
-_TEXT: Rule = "a text in quotes", lambda value: isinstance(value, str) and bool(value.strip())
-_DIRECTORY: Rule = "a directory in quotes", lambda value: isinstance(value, str) and _texts(value)
-_COMMAND: Rule = "a command in quotes", lambda value: isinstance(value, str)
-_LIST: Rule = 'a list of texts, such as ["a", "b"]', _texts
-_TYPES: Rule = "a text in quotes, or a list of texts", lambda value: bool(value) and _texts(value)
+_TEXT: Rule = "a non-empty string", lambda value: isinstance(value, str) and bool(value.strip())
+_DIRECTORY: Rule = "a quoted directory path", lambda value: isinstance(value, str) and _texts(value)
+_COMMAND: Rule = "a quoted command", lambda value: isinstance(value, str)
+_LIST: Rule = 'a list of strings, such as ["a", "b"]', _texts
+_TYPES: Rule = "a string or a list of strings", lambda value: bool(value) and _texts(value)
 _FLAG: Rule = "true or false", lambda value: isinstance(value, bool)
 
 
 def _rule(setting: Setting) -> Rule:
-    """Return the rule for a setting's value in a step."""
+    """Return the validation rule for a setting's value in a step."""
     if setting.bounds is None:
         by_value = {"DIR": _DIRECTORY, "COMMAND": _COMMAND}.get(setting.flag.partition(" ")[2], _TEXT)
         return _LIST if setting.type is list else _FLAG if setting.type is bool else by_value
     least, most = setting.bounds
     if setting.type is int:
         return f"a number from {least} to {most}", lambda value: type(value) is int and least <= value <= most
-    return "dollars, such as 2.5", lambda value: type(value) in (int, float) and least <= value <= most
+    return "an amount in dollars, such as 2.5", lambda value: type(value) in (int, float) and least <= value <= most
 
 
 STEP_FIELDS: Mapping[str, Rule] = {
@@ -72,19 +72,19 @@ _OF_REPOSITORY = ("history", "exclude", "include")
 
 @dataclass(frozen=True)
 class Step:
-    """One step of the file. `fields` has the values that `STEP_FIELDS` names."""
+    """One step of a plan file. The keys of `fields` are those in `STEP_FIELDS`."""
 
     name: str
     fields: Mapping[str, Any]
     needs: tuple[str, ...] = ()
-    repo: Path | None = None  # a real path
+    repo: Path | None = None  # with symlinks resolved
 
 
 class PlanFile:
-    """A checked plan. `steps` has each step after those that it needs. Raises UsageError.
+    """A validated plan file. `steps` is in dependency order. Raises UsageError.
 
-    Relative paths in it start at the directory of `path`. With `text`, the file itself is not read. A caller that
-    has no TOML gives the parsed table as `text`, and its faults have no lines.
+    Relative paths are resolved from the directory of `path`. If `text` is given, the file itself is not read. `text`
+    may also be an already parsed table, in which case errors have no line numbers.
     """
 
     def __init__(self, path: Path, text: str | Mapping[str, Any] | None = None) -> None:
@@ -98,7 +98,7 @@ class PlanFile:
         self.branch: str = top.get("branch", self.name)
         self.max_usd: float | None = top.get("max_usd")
         if not top.get("steps") and not self._faults:
-            self.fault((), "it has no steps: begin each with a line such as [steps.first]")
+            self.fault((), "the plan has no steps: start each step with a header such as [steps.first]")
         steps = {name: self._step(name, value) for name, value in top.get("steps", {}).items()}
         self.steps = self._in_order(steps)
         self._check_repositories()
@@ -125,11 +125,11 @@ class PlanFile:
         good = {}
         for key, value in table.items():
             if key not in rules and key in _PLAN_FIELDS:
-                self.fault((*place, key), f"{key} is a field of the plan: move it above the first step")
+                self.fault((*place, key), f"{key} is a plan-level field: move it above the first step")
             elif key not in rules and key in STEP_FIELDS:
-                self.fault((key,), f"{key} is a field of a step: move it into each step that it is for")
+                self.fault((key,), f"{key} is a step field: move it into each step that it applies to")
             elif key not in rules:
-                self.fault((*place, key), f"there is no field {key!r}{suggestion(key, rules, 'the fields are')}")
+                self.fault((*place, key), f"unknown field {key!r}{suggestion(key, rules, 'valid fields are')}")
             elif not rules[key][1](value):
                 self.fault((*place, key), f"{key} must be {rules[key][0]}")
             elif rules[key] is _COMMAND and (slip := slip_in(value)):
@@ -141,40 +141,40 @@ class PlanFile:
     def _step(self, name: str, table: object) -> Step:
         place = "steps", name
         if not isinstance(table, dict):
-            self.fault(place, f"it must be a table: begin it with the line [steps.{name}]")
+            self.fault(place, f"expected a table: start the step with the header [steps.{name}]")
             return Step(name, {})
         if not _NAME.fullmatch(name):
-            self.fault(place, f"its name must have {_NAME_RULE}")
+            self.fault(place, f"the name must consist of {_NAME_RULE}")
         fields = self._checked(table, STEP_FIELDS, place)
         if "text" not in table:
-            self.fault(place, "it needs a text")
+            self.fault(place, "text is required")
         if not table.keys() & {"type", "project"} and table.get("swarm", []) == []:
-            self.fault(place, "it needs a type, a project or a swarm: `zenmesh agents` lists them")
+            self.fault(place, "type, project or swarm is required: run `zenmesh agents` to see what is available")
         for key in ("type", "swarm", "repo") if "project" in table else ():
             if key in table:
-                self.fault((*place, key), f"a step at a project has no {key}")
+                self.fault((*place, key), f"{key} cannot be used with project")
         if (types := len(several(fields.get("type")))) > fields.get("best_of", 1):
-            self.fault((*place, "type"), f"{types} types need as many attempts: add best_of = {types}")
+            self.fault((*place, "type"), f"{types} types require at least {types} attempts: add best_of = {types}")
         repo = _real(self.path.parent, fields["repo"]) if "repo" in fields else None
         if repo is not None and not os.path.isdir(repo):
-            self.fault((*place, "repo"), f"there is no directory {repo}")
+            self.fault((*place, "repo"), f"directory not found: {repo}")
         for key in (*_OF_REPOSITORY, "setup", "check", "best_of") if "repo" not in table else ():
             if fields.get(key):
-                self.fault((*place, key), f'{key} needs a repository: add repo = "DIR"')
+                self.fault((*place, key), f'{key} requires a repository: add repo = "DIR"')
         return Step(name, fields, tuple(dict.fromkeys(fields.get("needs", ()))), repo)
 
     def _in_order(self, steps: Mapping[str, Step]) -> list[Step]:
         for step in steps.values():
             for need in step.needs:
                 if need not in steps:
-                    self.fault(("steps", step.name, "needs"), f"there is no step {need!r}{suggestion(need, steps)}")
+                    self.fault(("steps", step.name, "needs"), f"unknown step {need!r}{suggestion(need, steps)}")
         graph = {name: [need for need in step.needs if need in steps] for name, step in steps.items()}
         sorter, position, order = TopologicalSorter(graph), {name: at for at, name in enumerate(steps)}, list[str]()
         try:
             sorter.prepare()
         except CycleError as error:
             cycle = error.args[1][::-1]
-            self.fault(("steps", cycle[0], "needs"), f"steps need each other: {' needs '.join(cycle)}")
+            self.fault(("steps", cycle[0], "needs"), f"dependency cycle: {' needs '.join(cycle)}")
             return list(steps.values())
         while sorter.is_active():
             order += (ready := sorted(sorter.get_ready(), key=position.__getitem__))
@@ -182,14 +182,18 @@ class PlanFile:
         return [steps[name] for name in order]
 
     def _check_budget(self, written: list[Step]) -> None:
-        """Refuse a `max_usd` at the end of the file. TOML gives it to the last step, and the others have no limit."""
+        """Reject a `max_usd` at the end of the file: TOML assigns it to the last step, leaving the others
+        unlimited.
+        """
         if not (written and list(written[-1].fields)[-1:] == ["max_usd"]):
             return
         if any("max_usd" not in step.fields for step in written):
             remedy = (
                 "move it above the first step to limit the plan, or above this step's text to limit only the step"
             )
-            self.fault(("steps", written[-1].name, "max_usd"), f"max_usd at the end of the file is unclear: {remedy}")
+            self.fault(
+                ("steps", written[-1].name, "max_usd"), f"max_usd at the end of the file is ambiguous: {remedy}"
+            )
 
     def _check_repositories(self) -> None:
         """Check that the steps of one repository select the same files, because they share their changes."""
@@ -198,12 +202,12 @@ class PlanFile:
             other = step if step.repo is None else first.setdefault(step.repo, step)
             for key in _OF_REPOSITORY:
                 if (step.fields.get(key) or None) != (other.fields.get(key) or None):
-                    message = f"{key} must be as in step {other.name}, which has the same repository"
+                    message = f"{key} must be the same as in step {other.name}, which uses the same repository"
                     self.fault(("steps", step.name, key), message)
 
 
 def _real(start: Path, name: str) -> Path:
-    """Resolve `name` from `start`. Unlike `Path`, this accepts an unknown user and a loop of links."""
+    """Resolve `name` relative to `start`. Unlike `Path`, this tolerates an unknown `~user` and symlink loops."""
     return Path(os.path.realpath(start / os.path.expanduser(name)))
 
 
@@ -216,7 +220,7 @@ def suggestion(word: str, known: Iterable[str], listing: str = "") -> str:
 
 
 def _lines_of(text: str) -> dict[tuple[str, ...], int]:
-    """Return the line of each table and key. `tomllib` does not tell them."""
+    """Return the line number of each table and key, which `tomllib` does not report."""
     lines: dict[tuple[str, ...], int] = {}
     table: tuple[str, ...] = ()
     quotes = ""  # the quotes that close the open multi-line string

@@ -1,4 +1,4 @@
-"""Converts the steps of a plan file for `plan/run`: agent types, files, and the merges of each repository."""
+"""Convert a plan file's steps for `plan/run`: resolve agent types, upload files, and insert merge steps."""
 
 from __future__ import annotations
 
@@ -25,24 +25,26 @@ if TYPE_CHECKING:
     from zenmesh.plans.base import Bases
     from zenmesh.results import Agents, PlanStepInfo
 
-MAX_COMMAND = 4096  # characters, as the node takes them
-RESOLVE = "Resolve the merge conflicts in this repository, and mend what the merge broke. Keep every task's work."
-_SETTINGS = {setting.spelling("plan"): setting.name for setting in offered_by("plan")}  # by their keys in a step
-_CONVERTED = ("repo", "exclude", "include", "history", "swarm", "needs")  # all others go to the node as they are
+MAX_COMMAND = 4096  # the node's limit, in characters
+RESOLVE = (
+    "Resolve the merge conflicts in this repository, and fix anything that the merge broke. Keep every task's work."
+)
+_SETTINGS = {setting.spelling("plan"): setting.name for setting in offered_by("plan")}  # keyed by field name
+_CONVERTED = ("repo", "exclude", "include", "history", "swarm", "needs")  # the rest is passed on unchanged
 
 
 @dataclass(frozen=True)
 class Merge(Step):
-    """A step that joins the changes of parallel steps. It needs an agent only for a conflict or a failed check."""
+    """A step that merges the changes of parallel steps. An agent runs only after a conflict or a failed check."""
 
-    merged: tuple[Mapping[str, Any], ...] = ()  # the fields of all written steps whose changes it has
+    merged: tuple[Mapping[str, Any], ...] = ()  # the fields of every step in the file whose changes it includes
 
 
 def with_merges(steps: Sequence[Step]) -> list[Step]:
-    """Add merge steps, so that each repository's steps build on each other and end in one step.
+    """Insert merge steps, so that each repository's steps build on each other and end in a single step.
 
-    A step needs the nearest earlier steps of its repository, also if steps of other repositories lie between. Where
-    there are several, a merge comes first. The merge has the agent of the step that it is for.
+    A step depends on the nearest earlier steps in its repository, even if steps in other repositories lie between
+    them. If there are several, a merge is inserted first, using the same agent type as the step that it precedes.
     """
     result: list[Step] = []
     above: dict[str, set[str]] = {}  # for each step: its direct and indirect dependencies that have a repository
@@ -56,7 +58,7 @@ def with_merges(steps: Sequence[Step]) -> list[Step]:
         above[step.name] = {one for need in step.needs for one in (need, *above[need]) if repos[one]}
 
     def joined(candidates: set[str], like: Step) -> list[str]:
-        """Return the step that has the changes of all candidates in `like`'s repository. Add a merge if needed."""
+        """Return the step that includes all candidates' changes in `like`'s repository, adding a merge if needed."""
         own = {name for name in candidates if repos[name] == like.repo}
         newest = frozenset(own - {one for name in own for one in above[name]})
         if len(newest) > 1 and newest not in merges:
@@ -77,7 +79,7 @@ def with_merges(steps: Sequence[Step]) -> list[Step]:
 
 
 def _merge_fields(like: Step) -> dict[str, Any]:
-    """Return a merge step's fields. `step_fields` gives it the set-ups and checks of the steps that it joins."""
+    """Return a merge step's fields. `step_fields` adds the setup and check commands of the merged steps."""
     parent = {_SETTINGS[key]: value for key, value in like.fields.items() if key in _SETTINGS}
     inherited = inherit(Derived.MERGE, parent, {}, {})
     fields = {SETTINGS[name].spelling("plan"): value for name, value in inherited.items()}
@@ -85,23 +87,26 @@ def _merge_fields(like: Step) -> dict[str, Any]:
 
 
 def _all_commands(merge: Merge, key: str, project: Mapping[str, object]) -> str:
-    """Return one command that runs the set-ups or the checks of all merged steps. Raises UsageError.
+    """Return one command that runs the setup or check commands of all merged steps. Raises UsageError.
 
-    Each has its own shell, so that its `cd`, `exit` or variables do not reach the next.
+    Each runs in its own shell, so that its `cd`, `exit` or variables do not affect the next.
     """
     named = (str(fields.get(key, project.get(key, ""))) for fields in merge.merged)
     commands = [command for command in dict.fromkeys(named) if command.strip()]
     joined = commands[0] if len(commands) == 1 else "\n".join(f"sh -ec {quote(one)}" for one in commands)
     if len(joined) > MAX_COMMAND:
-        why = f"those have over {MAX_COMMAND:,} characters together: move them into a script in the repository"
-        raise UsageError(f"the merge of {', '.join(merge.needs)} runs the {key} of each step before it, and {why}")
+        why = f"together they exceed {MAX_COMMAND:,} characters: move them into a script in the repository"
+        raise UsageError(
+            f"the merge of {', '.join(merge.needs)} runs the {key} command of every preceding step, but {why}"
+        )
     return joined
 
 
 def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] = ()) -> list[Step]:
     """Return the steps, filling in each missing type with the only type that its swarm offers. Raises UsageError.
 
-    If it offers none or several now, the step keeps the type of the last run: it may be done already.
+    If the swarm now offers none or several, the step keeps its type from the previous run, since it may already be
+    done.
     """
     before = {row["name"]: row for row in last_run}
     steps, offered = [], [(one["swarm"], one["type"]) for one in (*agents["offers"], *agents["agents"])]
@@ -114,14 +119,21 @@ def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] 
         if len(types) != 1 and (row := before.get(step.name)) and row["swarm"] in (None, *swarms):
             types = [row["type"]]
         if "type" not in step.fields and len(types) != 1:
-            offers = f"offers several types: name one of {', '.join(types)}" if types else "offers no agents now"
+            offers = (
+                f"offers several agent types: set type to one of {', '.join(types)}"
+                if types
+                else "is not offering any agents"
+            )
             others = "" if types else suggestion(swarms[0], sorted(dict(offered)))
             if not types and (allowed := agents.get("allowed_types")) is not None:
                 others += f"; {allowed_text(allowed)}"
             file.fault(("steps", step.name, "swarm"), f"{' or '.join(swarms)} {offers}{others}")
         for key in ("repo", "setup", "check") if works_on(step, types, agents) else ():
             if key in step.fields:
-                file.fault(("steps", step.name, key), f"its agent works on its lender's project: remove {key}")
+                file.fault(
+                    ("steps", step.name, key),
+                    f"{key} cannot be used with an agent that works on its lender's project",
+                )
         steps.append(
             step if "type" in step.fields or not types else replace(step, fields={**step.fields, "type": types[0]})
         )
@@ -130,7 +142,7 @@ def with_types(file: PlanFile, agents: Agents, last_run: Sequence[PlanStepInfo] 
 
 
 def _at_project(file: PlanFile, step: Step, agents: Agents) -> Step:
-    """Return a step with the type and the swarm of its project."""
+    """Return the step with its project's agent type and swarm filled in."""
     try:
         project = find_project(step.fields["project"], projects_in(agents))
     except (Rejected, UsageError) as error:
@@ -141,9 +153,9 @@ def _at_project(file: PlanFile, step: Step, agents: Agents) -> Step:
 
 
 def with_restrictions(file: PlanFile, steps: Sequence[Step], agents: Agents, rules: Mapping[str, Any]) -> list[Step]:
-    """Return the steps within the user's restrictions. Raises UsageError.
+    """Apply the user's restrictions to the steps. Raises UsageError.
 
-    A step gets the diffs of those that it needs, so it is bound even if it has no repository itself.
+    A step receives the diffs of its dependencies, so the restrictions apply even if it has no repository itself.
     """
     rules, result, with_files = dict(rules), list[Step](), set[str]()
     if most := rules.pop("conversation_usd", None):  # a step is a conversation of one turn
@@ -164,14 +176,17 @@ def with_restrictions(file: PlanFile, steps: Sequence[Step], agents: Agents, rul
 
 
 def works_on(step: Step, types: Sequence[str], agents: Agents) -> bool:
-    """Return True if agents are on offer for this step, and all of them work on their lenders' projects."""
+    """Return True if this step has matching agents, and all of them work on their lenders' projects."""
     types, swarms = several(step.fields.get("type")) or types, step.fields.get("swarm")
     rows = [one for one in (*agents["offers"], *agents["agents"]) if one["type"] in types]
     return {bool(one.get("works_on")) for one in rows if not swarms or one["swarm"] in swarms} == {True}
 
 
 def step_fields(session: Session, steps: Sequence[Step], bases: Bases | None = None) -> list[dict[str, object]]:
-    """Return the steps as `plan/run` takes them. Each repository is uploaded once. `bases` may choose older files."""
+    """Return the steps in the format of `plan/run`, uploading each repository once.
+
+    `bases` may select older files.
+    """
     sent: dict[str, Mapping[str, object]] = {}
     for repo in dict.fromkeys(step.repo for step in steps if step.repo):
         sent |= _send(session, repo, [step for step in steps if step.repo == repo], bases)

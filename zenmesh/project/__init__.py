@@ -1,4 +1,4 @@
-"""What a repository says in `.zenmesh.toml`: its set-up, its check, its services and its needs.
+"""Parse a repository's `.zenmesh.toml`: its setup, check, services and sandbox requirements.
 
-This package is internal. docs/reference/stability.md says which names keep working.
+This package is internal. docs/reference/stability.md lists the stable names.
 """

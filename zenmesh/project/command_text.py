@@ -1,4 +1,4 @@
-"""Finds characters that got into a set-up or a check by a slip. A shell runs such a command, and it may even pass."""
+"""Detect stray characters in setup and check commands. A shell would run such a command, and it might even pass."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from zenmesh.errors import UsageError
 
-BACKSLASH = "in TOML's double quotes a backslash begins an escape, so use single quotes or write \\\\"
+BACKSLASH = "a backslash starts an escape sequence in a double-quoted TOML string, so use single quotes or write \\\\"
 
 _INVISIBLE = ("Cc", "Cf", "Zs", "Zl", "Zp")  # Unicode's categories
 _ESCAPED = re.compile(r"[\b\f]|\r(?=\w)|(?<=\S)\t(?=\w)|(?<=\b[A-Za-z]:)\n(?=\w)")  # as in "C:\temp" or "bin\build"
@@ -17,19 +17,27 @@ _TYPOGRAPHIC = re.compile(r"[\u2018-\u201f\u00ab\u00bb\uff02\uff07]|(?<!\S)[\u20
 
 
 def slip_in(command: str) -> str:
-    """Say what is wrong with a command, as the rest of a sentence about it. Empty if nothing is."""
+    """Describe the problem with a command as a sentence fragment that follows its name, or return "" if it is
+    valid.
+    """
     if found := _ESCAPED.search(command):
-        return f"has the control character {_place(command, found.start())}: {BACKSLASH}"
+        return f"contains the control character {_place(command, found.start())}: {BACKSLASH}"
     for at, character in enumerate(command):
         if character not in " \t\n" and unicodedata.category(character) in _INVISIBLE:
-            return f"has the invisible character {_place(command, at)}: remove it, or type a plain space"
+            return (
+                f"contains the invisible character {_place(command, at)}: remove it, or replace it with a regular"
+                " space"
+            )
     if found := _TYPOGRAPHIC.search(_TEXT.sub(lambda text: "x" * len(text[0]), command)):
-        return f"has the character {_place(command, found.start())}: a shell takes only straight quotes and dashes"
+        return (
+            f"contains the character {_place(command, found.start())}: the shell only recognizes ASCII quotes and"
+            " dashes"
+        )
     return ""
 
 
 def check_commands(fields: Mapping[str, object], place: str = "") -> None:
-    """Raise UsageError if the set-up or the check among `fields` has a slip. `place` begins the message."""
+    """Raise UsageError if the setup or check in `fields` has a stray character. `place` prefixes the message."""
     for name in ("setup", "check"):
         if isinstance(command := fields.get(name), str) and (slip := slip_in(command)):
             raise UsageError(f"{place}{name} {slip}")
@@ -37,5 +45,5 @@ def check_commands(fields: Mapping[str, object], place: str = "") -> None:
 
 def _place(command: str, at: int) -> str:
     name = unicodedata.name(command[at], "").lower() or repr(command[at])
-    where = f"after {command[max(0, at - 20) : at]!r}" if at else "at its start"
+    where = f"after {command[max(0, at - 20) : at]!r}" if at else "at the start"
     return f"U+{ord(command[at]):04X} ({name}) {where}"

@@ -1,6 +1,7 @@
-"""What a project needs of a sandbox: `hosts`, `tools` and `env` of its `.zenmesh.toml`.
+"""A project's sandbox requirements: `hosts`, `tools` and `env` in its `.zenmesh.toml`.
 
-A borrower chooses these names, and a lender pastes them into her shell. So their patterns admit only plain words.
+A borrower chooses these names and a lender pastes them into a shell, so the patterns allow only shell-safe
+characters.
 """
 
 from __future__ import annotations
@@ -8,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-MAX_NEEDS = 24  # of each kind
+MAX_NEEDS = 24  # per kind
 MAX_NAME = 100  # characters of a host or a tool
 MAX_VARIABLE = 512  # characters of NAME=VALUE
 
@@ -20,14 +21,14 @@ VARIABLE = rf"^(?!{_OF_SANDBOX})[A-Za-z_][A-Za-z0-9_]*=[^\x00]*\Z"
 
 
 def are_names(value: object, pattern: str, longest: int = MAX_NAME) -> bool:
-    """Return True if `value` is a short list of texts that match `pattern`."""
+    """Return True if `value` is a list of strings that match `pattern` and are within the size limits."""
     if not isinstance(value, list) or len(value) > MAX_NEEDS:
         return False
     return all(isinstance(one, str) and len(one) <= longest and re.match(pattern, one) for one in value)
 
 
 def are_variables(value: object) -> bool:
-    """Return True if `value` is a table of variables that a project may set."""
+    """Return True if `value` is a table of environment variables that a project may set."""
     if not isinstance(value, dict) or not all(isinstance(one, str) and "=" not in key for key, one in value.items()):
         return False
     return are_names(entries_of(value), VARIABLE, MAX_VARIABLE)
@@ -39,13 +40,13 @@ def entries_of(variables: dict[str, str]) -> list[str]:
 
 
 def lend_options(hosts: Sequence[str], tools: Sequence[str] = ()) -> str:
-    """Return the options of `zenmesh lend` that allow these, and take nothing away."""
+    """Return the `zenmesh lend` options that add these hosts and tools without removing existing ones."""
     return " ".join([*(f"--add-host {host}" for host in hosts), *(f"--add-tool {tool}" for tool in tools)])
 
 
-def effect_of(hosts: Sequence[str], tools: Sequence[str], who: str = "all tasks of that pool") -> str:
-    """Say what `lend_options` opens."""
+def effect_of(hosts: Sequence[str], tools: Sequence[str], who: str = "all tasks in that pool") -> str:
+    """Describe the access that `lend_options` grants."""
     opened = {"exchange any data with": hosts, "read and run the installed": tools}
     rights = (f"{right} {', '.join(names)}" for right, names in opened.items() if names)
-    effect = f"Then {who} can {', and '.join(rights)}"
-    return f"{effect}, with all packages in the same environment" if tools else effect
+    effect = f"This lets {who} {', and '.join(rights)}"
+    return f"{effect}, including all packages in the same environment" if tools else effect

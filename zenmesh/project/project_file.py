@@ -1,7 +1,7 @@
-"""Reads `.zenmesh.toml`: the set-up, the check, the services and the needs of a project.
+"""Parse `.zenmesh.toml`: a project's setup, check, services and sandbox requirements.
 
-An agent can edit this file, so it holds only what runs in a lender's sandbox, and opens nothing there. A slip
-in its name, place or contents is an error, because work would otherwise count as good without a check.
+An agent can edit this file, so it contains only what runs in a lender's sandbox and grants no access there. A typo in
+its name, location or contents is an error, because work would otherwise be accepted without a check.
 """
 
 from __future__ import annotations
@@ -27,66 +27,75 @@ if TYPE_CHECKING:
 
 FILE = ".zenmesh.toml"
 MAX_BYTES = 64 * 1024
-NEEDS = "project-needs"  # the feature
+NEEDS = "project-needs"  # the name of the node feature
 
 _MISNAMED = re.compile(r"[._]?zen[_-]?mesh(rc|( ?\(\d+\))?([ ._-]+(to?ml|ya?ml|json|ini|cfg|conf(ig)?|txt))+)\.?")
-_HINTS = {  # for errors that come from pasting out of a web page or a chat, and from paths of Windows
+_HINTS = {  # for errors caused by pasting from a web page or a chat, and by Windows paths
     r"\A\s*```": "remove the lines with ```",
-    "(?m)[=[,] *[\u2018-\u201f\u00ab]|[\u2018-\u201f\u00bb] *$": "TOML takes only straight quotes",
-    "(?m)^\u00a0|\u00a0[=#]|=\u00a0|\u00a0$": "it has no-break spaces, and TOML takes only plain ones",
-    "\r.": "its lines end with a carriage return alone: save it with LF or CRLF",
+    "(?m)[=[,] *[\u2018-\u201f\u00ab]|[\u2018-\u201f\u00bb] *$": "TOML accepts only straight quotes",
+    "(?m)^\u00a0|\u00a0[=#]|=\u00a0|\u00a0$": "replace the non-breaking spaces with regular spaces",
+    "\r.": "the file has CR line endings: save it with LF or CRLF",
     r'= *"[^"\n]*\\[^"\\btnfr\n]': BACKSLASH,
 }
 _SETTINGS: dict[str, tuple[str, Callable[[object], bool]]] = {
-    "setup": ('a command in quotes, such as "npm ci"', lambda value: isinstance(value, str)),
+    "setup": ('a quoted command, such as "npm ci"', lambda value: isinstance(value, str)),
     "setup_files": (
         'a list of patterns, such as ["uv.lock"]',
         lambda value: isinstance(value, list) and all(isinstance(one, str) and one for one in value),
     ),
-    "check": ('a command in quotes, such as "pytest -q"', lambda value: isinstance(value, str)),
+    "check": ('a quoted command, such as "pytest -q"', lambda value: isinstance(value, str)),
     "check_rounds": ("a number from 0 to 20", lambda value: type(value) is int and 0 <= value <= 20),
     "services": ("a table for each service, such as [services.db]", lambda value: isinstance(value, dict)),
-    "image": ('a name in quotes, such as "ruby:3.3": zenmesh builds no images', lambda value: isinstance(value, str)),
+    "image": (
+        'a quoted image name, such as "ruby:3.3" (zenmesh does not build images)',
+        lambda value: isinstance(value, str),
+    ),
     "hosts": (
-        f'up to {MAX_NEEDS} hosts in lower case, such as ["example.org"]',
+        f'a list of up to {MAX_NEEDS} lowercase host names, such as ["example.org"]',
         lambda value: are_names(value, HOST),
     ),
-    "tools": (f'up to {MAX_NEEDS} names of programs, such as ["uv"]', lambda value: are_names(value, TOOL)),
+    "tools": (f'a list of up to {MAX_NEEDS} program names, such as ["uv"]', lambda value: are_names(value, TOOL)),
     "env": (
-        f'up to {MAX_NEEDS} short texts, such as {{ TZ = "UTC" }}, and none for PATH, HOME, TMPDIR, LD_* or a proxy',
+        f'a table of up to {MAX_NEEDS} short strings, such as {{ TZ = "UTC" }}, and cannot set PATH, HOME, TMPDIR,'
+        " LD_* or proxy variables",
         are_variables,
     ),
 }
 
 
 def project_fields(directory: Path, warn: Callable[[str], None], own_check: bool = False) -> dict[str, object]:
-    """Return the settings of the file in `directory`, as fields of `task/submit`. Raises UsageError.
+    """Return the settings from the project file in `directory`, as `task/submit` fields. Raises UsageError.
 
-    Its `image` is as written: `zenmesh.images.choosing` completes it.
-    With `own_check` the task names its check itself, so a file with a wrong name or place is only a warning.
+    `image` is returned as written, and `zenmesh.images.choosing` resolves it. With `own_check`, the task specifies
+    its own check, so a misnamed or misplaced file causes only a warning.
     """
     path = directory / FILE
     if os.path.isfile(path):
         return settings_in(_start_of(path, MAX_BYTES), path, warn)
     if os.path.lexists(path):
-        raise UsageError(f"{path} is no file, or a link that leads to none: put the file there, or remove it")
+        raise UsageError(f"{path} is not a regular file or a symlink to one: replace it or remove it")
     if slip := _misplaced(directory):
         if not own_check:
-            raise UsageError(f'{slip}. Or give the task a check of its own, which may be ""')
+            raise UsageError(f'{slip}. Alternatively, specify a check for the task, or "" for none')
         warn(slip)
     return {}
 
 
 def _misplaced(directory: Path) -> str:
-    """Name a file that was meant as the settings of `directory`, which has none. Empty if there is no such file."""
-    with suppress(OSError):  # sending the directory says what is wrong with it
+    """Describe a misnamed or misplaced project file for `directory`, or return "" if there is none."""
+    with suppress(OSError):  # sending the directory will report the error
         for name in misnamed(os.listdir(directory)):
             path = directory / name
             if path.is_file() and b"[steps." not in _start_of(path, MAX_BYTES):  # a plan may have any name
-                return f'{str(path)!r} is not read: rename it to {FILE}, with lines such as check = "make test"'
+                return (
+                    f'{str(path)!r} is ignored: rename it to {FILE}, and use TOML syntax such as check = "make test"'
+                )
         for above in _up_to_the_top(directory.resolve()):
             if (above / FILE).is_file():
-                return f"{above / FILE} is not read, as only {directory} is sent: send {above}, or add a {FILE} there"
+                return (
+                    f"{above / FILE} is ignored because only {directory} is being sent: send {above} instead, or add"
+                    f" a {FILE} to the directory being sent"
+                )
     return ""
 
 
@@ -98,7 +107,7 @@ def _up_to_the_top(directory: Path) -> list[Path]:
 
 
 def misnamed(names: Iterable[str]) -> list[str]:
-    """Return those of `names` that look like a slip for the name of the file."""
+    """Return the names that look like a misspelling of the project file's name."""
 
     def is_close(name: str) -> bool:
         is_typo = name.startswith(".") and name.endswith(".toml") and difflib.get_close_matches(name, [FILE], 1, 0.85)
@@ -115,26 +124,31 @@ def settings_in(data: bytes, path: Path | str, warn: Callable[[str], None]) -> d
             if not _SETTINGS[name][1](value):
                 raise UsageError(f"{path}: {name} must be {_SETTINGS[name][0]}")
         elif inner := next(_settings_below(value), ""):
-            raise UsageError(f"{path}: {inner} is not read in the table {name!r}: move it to the top of the file")
+            raise UsageError(
+                f"{path}: {inner} has no effect inside the table {name!r}: move it to the top of the file"
+            )
         elif meant := difflib.get_close_matches(name.lower(), _SETTINGS, 1):
-            raise UsageError(f"{path} has no setting {name!r}: did you mean {meant[0]}?")
+            raise UsageError(f"{path}: unknown setting {name!r}: did you mean {meant[0]}?")
         elif "check" not in settings:
-            raise UsageError(f"{path} has no setting {name!r}, and no check; the settings are {', '.join(_SETTINGS)}")
-        else:  # a later version may know it
-            warn(f"{path}: {name!r} is ignored; the settings are {', '.join(_SETTINGS)}")
+            raise UsageError(
+                f"{path}: unknown setting {name!r}, and no check is defined; valid settings are"
+                f" {', '.join(_SETTINGS)}"
+            )
+        else:  # it may be meant for a newer version
+            warn(f"{path}: ignoring unknown setting {name!r}; valid settings are {', '.join(_SETTINGS)}")
     check_commands(settings, f"{path}: ")
     check_setting(settings.get("image", ""), f"{path}: ")
     if "services" in settings:
         settings["services"] = services_in(settings["services"], f"{path}: ")
     if "env" in settings:
         if inner := next(_settings_below(settings["env"]), ""):
-            raise UsageError(f"{path}: {inner} is not read in the table 'env': move it to the top of the file")
+            raise UsageError(f"{path}: {inner} has no effect inside the table 'env': move it to the top of the file")
         settings["env"] = entries_of(settings["env"])
     return {name: value for name, value in settings.items() if name in _SETTINGS}
 
 
 def known_to_node(fields: dict[str, object], session: Session) -> dict[str, object]:
-    """Leave out the needs that an older node would refuse. Raises UsageError."""
+    """Omit the sandbox requirements if the node is too old to accept them. Raises UsageError if `env` is set."""
     rest = {name: value for name, value in fields.items() if name not in ("hosts", "tools", "env")}
     if rest == fields or session.has(NEEDS):
         return fields
@@ -155,14 +169,14 @@ def _settings_below(table: object) -> Iterator[str]:
 
 
 def parse_toml(text: str, path: Path | str) -> dict[str, Any]:
-    """Parse a file that a person wrote. Raises UsageError, with the likely cause."""
+    """Parse a hand-written TOML file. Raises UsageError with a hint about the likely cause."""
     try:
         return tomllib.loads(text)
     except (ValueError, RecursionError) as error:
         line = re.search(r"at line (\d+)", str(error))
         faulty = text.split("\n")[int(line[1]) - 1].rstrip("\r") if line else text
         hint = next((f": {why}" for pattern, why in _HINTS.items() if re.search(pattern, faulty)), "")
-        raise UsageError(f"{path} cannot be read: {error}{hint}") from None
+        raise UsageError(f"failed to parse {path}: {error}{hint}") from None
 
 
 def read_toml_text(path: Path, max_bytes: int) -> str:
@@ -175,13 +189,13 @@ def _start_of(path: Path, max_bytes: int) -> bytes:
         with path.open("rb") as file:
             return file.read(max_bytes + 1)
     except OSError as error:
-        raise UsageError(f"{path} cannot be read: {error.strerror}") from None
+        raise UsageError(f"cannot read {path}: {error.strerror}") from None
 
 
 def _text_of(data: bytes, path: Path | str, max_bytes: int) -> str:
     if len(data) > max_bytes:
-        raise UsageError(f"{path} has more than {max_bytes // 1024} KiB")
+        raise UsageError(f"{path} exceeds the size limit of {max_bytes // 1024} KiB")
     try:
         return data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
     except UnicodeError:
-        raise UsageError(f"{path} is not text in UTF-8: save it so") from None
+        raise UsageError(f"{path} is not valid UTF-8: save it with UTF-8 encoding") from None

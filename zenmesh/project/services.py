@@ -1,4 +1,4 @@
-"""Reads the table `[services]` of `.zenmesh.toml`."""
+"""Parse the `[services]` table of `.zenmesh.toml`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from zenmesh.project.command_text import slip_in
 
 MAX_SERVICES = 8
 MAX_READY_S = 3600
-SERVICE_NAME = r"^[A-Za-z][A-Za-z0-9_-]{0,31}\Z"  # it becomes the name of a directory
+SERVICE_NAME = r"^[A-Za-z][A-Za-z0-9_-]{0,31}\Z"  # it is used as a directory name
 
 
 def _is_command(value: object) -> bool:
@@ -20,34 +20,36 @@ def _is_command(value: object) -> bool:
 
 _REQUIRED = ("command", "ready")
 _KEYS: dict[str, tuple[str, Callable[[object], bool]]] = {
-    "command": ('a command in quotes that stays in the foreground, such as "redis-server"', _is_command),
-    "ready": ('a command in quotes that succeeds once the service answers, such as "pg_isready"', _is_command),
+    "command": ('a quoted command that runs in the foreground, such as "redis-server"', _is_command),
+    "ready": ('a quoted command that succeeds once the service is ready, such as "pg_isready"', _is_command),
     "timeout_s": (f"a number from 1 to {MAX_READY_S}", lambda value: type(value) is int and 0 < value <= MAX_READY_S),
     "after_setup": ("true or false", lambda value: isinstance(value, bool)),
 }
 
 
 def services_in(table: Mapping[str, object], place: str) -> list[dict[str, object]]:
-    """Return the services as `task/submit` takes them. Raises UsageError, whose message begins with `place`."""
+    """Return the services in the format of `task/submit`. Raises UsageError, with `place` as the message prefix."""
     if len(table) > MAX_SERVICES:
-        raise UsageError(f"{place}there are {len(table)} services, and the limit is {MAX_SERVICES}")
+        raise UsageError(f"{place}too many services: got {len(table)}, but the limit is {MAX_SERVICES}")
     return [_service(name, settings, place) for name, settings in table.items()]
 
 
 def _service(name: str, settings: object, place: str) -> dict[str, object]:
     if not isinstance(settings, dict):
         raise UsageError(
-            f"{place}{name!r} is no service. Each has a table such as [services.db], with command and ready. "
-            "Other settings belong above the first table"
+            f"{place}{name!r} is not a service. Each service is a table such as [services.db], with command and"
+            " ready. Other settings belong above the first table"
         )
     if not re.match(SERVICE_NAME, name):
-        raise UsageError(f"{place}{name!r} cannot name a service: use a letter, then at most 31 of a-z 0-9 - _")
+        raise UsageError(
+            f"{place}invalid service name {name!r}: expected a letter followed by up to 31 letters, digits, - or _"
+        )
     for key in [*settings, *_REQUIRED]:
         if key not in _KEYS:
             meant = difflib.get_close_matches(key.lower(), _KEYS, 1)
-            others = f"it has {', '.join(_KEYS)}. Other settings belong above the first table"
+            others = f"valid settings are {', '.join(_KEYS)}. Other settings belong above the first table"
             hint = f"did you mean {meant[0]}?" if meant else others
-            raise UsageError(f"{place}[services.{name}] has no setting {key!r}: {hint}")
+            raise UsageError(f"{place}unknown setting {key!r} in [services.{name}]: {hint}")
         expected, is_valid = _KEYS[key]
         if not is_valid(settings.get(key)):
             raise UsageError(f"{place}services.{name}.{key} must be {expected}")

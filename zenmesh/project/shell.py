@@ -1,8 +1,8 @@
-"""Reads the shell commands of a set-up or a check, so that each of their lines counts.
+"""Rewrite setup and check scripts so that a failure on any line fails the whole script.
 
-`sh -e` goes on after `a && b` if `a` fails, and after `! a` if `a` succeeds. It does stop at a following `(exit $?)`,
-so `strict` adds that wherever a line or a `;` ends a command. Where the shell tests a status, as after `if` or before
-`||`, the addition only passes the status on.
+`sh -e` continues after `a && b` if `a` fails, and after `! a` if `a` succeeds. It does stop at a following
+`(exit $?)`, so `strict` adds that wherever a newline or a `;` ends a command. Where the shell tests a status, such as
+after `if` or before `||`, the addition just preserves the status.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class _Token(NamedTuple):
 
 
 def strict(script: str) -> str:
-    """Return a script for `sh -e` that ends at the first line that fails. Line numbers stay the same."""
+    """Return a script for `sh -e` that exits at the first failing line. Line numbers are preserved."""
     tokens, parts, done = _tokens(script), [], 0
     inner = ((start, end, shlex.quote(strict(text))) for start, end, text in _inner_scripts(tokens))
     for start, end, text in sorted([*_guards(tokens), *inner]):
@@ -40,7 +40,9 @@ def strict(script: str) -> str:
 
 
 def hiding_filter(script: str) -> str:
-    """Return a program such as `tee` that ends a pipeline, and so hides the status of the rest. "" if none does."""
+    """Return the name of a program such as `tee` that ends a pipeline and hides its exit status, or "" if none
+    does.
+    """
     tokens, last = _tokens(script), ""
     words = [token.text for token in tokens]
     for before, word in zip(words, [*words[1:], "\n"], strict=False):
@@ -52,7 +54,7 @@ def hiding_filter(script: str) -> str:
 
 
 def _guards(tokens: list[_Token]) -> Iterator[tuple[int, int, str]]:
-    """Yield an insertion for each line end and each `;` that ends a command."""
+    """Yield an insertion for each newline and `;` that ends a command."""
     at_start, is_complete, head_ends, last = True, False, tuple[str, ...](), _Token("", 0)
     for token in tokens:
         text = token.text
@@ -77,7 +79,7 @@ def _guards(tokens: list[_Token]) -> Iterator[tuple[int, int, str]]:
 
 
 def _inner_scripts(tokens: list[_Token]) -> Iterator[tuple[int, int, str]]:
-    """Yield the place and the script of each `sh -e -c '…'`, as a plan joins the checks of its steps."""
+    """Yield the span and script of each `sh -e -c '…'`, the form in which a plan combines its steps' checks."""
     for at, (text, end) in enumerate(tokens):
         before = " ".join(["", *(token.text for token in tokens[max(0, at - 3) : at])])
         if before.endswith((" sh -ec", " sh -e -c")) and _LITERAL.fullmatch(text):
@@ -105,7 +107,7 @@ def _scan(script: str, at: int) -> Iterator[_Token]:
 
 
 def _text_end(script: str, at: int, ends: str, *, quoted: bool = False) -> int:
-    """Return the position of the first of `ends` that is outside of quotes and substitutions."""
+    """Return the position of the first character in `ends` that is outside quotes and substitutions."""
     while at < len(script) and script[at] not in ends:
         if script[at] == "\\":
             at += 2
@@ -126,7 +128,7 @@ def _text_end(script: str, at: int, ends: str, *, quoted: bool = False) -> int:
 
 def _substitution_end(script: str, at: int) -> int:
     """Return the position after the parenthesis that closes the one at `at`."""
-    arithmetic = script.startswith("((", at)  # there `<<` begins no here-document
+    arithmetic = script.startswith("((", at)  # `<<` is a shift there, not a here-document
     tokens = (_Token(script[one], one + 1) for one in range(at, len(script))) if arithmetic else _scan(script, at)
     opened: list[str] = []
     last = ""
@@ -143,5 +145,5 @@ def _substitution_end(script: str, at: int) -> int:
 
 def _end(pattern: re.Pattern[str], script: str, at: int) -> int:
     found = pattern.match(script, at)
-    assert found is not None, "the caller has made sure"
+    assert found is not None, "the caller guarantees a match"
     return found.end()
