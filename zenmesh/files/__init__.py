@@ -1,15 +1,14 @@
-"""Sends and receives the files of tasks. Clients and the node use the same functions; all of them block.
+"""Send and receive task files. Clients and the node use the same functions, all of which block.
 
-    sent = send_repository(Path("."), store, print)            # borrower: 32 bytes name the whole tree
+    sent = send_repository(Path("."), store, print)            # borrower: a 32-byte hash identifies the tree
     baseline = receive(sent, store, task, repo=True)           # lender; then the agent works in `task`
     result = pack_changes(task, store, baseline, print)
     apply(sent, result, store, print)                          # borrower
 
-Neither side trusts the other's manifests, and the lender does not trust what an agent leaves on the disk.
+Neither side trusts the other's manifests, and the lender does not trust what an agent leaves on disk.
 
-This package is internal, except for the types and errors that docs/reference/stability.md lists.
-
-Names load on first use, because a command or a node needs only some of them.
+This package is internal, except for the types and errors that docs/reference/stability.md lists. Names are imported
+lazily, because a command or a node needs only some of them.
 """
 
 import sys
@@ -20,7 +19,7 @@ from zenmesh.files.borrower.preview import Preview, preview
 from zenmesh.files.trees.errors import Conflict, DirectoryError, Tell
 
 Skip = Tell  # its name in `pack`
-# The old name of a module. If its import had to load it, that would replace the function `preview` here.
+# Register the module's old name now. Importing it later would shadow the function `preview` in this package.
 sys.modules[f"{__name__}.preview"] = sys.modules[preview.__module__]
 
 __all__ = [

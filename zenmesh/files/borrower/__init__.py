@@ -1,1 +1,1 @@
-"""The borrower's side: sends a repository, and turns a result into a diff, an apply, a branch or a next turn."""
+"""The borrower's side: send a repository, and turn a result into a diff, an apply, a branch or the next turn."""

@@ -1,6 +1,6 @@
-"""Limits a result: it may change only files that were sent, and create only paths that are new to disk and git.
+"""Filter an agent's changes: it may modify only files that were sent, and create only paths new to both disk and git.
 
-`patch.py` asks it about the files of a result, and `branch_files.py` about those of each commit on the way there.
+`patch.py` applies the filter to a result's files, and `branch_files.py` to the files of each intermediate commit.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from zenmesh.files.trees.paths import (
     plain_target,
 )
 
-NOT_SENT = "was not sent, and you have a file of your own there"
-IN_INDEX = "was not sent, and your repository has that path"
-DECIDES = "decides what you send, so only you change it"
+NOT_SENT = "was not sent, and you have your own file at that path"
+IN_INDEX = "was not sent, and your repository already tracks that path"
+DECIDES = "controls which files you send, so agents may not change it"
 TAKEN_BY_INCLUDE = (Refusal.IGNORED, Refusal.HELD)
-ANY = ("*",)  # an `include` that takes every ignored file
+ANY = ("*",)  # an `include` that matches every ignored file
 
 
 class Admission:
-    """Judges the changes of an agent against what its conversation sent. Raises DirectoryError and OSError.
+    """Checks an agent's changes against the files that its conversation sent. Raises DirectoryError or OSError.
 
-    `include` matches the new files that are taken although the user's rules ignore them.
+    `include` matches new files to accept even though the user's rules ignore them.
     """
 
     def __init__(self, conversation: Conversation, include: Sequence[str] = ()) -> None:
@@ -46,22 +46,22 @@ class Admission:
         self._included = matcher(include)
 
     def refusals(self, changes: Mapping[bytes, Blob | None]) -> dict[bytes, str]:
-        """Return the paths that must be left out, each with the rest of a sentence that says why.
+        """Return the paths that must be rejected, each with a sentence fragment that gives the reason.
 
-        `changes` has the new version of each path below the sent directory, or None for a deletion. A file that the
-        user has created since sending, at a path that may be sent, is not refused: the merge reports a conflict.
+        `changes` maps each path within the sent directory to its new version, or to None for a deletion. If the user
+        has since created a file at a path that may be sent, the change is not rejected: the merge reports a conflict.
         """
         sent, survey = self._conversation.sent, self._conversation.survey
-        refused = dict.fromkeys(under([STAGING.encode()], changes), "is a name that zenmesh needs")
+        refused = dict.fromkeys(under([STAGING.encode()], changes), "is a name reserved by zenmesh")
         refused |= {path: why for path, new in changes.items() if (why := unsafe(sent.prefix + path, new))}
         refused |= dict.fromkeys(self._rule_paths(changes).intersection(changes), DECIDES)
         paths = [path for path in changes if path not in refused]
-        # Without the user's disk, no rule refuses a file that was sent. Rebuilding the rules reads the whole tree.
+        # Without the user's disk, no rule can reject a sent file, and rebuilding the rules would read the whole tree.
         asked = paths if survey else [path for path in paths if sent.base(path) is None]
         private = self._conversation.rules.refused(asked) if asked else {}
         own = self._own_files({path: changes[path] for path in private})
         for path, why in private.items():
-            if sent.base(path) is not None:  # it was sent, and has become private since
+            if sent.base(path) is not None:  # it was sent, but has since become private
                 why = why if path in own else ""
             elif why is not Refusal.EXCLUDED and path in own:
                 why = NOT_SENT
@@ -73,13 +73,14 @@ class Admission:
             new = [path for path in paths if changes[path] is not None and sent.base(path) is None]
             in_index = self._in_index(new, survey.place, survey.known)
             refused |= dict.fromkeys(in_index - _staged_alike(in_index, changes, survey.place), IN_INDEX)
-            refused |= dict.fromkeys(_in_git_directory(paths, survey.place), "belongs to a .git")
+            refused |= dict.fromkeys(_in_git_directory(paths, survey.place), "is inside a .git directory")
         return refused
 
     def _rule_paths(self, changes: Iterable[bytes]) -> set[bytes]:
-        """Return the files and links through which a `.zenmeshignore` is read.
+        """Return the files and symlinks through which a `.zenmeshignore` is read.
 
-        Without the user's disk, only those above a change are looked up. Finding all would read the whole tree.
+        Without the user's disk, only those above a changed path are looked up, since finding all would read the whole
+        tree.
         """
         sent, survey, name = self._conversation.sent, self._conversation.survey, os.fsencode(IGNORE_FILE)
         files = {name, *(parent + b"/" + name for path in changes for parent in parents(path))}
@@ -87,7 +88,7 @@ class Admission:
         return found if survey is None else found | survey.rule_paths()
 
     def _own_files(self, changes: Mapping[bytes, Blob | None]) -> set[bytes]:
-        """Return the paths where the disk has a version that the agent has never seen."""
+        """Return the paths whose on-disk version the agent has never seen."""
         sent, survey, own = self._conversation.sent, self._conversation.survey, set[bytes]()
         if survey is not None:
             with working_tree(survey.place) as tree:
@@ -100,7 +101,7 @@ class Admission:
         return own
 
     def _in_index(self, new: list[bytes], place: Path, known: git.Known) -> set[bytes]:
-        """Return the new paths that clash with paths that git tracks but the disk lacks, as in a sparse checkout."""
+        """Return the new paths that collide with tracked paths that are missing on disk, as in a sparse checkout."""
         if not new:
             return set()
         above, fresh = {parent for path in new for parent in parents(path)}, set(new)
@@ -112,28 +113,28 @@ class Admission:
 
 
 def unsafe(path: bytes, new: Blob | None) -> str:
-    """Return why this change is unsafe in any repository, or "". `path` is relative to the repository's top."""
+    """Return why this change is unsafe in any repository, or "". `path` is relative to the repository root."""
     if in_git(path):
-        return "belongs to a .git"
+        return "is inside a .git directory"
     name, is_link = file_name(path), new is not None and new.kind is Kind.LINK
     if name == IGNORE_FILE:
         return DECIDES
     if new is not None and (is_misnamed(name) or IGNORE_FILE in map(file_name, parents(path))):
-        return f"would be taken for a broken {IGNORE_FILE}"
+        return f"would be mistaken for an invalid {IGNORE_FILE}"
     if new is not None and name == "head" and is_git_head(path, [b"refs/"] if is_link else new.pieces()):
-        return "would turn its directory into a .git"
+        return "would make git treat its directory as a .git directory"
     if new is not None and is_link:
         if not stays_inside(path, plain_target(new.read())):
             return LEADS_OUT
         if in_git(new.read()):
-            return "is a link into a .git"
+            return "is a symlink into a .git directory"
     return ""
 
 
 def _staged_alike(paths: set[bytes], changes: Mapping[bytes, Blob | None], place: Path) -> set[bytes]:
-    """Return the paths that the index has with these very contents, as after an apply, `git add` and an undo."""
+    """Return the paths that are staged with exactly these contents, as after an apply, `git add` and an undo."""
     rows = git.names(git.run(place, "ls-files", "-z", "-v", "--stage").stdout) if paths else []
-    staged = (row.partition(b"\t") for row in rows if row.startswith(b"H "))  # not outside of a sparse checkout
+    staged = (row.partition(b"\t") for row in rows if row.startswith(b"H "))  # skip sparse entries
     return {path for facts, _, path in staged if path in paths and facts.split()[2] == git.id_of(changes[path])}
 
 

@@ -1,8 +1,8 @@
-"""Keeps the shape of the agent's history, for a branch and for `/commit`: a merge or a rebase stays one.
+"""Preserve the shape of the agent's history for branches and `/commit`, so that a merge or a rebase remains one.
 
-Such commits also have the work of other people. What they take unchanged from the history that was sent goes into the
-new commit as git has stored it. The rules for the agent's files do not apply to it: a merge without a teammate's new
-submodule would revert her work.
+Such commits also contain other people's work. Anything that they take unchanged from the sent history goes into the
+new commit exactly as git stored it. The rules for the agent's files do not apply to that: for example, a merge that
+omitted a teammate's new submodule would revert the teammate's work.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _DELETED = b"000000 " + b"0" * 40
 
 
 class _Original(NamedTuple):
-    """A commit of the user's branch that a rebase has repeated."""
+    """A commit on the user's branch that a rebase has replayed."""
 
     id: str
     author: str
@@ -41,7 +41,7 @@ class _Original(NamedTuple):
 
 
 def read_work(tree: BaseTree, result: bytes, place: Path, tell: Tell) -> tuple[GitData, Work]:
-    """Return the agent's commits. If they are invalid, warn and return none: their changes become one commit."""
+    """Return the agent's commits. If they are invalid, warn and return none, so that their changes are squashed."""
     try:
         data = tree.latest(result)
         work = data.work() or Work()
@@ -51,21 +51,27 @@ def read_work(tree: BaseTree, result: bytes, place: Path, tell: Tell) -> tuple[G
             known.update(commit.parents, [commit.id])
         _check_sent({work.commit_of(work.head), *other_work(work).values()} - known, tree.record, place)
     except ManifestError as error:
-        tell(Coded(Code.LEFT_OUT, f"the agent's commits are left out, and their changes become one: {error}"))
+        tell(
+            Coded(
+                Code.LEFT_OUT,
+                f"the agent's commits cannot be used, so their changes are squashed into one commit: {error}",
+            )
+        )
         return tree.git, Work()
     return data, work
 
 
 def _check_sent(commits: Iterable[str], record: Sent | None, place: Path) -> None:
     if not all(was_sent(commit, record, place) for commit in commits):
-        raise ManifestError("they start from a commit that was not sent")
+        raise ManifestError("they are based on a commit that was not sent")
 
 
 class AgentHistory:
-    """The agent's commits up to `last`, from `read_work`. All methods raise DirectoryError and ManifestError.
+    """The agent's commits up to `last`, as returned by `read_work`. Methods raise DirectoryError or ManifestError.
 
-    `foundations` are the sent commits that they build on, beside the user's own. `replaced` are the commits of her
-    branch that they no longer contain. `theirs` has what the foundations have changed since they parted from it.
+    `foundations` are the sent commits that they build on, other than the user's own. `replaced` are the commits on
+    the user's branch that they no longer contain. `theirs` contains each foundation's changes since it diverged from
+    that branch.
     """
 
     def __init__(self, record: Sent | None, place: Path, data: GitData, work: Work, last: str) -> None:
@@ -83,9 +89,10 @@ class AgentHistory:
         self.theirs = [self._entries_between(fork, one) for one, fork in self._forks.items()]
 
     def step(self, commit: Commit, message: str, changes: Changes, moved: Container[bytes] = ()) -> Step:
-        """Return the step that builds a commit anew with `changes`. The user has committed `moved` since.
+        """Return the step that recreates a commit with `changes`. `moved` are paths that the user has committed
+        since.
 
-        A commit that repeats one of hers keeps its author and its message.
+        A commit that replays one of the user's keeps its original author and message.
         """
         entries = {path: entry for path, entry in self.entries_of(commit).items() if path not in moved}
         own = {path: blob for path, blob in changes.items() if path not in entries}
@@ -95,14 +102,16 @@ class AgentHistory:
         return step
 
     def own_part(self, commit: Commit) -> Commit:
-        """Return a commit without what it takes from the sent history."""
+        """Return a commit without the changes that come from the sent history."""
         entries = self.entries_of(commit)
         changes = tuple(one for one in commit.changes if one.path not in entries)
         submodules = tuple(one for one in commit.submodules if one[0].encode("latin-1") not in entries)
         return replace(commit, changes=changes, submodules=submodules)
 
     def entries_of(self, commit: Commit) -> Entries:
-        """Return what a commit takes unchanged from her branch, a merged one, or the commit that it repeats."""
+        """Return the entries that a commit takes unchanged from the user's branch, a merged branch or its
+        original.
+        """
         sources = [self._entries_between(one, self._head) for one in self.foundations]
         if commit.parents[1:]:
             sources += self.theirs
@@ -116,11 +125,11 @@ class AgentHistory:
         return found
 
     def theirs_among(self, changes: Changes) -> Entries:
-        """Return the changes that a foundation has made."""
+        """Return the subset of `changes` that was made by a foundation."""
         return _among(changes, self.theirs)
 
     def hers(self) -> Entries:
-        """Return what her branch has changed since it parted from the foundations."""
+        """Return the changes on the user's branch since it diverged from the foundations."""
         return {
             path: entry
             for fork in self._forks.values()
@@ -128,7 +137,7 @@ class AgentHistory:
         }
 
     def is_public(self, path: bytes, blob: Blob) -> bool:
-        """Return True for a version from the sent history, or one that a rebase has joined from such versions."""
+        """Return True for a file version from the sent history, or one that a rebase merged from such versions."""
         if not self._head:
             return False
         options = "-1", "-s", "--format=%H", "--ignore-missing", f"--find-object={git.id_of(blob).decode()}"
@@ -140,7 +149,7 @@ class AgentHistory:
         return bool(changers) and has_its_kind and lines_of(blob) <= lines_of(*versions)
 
     def _repeated(self) -> dict[str, _Original]:
-        """Return the original of each commit that has the author, the date and the message of a replaced one."""
+        """Map each replayed commit to the replaced commit that has the same author, date and message."""
         if not self.replaced:
             return {}
         options = "-z", "--no-mailmap", "--encoding=UTF-8", "--date=raw", "--format=%H%n%an <%ae> %ad%n%B"
@@ -156,12 +165,12 @@ class AgentHistory:
         return found
 
     def _fork_of(self, foundation: str) -> str:
-        """Return the last commit that her branch shares with a foundation, or else the empty tree."""
+        """Return the merge base of the user's branch and a foundation, or the empty tree if there is none."""
         shared = git.run(self._place, "merge-base", self._head, foundation, codes=(0, 1)).stdout
         return (shared or self._git("hash-object", "-t", "tree", "--stdin")).decode().strip()
 
     def _read_entries(self, *commits: str) -> Entries:
-        """Return the new entries from one commit to another, or those of one commit."""
+        """Return the entries changed between two commits, or by a single commit."""
         options = "-r", "-z", "--root", "--no-commit-id", "--ignore-submodules=none"
         rows = git.names(self._git("diff-tree", *options, *commits))
         return {path: b" ".join(row.split()[1:4:2]) for row, path in zip(rows[::2], rows[1::2], strict=True)}

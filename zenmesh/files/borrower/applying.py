@@ -1,7 +1,7 @@
-"""Applies the result of a task to the directory that it was sent from, and undoes that.
+"""Apply a task's result to the directory that it was sent from, and undo an apply.
 
-An apply first undoes, in memory, any earlier apply of the same task (`journal`). So the same code handles the first
-run, the run after a kill, and a result that has grown since its checkpoint was applied.
+An apply first undoes, in memory, any earlier apply of the same task (see `journal`). The same code therefore handles
+the first run, a rerun after a crash, and a result that has grown since its checkpoint was applied.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from zenmesh.files.trees.errors import Conflict, DirectoryError, Report, Tell, e
 from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.store import Chunks
 
-_CHANGED = "you changed it after the apply"
-_HIDDEN = "is new, and git ignores it. Warning: it was written, and `git status` does not show it"
-_UNCOVERED = "is no longer ignored by git. Warning: zenmesh keeps it here, but `git add` would take it"
+_CHANGED = "you changed it after it was applied"
+_HIDDEN = "was created, but git ignores it. Warning: `git status` will not show it"
+_UNCOVERED = "is no longer ignored by git. Warning: zenmesh will not send it, but `git add` would stage it"
 
 
 def apply(
@@ -52,17 +52,18 @@ def apply(
     paths: Sequence[str] = (),
     lacking: bool = False,
 ) -> list[Change]:
-    """Merge a result into the working tree, all or nothing, and return what changed there.
+    """Merge a result into the working tree, all or nothing, and return the changes made.
 
-    `directory` may be anywhere in a repository. By default it is where `sent` came from. With `conflicts`, lines that
-    cannot be merged get git's markers, and other conflicts keep the user's file. `task` names the journal.
-    If a check has passed, `checked` names its tree, or is empty. Then a warning says what it has not seen.
-    With `paths`, only those files and directories are taken. With `lacking`, an earlier apply of this result stays
-    as it is, and only the edits that the files lack are taken. Either makes an apply that is undone by itself.
+    `directory` may be anywhere in the repository, and defaults to where `sent` came from. With `conflicts`,
+    conflicting lines get git-style markers, and other conflicts keep the user's file. `task` identifies the journal.
+    If a check passed, `checked` is the ID of its tree, or "" if unknown, and a warning lists what the check did not
+    cover.
 
-    Raises:
-        Conflict: names each file that cannot be merged.
-        DirectoryError: the result is damaged, or the disk refuses.
+    With `paths`, only those files and directories are applied. With `lacking`, an earlier apply of this result is
+    left as it is, and only missing edits are applied. In both cases, the apply can be undone separately.
+
+    Raises Conflict, which lists each file that cannot be merged, or DirectoryError if the result is corrupt or I/O
+    fails.
     """
     applied = Applied(task or (sent + result).hex(), sent, result)
     with Report(tell) as report, explained(), remembering():
@@ -76,7 +77,7 @@ def apply(
             tell(
                 Serious(
                     Code.OTHER_FILES,
-                    f"the task was sent from {branch_text(switch.was)}, and you are on {branch_text(switch.now)}",
+                    f"the task was sent from {branch_text(switch.was)}, but you are now on {branch_text(switch.now)}",
                 )
             )
         with explained(place), working_tree(place, lock=True) as tree, ExitStack() as stack:
@@ -90,7 +91,8 @@ def apply(
                 tell(
                     Serious(
                         Code.WORK_AT_RISK,
-                        "the apply of another task was interrupted here. Run it again, or give it --undo",
+                        "applying another task to this directory was interrupted. Apply that task again, or revert"
+                        " it with --undo",
                     )
                 )
             before = dict(earlier.edits) if earlier else {}
@@ -104,7 +106,7 @@ def apply(
             replaced = earlier.applied if earlier is not None and earlier.applied != applied else None
             if replaced is not None:
                 origins.note_applied(replaced.sent, replaced.result, place, applied=False)
-            if writes or merge.conflicts or replaced:  # even without a write, or `undo` would take another apply
+            if writes or merge.conflicts or replaced:  # otherwise `undo` would revert a different apply
                 back = kept | {path: Edit(blob, tree.get(path), own.get(path)) for path, blob in wanted.items()}
                 renames = {old: new for new, old in edits.renames.items()}
                 _write(tree, writes, Journal(applied, back, renames), tell, first=earlier is None)
@@ -113,11 +115,11 @@ def apply(
             )
         origins.note_applied(sent, result, place, applied=True, rest=rest)
         if hers:
-            advice = f"`zenmesh task apply {task[:8]} --undo`" if task else "An undo"
+            advice = f"Run `zenmesh task apply {task[:8]} --undo`" if task else "Undo the apply"
             tell(
                 Serious(
                     Code.WORK_AT_RISK,
-                    f"this takes away your uncommitted work in {names_of(hers)}. {advice} brings it back",
+                    f"this overwrote your uncommitted changes in {names_of(hers)}. {advice} to restore them",
                 )
             )
         if conversation.sent.checkout is not None:
@@ -128,19 +130,18 @@ def apply(
 
 
 def undo(directory: Path | None, tell: Tell, *, conflicts: bool = False, task: str = "") -> list[Change]:
-    """Take back the apply of `task`, or the last one, and keep the edits made since. Return what changed.
+    """Revert the apply of `task`, or the most recent apply, preserving later edits. Return the changes made.
 
-    `directory` may be anywhere in a repository. With None, all directories count.
+    `directory` may be anywhere in the repository. If it is None, all directories are considered.
 
-    Raises:
-        Conflict: the user has changed the same lines since. `conflicts` is as for `apply`.
-        DirectoryError: there is no such apply, or the disk refuses.
+    Raises Conflict if the user has since changed the same lines, unless `conflicts` is set as for `apply`. Raises
+    DirectoryError if there is no such apply or I/O fails.
     """
     with Report(tell) as report, explained("the journal"):
         place, file = _last_journal(directory, task)
         with explained(place), working_tree(place, lock=True) as tree, journal.read(file) as last:
             if last is None:
-                raise DirectoryError("another command has just undone that apply")
+                raise DirectoryError("that apply was just undone by another command")
             tree.remove_staging()
             merge = Merge(last, tree, "before the apply" if conflicts else "")
             _settle(dict.fromkeys(merge.conflicts, _CHANGED), conflicts, report, "undone")
@@ -150,7 +151,8 @@ def undo(directory: Path | None, tell: Tell, *, conflicts: bool = False, task: s
                 origins.note_applied(last.applied.sent, last.applied.result, place, applied=False)
             if merge.writes:
                 _note_rules(last.applied.sent, place)
-                # The journal holds the merged files, so that a rerun after a kill writes them without merging again.
+                # The journal stores the merged files, so that a rerun after a crash writes them without merging
+                # again.
                 rest = {path: Edit(blob, tree.get(path), blob) for path, blob in merge.writes.items()}
                 _write(tree, merge.writes, Journal(last.applied, rest, {}), tell, first=False)
             file.unlink()
@@ -174,8 +176,8 @@ def _lacking_among(
 ) -> Edits:
     pending = Pending(patch, tree, include)
     for path in sorted(paths & pending.reworked):
-        advice = f"`zenmesh task apply {task[:8]} --conflicts` marks them"
-        report(path, f"was applied before, and has other lines there now: {advice}")
+        advice = f"run `zenmesh task apply {task[:8]} --conflicts` to mark the conflicts"
+        report(path, f"was already applied, but those lines have changed since: {advice}")
     return patch.only(paths & pending.paths)
 
 
@@ -202,7 +204,8 @@ def _write(tree: WorkingTree, writes: Mapping[bytes, Blob | None], back: Journal
         tell(
             Serious(
                 Code.WORK_AT_RISK,
-                f"this cannot be undone, because {origins.state_directory()} refuses a journal: {error.strerror}",
+                f"this apply cannot be undone: failed to write a journal in {origins.state_directory()}:"
+                f" {error.strerror}",
             )
         )
     try:
@@ -228,7 +231,7 @@ def _last_journal(directory: Path | None, task: str) -> tuple[Path, Path]:
     ]
     if not found:
         where = "" if directory is None else f" in {os.path.abspath(directory)}"
-        raise DirectoryError(f"there is no apply{' of it' * bool(task)} to undo{where}")
+        raise DirectoryError(f"there is no apply{' of this task' * bool(task)} to undo{where}")
     return max(found)[1:]
 
 
@@ -239,7 +242,7 @@ def _top_of(directory: Path) -> Path | None:
 
 
 def _tell_what_git_sees(place: Path, done: list[Change], report: Report) -> None:
-    """Report the new files that a changed .gitignore hides, and the user's own files that it uncovers."""
+    """Report new files that a changed .gitignore hides, and the user's own files that it no longer ignores."""
     if any(os.path.basename(path or "") == ".gitignore" for one in done for path in (one.path, one.old_path)):
         added = [os.fsencode(change.path) for change in done if change.status in ("added", "renamed")]
         for path in git.ignored_among(place, added):

@@ -1,4 +1,4 @@
-"""The borrower's side: choose and send the files of a task, and write its results to a directory."""
+"""The borrower's side: select and send a task's files, and download its results to a directory."""
 
 from __future__ import annotations
 
@@ -31,21 +31,28 @@ from zenmesh.files.trees.paths import IGNORE_FILE, STAGING, in_git_among, parent
 from zenmesh.files.trees.store import Chunks, deleted, size_of
 from zenmesh.files.trees.unpacking import check_out, unpack
 
-_ADVICE = f"To keep files here, use --repo, --exclude or {IGNORE_FILE}"
-_STAYS = Coded(Code.LEFT_OUT, "is left out, because it was ignored or not sent earlier. `--include PATTERN` sends it")
-_ENCRYPTED = Coded(
-    Code.LEFT_OUT, "is encrypted in git, so it is left out. `--include PATTERN` sends it in plain text"
+_ADVICE = f"To avoid sending files, use --repo, --exclude or {IGNORE_FILE}"
+_STAYS = Coded(
+    Code.LEFT_OUT, "is not sent, because it was previously ignored or not sent. Use `--include PATTERN` to send it"
 )
-_KEYS = Coded(Code.LEFT_OUT, "has the keys of encrypted files, so it is left out. `--include PATTERN` sends it")
+_ENCRYPTED = Coded(
+    Code.LEFT_OUT, "is not sent, because it is encrypted in git. Use `--include PATTERN` to send it in plain text"
+)
+_KEYS = Coded(
+    Code.LEFT_OUT, "is not sent, because it contains the keys for encrypted files. Use `--include PATTERN` to send it"
+)
 _SECRET = Coded(
     Code.LEFT_OUT,
-    "looks like a private key or an .env file, so it is left out. `git add` or `--include PATTERN` sends it",
+    "is not sent, because it looks like a private key or an .env file. Use `git add` or `--include PATTERN` to send"
+    " it",
 )
 _HIDDEN = Coded(
-    Code.LEFT_OUT, "has edits that you hide from git, so it is left out. `--include PATTERN` sends it with them"
+    Code.LEFT_OUT,
+    "is not sent, because it has edits that are hidden from git. Use `--include PATTERN` to send it with those edits",
 )
 _MISSPELLED = Coded(
-    Code.LEFT_OUT, "has another case or Unicode form on the disk than in git: left out, until you rename it"
+    Code.LEFT_OUT,
+    "is not sent, because its name differs in case or Unicode form between the disk and git. Rename it to send it",
 )
 
 Filter = Callable[[Found], bool]
@@ -54,7 +61,7 @@ Filter = Callable[[Found], bool]
 def send_directory(
     directory: Path, store: Chunks, tell: Tell, exclude: Sequence[str] = (), include: Sequence[str] = ()
 ) -> bytes:
-    """Store all of `directory` but what `exclude` and any `.zenmeshignore` match. Raises DirectoryError.
+    """Store `directory`, except for files matched by `exclude` or any `.zenmeshignore`. Raises DirectoryError.
 
     A file that git encrypts is stored only if `include` matches it.
     """
@@ -66,7 +73,7 @@ def send_directory(
 def send_repository(
     directory: Path, store: Chunks, tell: Tell, exclude: Sequence[str] = (), include: Sequence[str] = ()
 ) -> bytes:
-    """Store the files below `directory` that git does not ignore, and those that `include` matches.
+    """Store the files in `directory` that git does not ignore, plus those that `include` matches.
 
     Raises DirectoryError.
     """
@@ -78,7 +85,7 @@ def send_repository(
 
 def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
     """Store the files that `rules` allow to be sent, and record the rules with the root. Raises DirectoryError."""
-    with explained(survey.place):  # only within one operation can `add_git` find the comparison
+    with explained(survey.place):  # `add_git` can reuse the comparison only within one operation
         comparison = begin_comparison(survey.place) if survey.checkout and is_remembering() else None
     root, rules = pack_allowed(survey, rules, store, tell, comparison)
     note(root, survey, rules)
@@ -88,7 +95,7 @@ def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
 def pack_allowed(
     survey: Survey, rules: Rules, store: Chunks, tell: Tell, comparison: Comparison | None = None
 ) -> tuple[bytes, Rules]:
-    """As `send`, without a record. Return the root, and the completed rules."""
+    """Like `send`, but without recording the rules. Return the root hash and the completed rules."""
     place, checkout, staging = survey.place, survey.checkout, STAGING.encode()
     with Report(tell) as report, explained(place), opened(place) as top:
         rules = survey.completed(rules)
@@ -118,7 +125,7 @@ def pack_allowed(
 
 
 def note(root: bytes, survey: Survey, rules: Rules, kept: Collection[bytes] = ()) -> None:
-    """Remember the directory and rules of `root`. An earlier note keeps its rules, which can only be stricter."""
+    """Record the directory and rules for `root`. An existing note keeps its rules, which can only be stricter."""
     origin = origins.recall(root) or origins.Origin(str(survey.place), list(rules.exclude), rules=rules)
     origin.branch = None if survey.checkout is None else current_branch(survey.place)
     origin.kept = sorted(map(os.fsdecode, kept))
@@ -150,7 +157,7 @@ class _Repository:
         refused = rules.refused(paths, survey.git)
         refused |= {
             other: refused[path] for path, other in on_disk.items() if path in refused
-        }  # a rule may name either
+        }  # a rule may use either spelling
         tracked = {path: other for path, other in on_disk.items() if path in known.tracked and other not in refused}
         for path in sorted(_with_own_rule(survey).intersection(tracked) if tracked else ()):
             refused[tracked.pop(path)] = Refusal.EXCLUDED
@@ -186,7 +193,8 @@ class _Repository:
             names = some([f"{shown(path)} as {shown(other)}" for path, other in sorted(self._respelled)])
             yield Serious(
                 Code.OTHER_FILES,
-                f"sending {names}: the disk has another case or Unicode form than git, and so will a branch",
+                f"sending {names}: the name on disk differs from git's in case or Unicode form, and a branch would"
+                " use the name on disk",
             )
 
 
@@ -219,16 +227,19 @@ class _WholeDirectory:
 
     def warnings(self) -> Iterator[str]:
         if self._sent_ignored:
-            yield Serious(Code.POSSIBLE_SECRET, f"sending what git ignores: {_named(self._sent_ignored)}. {_ADVICE}")
+            yield Serious(
+                Code.POSSIBLE_SECRET, f"sending files that git ignores: {_named(self._sent_ignored)}. {_ADVICE}"
+            )
         if self._sent_git:
             yield Serious(
                 Code.POSSIBLE_SECRET,
-                f"sending {_named(self._sent_git)}, with the history and any tokens in its config. {_ADVICE}",
+                f"sending {_named(self._sent_git)}, including the git history and any tokens in its config."
+                f" {_ADVICE}",
             )
         if self._secrets:
             yield Serious(
                 Code.POSSIBLE_SECRET,
-                f"sending what looks like a private key or an .env file: {_named(self._secrets)}. {_ADVICE}",
+                f"sending files that look like private keys or .env files: {_named(self._secrets)}. {_ADVICE}",
             )
 
 
@@ -245,7 +256,7 @@ def _with_own_rule(survey: Survey) -> set[bytes]:
 
 
 def _first_difference(path: bytes, other: bytes) -> tuple[bytes, bytes]:
-    """Return two spellings of a path up to the first name in which they differ."""
+    """Truncate two spellings of a path after the first component in which they differ."""
     parts, others = path.split(b"/"), other.split(b"/")
     depth = next(depth for depth in range(len(parts)) if parts[depth] != others[depth]) + 1
     return b"/".join(parts[:depth]), b"/".join(others[:depth])

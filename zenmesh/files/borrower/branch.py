@@ -1,8 +1,9 @@
-"""Makes a branch of a task's result, in the repository that it was sent from.
+"""Create a branch from a task's result, in the repository that it was sent from.
 
-    the user's commit - her uncommitted changes - the agent's commits - what the agent left uncommitted
+    the user's commit - the user's uncommitted changes - the agent's commits - what the agent left uncommitted
 
-Each commit is built anew from its message and its files, in her name. Her index and her working tree are not touched.
+Each commit is recreated from its message and files, under the user's name. The index and working tree are not
+modified.
 """
 
 from __future__ import annotations
@@ -43,31 +44,39 @@ HERS = COMMIT_OF_SENT_CHANGES
 LEFT = COMMIT_OF_THE_REST
 _FORMAT = "--format=%H %T %P%n%B"
 
-Describe = Callable[[str, str], str]  # returns a message for the change from one tree to another, or nothing
+Describe = Callable[[str, str], str]  # returns a commit message for the change between two trees, or ""
 Mask = Callable[[str], str]
 
 
 @dataclass(frozen=True, slots=True)
 class Branch:
-    """A branch with a task's work. If the agent changed nothing, it has no commits and was not made."""
+    """A git branch that contains a task's work.
+
+    `commits` lists the `(ID, subject)` of each commit, oldest first. If the agent changed nothing, it is empty and
+    the branch was not created.
+
+    `unchecked` contains warnings about how the branch differs from the files on which the check passed. `uncommitted`
+    lists the files in which you had uncommitted changes when you sent the task. `removed` lists the files in which
+    the branch has changes that you have since reverted.
+    """
 
     name: str
-    commits: list[tuple[str, str]]  # the id and the subject of each, the oldest first
-    unchecked: list[str] = field(default_factory=list)  # how its files differ from those on which the check passed
-    uncommitted: list[str] = field(default_factory=list)  # the files that the user had not committed at first
-    removed: list[str] = field(default_factory=list)  # the files with changes that she has taken back since
+    commits: list[tuple[str, str]]  # the ID and subject of each, oldest first
+    unchecked: list[str] = field(default_factory=list)  # differences from the files that passed the check
+    uncommitted: list[str] = field(default_factory=list)  # files with the user's uncommitted changes
+    removed: list[str] = field(default_factory=list)  # files with changes that the user has since reverted
 
 
 def check_branch(
     directory: Path, name: str, conversation: str = "", whose: str = "conversation", advice: str = ""
 ) -> str:
-    """Raise DirectoryError unless a task of `conversation` may write the branch. Return its commit, if it exists.
+    """Raise DirectoryError unless a task in `conversation` may write the branch. Return its tip, or "" if it is new.
 
-    The error says `whose` work was expected, and may end with other `advice`.
+    The error message mentions `whose` work was expected, and ends with `advice` if given.
     """
     ref, told = f"refs/heads/{name}", shown(os.fsencode(name))
     if not check_name(
-        directory, name, advice or "name another one, or apply the task without --branch", may_exist=True
+        directory, name, advice or "choose a different name, or apply the task without --branch", may_exist=True
     ):
         return ""
     tip = git.commit_of(directory, ref)
@@ -75,8 +84,8 @@ def check_branch(
         directory, "log", "--no-show-signature", "--walk-reflogs", "-1", "--format=%H %gs", ref, "--"
     ).stdout
     if not conversation or last.strip() != f"{tip} {_reason(conversation)}".encode():
-        why = f"the branch {told} exists, and has other work than this {whose}'s"
-        raise DirectoryError(Coded(Code.BRANCH_TAKEN, f"{why}: {advice or 'name another one'}"))
+        why = f"branch {told} already exists and contains work that is not from this {whose}"
+        raise DirectoryError(Coded(Code.BRANCH_TAKEN, f"{why}: {advice or 'choose a different name'}"))
     return tip
 
 
@@ -98,18 +107,22 @@ def make_branch(
     masker: Callable[[Path], Mask] = lambda _: str,
     plan_file: Path | None = None,
 ) -> Branch:
-    """Create the branch `name`, or update it if this conversation made it. Raises DirectoryError.
+    """Create the branch `name`, or update it if this conversation created it. Raises DirectoryError.
 
-    `subject` is for the commit of what the agent left uncommitted. `source` names another branch of the agent.
-    If a check has passed, `checked` names its tree, or is empty. Then a warning says what it has not seen.
-    With `inert`, no message makes a forge act, or vouches in somebody's name, and the `Gate` is strict.
-    `describe` writes the messages that the agent has not. `masker` returns the mask for a directory's secrets.
-    A new `plan_file` that no agent has changed is left out: git refuses to merge a branch over an untracked file.
+    `subject` is used for the commit of the agent's uncommitted changes. `source` selects a different branch from the
+    agent's repository. If a check passed, `checked` is the ID of its tree, or "" if unknown, and a warning lists what
+    the check did not cover.
+
+    With `inert`, commit messages cannot trigger forge actions or sign off in someone's name, and the `Gate` is
+    strict. `describe` generates any missing commit messages. `masker` returns the function that masks a directory's
+    secrets.
+
+    An untracked `plan_file` that no agent changed is omitted, because git refuses to merge over an untracked file.
     """
     with Report(tell) as report, explained(), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         opened = Conversation(sent, store, directory)
         if opened.sent.checkout is None:
-            raise DirectoryError("--branch needs a task that was submitted with --repo")
+            raise DirectoryError("--branch requires a task that was submitted with --repo")
         old = check_branch(opened.place, name, conversation)
         writer = CommitWriter(git.top_of(opened.place), opened.sent.prefix, Path(scratch))
         builder = _Builder(opened, store, writer, old, inert, describe, masker(opened.place), tell)
@@ -122,10 +135,15 @@ def make_branch(
         data, work = read_work(BaseTree(sent, store), result, opened.place, tell)
         others = other_work(work)
         if source is None and len(others) == 1 and not _has_changes(opened, result, store, work):
-            tell(f"the agent worked on {shown((source := next(iter(others))).encode())}: the branch has that work")
+            tell(
+                f"the agent worked on {shown((source := next(iter(others))).encode())}, so the new branch contains"
+                " that work"
+            )
         if source is not None and source not in others:
             there = ", ".join(shown(one.encode()) for one in others) or "none"
-            raise DirectoryError(f"the agent has no other branch {shown(os.fsencode(source))}; it has: {there}")
+            raise DirectoryError(
+                f"the agent has no branch named {shown(os.fsencode(source))}; its other branches: {there}"
+            )
         if source is None:
             patch = Patch(sent, result, store, report, opened, include, target=Target.COMMITS, checked=checked)
             aside = {os.fsencode(os.path.relpath(plan_file, opened.place.resolve()))} if plan_file else set()
@@ -138,7 +156,7 @@ def make_branch(
                     tell_of_check(
                         Serious(
                             Code.UNCHECKED,
-                            f"the check ran with your changes in the submodule {names}, which the branch lacks",
+                            f"the check ran with your changes to submodule {names}, which are not on the branch",
                         )
                     )
                 _tell_moved_base(opened.place, tip, tell)
@@ -148,24 +166,28 @@ def make_branch(
                 tell_of_check(
                     Serious(
                         Code.UNCHECKED,
-                        f"the check ran in the agent's working tree, and not on {shown(source.encode())}",
+                        f"the check ran in the agent's working tree, not on {shown(source.encode())}",
                     )
                 )
         tell_other_work(work, others, tell)
         if tip is None:
             return Branch(name, [])
         if tip != old:
-            check_branch(opened.place, name, conversation)  # building takes time, and the user goes on working
+            check_branch(opened.place, name, conversation)  # check again, since the user may have used it meanwhile
             options = "--no-deref", "--create-reflog", "-m", _reason(conversation)
             writer.ask("update-ref", *options, f"refs/heads/{name}", tip, old)
         if old and writer.ask("rev-list", "-1", old, f"^{tip}"):
-            tell(f"commits of {shown(os.fsencode(name))} were replaced by the agent's new ones; it was at {old[:12]}")
+            tell(
+                f"the agent's new commits replaced commits on {shown(os.fsencode(name))}; its previous tip was"
+                f" {old[:12]}"
+            )
         commits = [(one.id, one.message.partition("\n")[0]) for one in builder.log(tip)]
         if builder.removed:
             tell(
                 Serious(
                     Code.OTHER_FILES,
-                    f"the branch has changes that your files no longer have: {names_of(builder.removed)}",
+                    "the branch contains changes that you have since removed from your files:"
+                    f" {names_of(builder.removed)}",
                 )
             )
         hers, removed = (sorted(map(os.fsdecode, paths)) for paths in (builder.hers, builder.removed))
@@ -173,7 +195,7 @@ def make_branch(
 
 
 def _has_changes(conversation: Conversation, result: bytes, store: Chunks, work: Work) -> bool:
-    """Return whether the agent did something in its main working tree."""
+    """Return True if the agent changed anything in its main working tree."""
     return work.commit_of(work.head) != BASE or bool(edits_of(conversation.sent, result, store))
 
 
@@ -183,7 +205,8 @@ def _tell_moved_base(place: Path, tip: str, tell: Tell) -> None:
         tell(
             Serious(
                 Code.OTHER_FILES,
-                f"you are at {head[:8]} now, which the branch lacks. The check did not run on a merge of both",
+                f"the branch does not include your current commit {head[:8]}. The check did not run on a merge of"
+                " both",
             )
         )
 
@@ -222,11 +245,13 @@ class _Builder:
         self._tree, self._place = tree, place = BaseTree(conversation.root, store), conversation.place
         self._start = tree.record.head if tree.record else git.commit_of(place, "HEAD")
         if self._start and not git.commit_of(place, self._start):
-            raise DirectoryError(f"this repository lacks the commit {self._start[:12]}, which the task started from")
+            raise DirectoryError(
+                f"this repository does not contain commit {self._start[:12]}, which the task was based on"
+            )
         self._old = self.log(old) if old else []
 
     def log(self, tip: str) -> list[_Made]:
-        """Return the commits of the branch at `tip`, the oldest first."""
+        """Return the commits on the branch at `tip`, oldest first."""
         options = "--no-show-signature", "--encoding=UTF-8", "--topo-order", "--reverse", "-z", _FORMAT
         rows = self._writer.ask("log", *options, tip, *([f"^{self._start}"] if self._start else []), "--").split("\0")
         made = [(head.split(), message.strip()) for head, _, message in (row.partition("\n") for row in rows if row)]
@@ -237,8 +262,8 @@ class _Builder:
     ) -> tuple[str | None, Changes, list[bytes]]:
         """Build the commits that lead to the tree of `patch`.
 
-        Return the last, and the files and the submodules in which it differs from that tree. The commit is None if
-        the branch would have nothing of the agent's.
+        Return the last commit, and the files and submodules in which it differs from that tree. The commit is None if
+        the branch would contain none of the agent's work.
         """
         merged = self._merged_with_start(patch)
         files, last = self._files(report, {*patch.left_out, *merged}, aside), work.commit_of(work.head)
@@ -267,7 +292,10 @@ class _Builder:
         return self._unless_empty(*self._commit_all(files, data, history, final))
 
     def _merged_with_start(self, patch: Patch) -> Changes:
-        """Merge the files that the agent has from before a pull or a switch. Raises DirectoryError for a conflict."""
+        """Merge the agent's versions of files that predate a pull or branch switch.
+
+        Raises DirectoryError on conflict.
+        """
         origin, tree = self._conversation.origin, self._tree
         paths = patch.edits.keys() & (map(os.fsencode, origin.kept) if origin else tree.tree.local)
         start = GitFiles(self._place, self._writer, tree.own).read(self._start, paths)
@@ -277,13 +305,14 @@ class _Builder:
         merge = Merge(Edits(edits), Overlay(SentFiles(tree.tree), start))
         if merge.conflicts:
             raise DirectoryError(
-                f"no branch was made: the agent's work conflicts with your commits in {names_of(merge.conflicts)}. "
-                "Apply it with --conflicts and resolve them. Then commit, or send another turn"
+                "cannot create the branch: the agent's changes conflict with your commits in"
+                f" {names_of(merge.conflicts)}. Apply them with --conflicts and resolve the conflicts, then commit"
+                " or send another turn"
             )
         return {path: merge.writes.get(path, start[path]) for path in edits}
 
     def _removed(self, final: Changes, applied: Collection[bytes]) -> list[bytes]:
-        """Return the files with uncommitted changes that the user has had, and has removed since the last turn."""
+        """Return the files with uncommitted changes that the user has reverted since the last turn."""
         with working_tree(self._place) as disk:
             had = {path: blob if path in applied else self._tree.own(path) for path, blob in final.items()}
             paths = [path for path, blob in final.items() if disk.get(path) not in (had[path], blob)]
@@ -307,7 +336,7 @@ class _Builder:
     def _commit_all(
         self, files: BranchFiles, data: GitData, history: AgentHistory, final: Overlay
     ) -> tuple[str, str]:
-        """Commit the user's changes, then the agent's commits. Return the commit after each."""
+        """Commit the user's changes, then the agent's commits. Return the tip after each of the two stages."""
         self.hers, withdrawn = files.hers, self._withdrawn(files.hers, final)
         first = Overlay(SentFiles(self._tree.tree), self._tree.older | withdrawn)
         gate = Gate(first.get, final.get, strict=self._inert, is_public=history.is_public)
@@ -326,7 +355,9 @@ class _Builder:
         return base, build(self._writer, base, steps, commit).get(history.last, history.last)
 
     def _withdrawn(self, hers: Changes, final: Overlay) -> Changes:
-        """Return her commit's version of each file with uncommitted lines that neither she nor the agent has kept."""
+        """Return the committed version of each file with uncommitted lines that neither the user nor the agent
+        kept.
+        """
         paths = [path for path, blob in hers.items() if blob and blob != final.get(path)]
         start = versions_in(self._place, self._start, paths)
         with working_tree(self._place) as disk:
@@ -356,7 +387,7 @@ class _Builder:
 
     def _commit_rest(self, tip: str, changes: Changes, subject: str) -> str:
         final = self._writer.tree(tip, changes)
-        # A turn without new commits adds to the branch, so that a branch that was pushed can be pushed again.
+        # A turn without new commits appends to the branch, so that a pushed branch can be pushed again without force.
         below = {one.id: one for one in self._old}
         parent = self._old[-1].id if self._old else tip
         while parent != tip and parent in below and below[parent].message.endswith(LEFT):
@@ -365,12 +396,14 @@ class _Builder:
         if final == self._writer.tree_of(parent):
             return parent
         if parent != tip and (earlier := next((one.id for one in self._old if one.tree == final), "")):
-            subject = f"Take back the changes since {earlier[:12]}"
+            subject = f"Revert the changes since {earlier[:12]}"
         message = subject_of(self._mask(subject)) if subject else self._described(parent, final)
         return self._commit(final, [parent], f"{message}\n\n{LEFT}")
 
     def _to_add_to(self, tip: str, final: str) -> str:
-        """Return the old branch, or only its pushed part if the rest has a prompt or lines that are gone since."""
+        """Return the old tip, or only its pushed part if the rest contains a prompt or lines that were since
+        removed.
+        """
         old = self._old[-1].id
         unpushed = self._writer.ask("rev-list", old, "--not", "--remotes", *filter(None, [tip]), "--").split()
         if unpushed and (self._inert or with_lost_lines(git.top_of(self._place), unpushed, final)):
@@ -378,7 +411,7 @@ class _Builder:
         return old
 
     def _commit(self, tree: str, above: Iterable[str], message: str, author: str = "") -> str:
-        if not author:  # else the message is one of her own
+        if not author:  # otherwise the user wrote the message
             message = self._mask(message)
             message = made_inert(quoted(message)) if self._inert else message
         ids = tuple(dict.fromkeys(filter(None, above)))

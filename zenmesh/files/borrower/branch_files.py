@@ -1,4 +1,4 @@
-"""Chooses the files of each commit on a branch. The last has the tree of a `Patch`, if the repository can hold it."""
+"""Select the files for each commit on a branch. The last commit matches a `Patch`, as far as git can store it."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from zenmesh.files.trees.errors import left_out
 from zenmesh.files.trees.paths import parents
 
 _SUBMODULE = b"160000"
-_IN_THE_WAY = "is in the place of a file that the agent must not change"
+_IN_THE_WAY = "would replace a file that the agent may not change"
 
 Changes = dict[bytes, Blob | None]  # None deletes
 
 
 class Omission(NamedTuple):
-    """Why a path is left out. The advice around it is only for the user of a branch."""
+    """The reason why a path is omitted. The surrounding advice is shown only when creating a branch."""
 
     why: str
     alternative: str = ""
@@ -38,15 +38,15 @@ class Omission(NamedTuple):
 
 
 _SECRET = Omission("looks like a private key or an .env file", remedy=" of the branch, until you `git add` it")
-_ONLY_APPLY = ", so only `task apply` without --branch takes it"
+_ONLY_APPLY = ", so only `task apply` without --branch can apply it"
 
 
 class BranchFiles:
-    """Chooses the files of a branch's commits.
+    """Selects the files for a branch's commits.
 
-    `tracked` has the mode of each path in the commit where the branch starts. `hers` has the user's uncommitted
-    changes. The agent's changes to the paths in `refused` are dropped: they are reported already. The files in
-    `aside` are no part of the project, unless they are committed.
+    `tracked` maps each path in the branch's starting commit to its mode. `hers` contains the user's uncommitted
+    changes. The agent's changes to paths in `refused` are dropped silently, because they have already been reported.
+    Files in `aside` are not part of the project unless they are committed.
     """
 
     def __init__(
@@ -63,13 +63,13 @@ class BranchFiles:
         self._submodules = {path for path, mode in tracked.items() if mode == _SUBMODULE}
         self._refused, self._left_out = refused, set[bytes]()
 
-        def is_dirty(path: bytes) -> bool:  # the root of an old client has no `record`
+        def is_dirty(path: bytes) -> bool:  # roots from old clients have no `record`
             return digest_of(path) in tree.record.dirty if tree.record else path in tracked and bool(tree.base(path))
 
         new = [path for path in tree.base_paths() if path not in tracked and not self._in_submodule(path)]
         later = {path for path in tree.older if tree.own(path) not in (None, tree.base(path))}  # since the first turn
         untracked = sorted({*new, *(path for path in later - tracked.keys() if not self._in_submodule(path))})
-        # The user has sent these with --include, and has not staged them.
+        # The user sent these with --include, but has not staged them.
         self._private = {path for path in git.ignored_among(conversation.place, untracked) if not is_dirty(path)}
         for path in self._unstaged_secrets([path for path in untracked if path not in self._private]):
             self._private.add(path)
@@ -78,7 +78,7 @@ class BranchFiles:
         for path in sorted(filter(conversation.rules.exclusion(), later.union(paths))):
             self._private.add(path)
             self._leave_out(path, Omission(Refusal.EXCLUDED))
-        # People hide local passwords in such files, and a branch gets pushed.
+        # People keep local passwords in such files, and branches get pushed.
         self._unwatched = {one for one in git.unwatched_in(conversation.place) if tree.base(one) or tree.sent(one)}
         self._aside = {path for path in aside if path in new and tree.base(path) == tree.sent(path)}
         self._private |= self._unwatched | self._aside
@@ -87,7 +87,7 @@ class BranchFiles:
     def of_commit(self, data: GitData, commit: Commit) -> Changes:
         """Return the changes of one of the agent's commits."""
         for name, _ in commit.submodules:
-            self._leave_out(name.encode("latin-1"), Omission("is a submodule, which only you add or move"))
+            self._leave_out(name.encode("latin-1"), Omission("is a submodule, which agents may not add or update"))
         return self.taken({one.path: data.blob(one) for one in commit.changes if one.path not in self._refused})
 
     def of_working_tree(
@@ -97,9 +97,10 @@ class BranchFiles:
         differing: Iterable[bytes],
         include: Sequence[str] = ANY,
     ) -> Changes:
-        """Return the files of the agent's working tree that may differ from the agent's last commit.
+        """Return the files in the agent's working tree that may differ from its last commit.
 
-        Its commits have touched `committed`, and the last one differs from the user's commit at `differing`.
+        `committed` are the paths that its commits touched. `differing` are those in which its last commit differs
+        from the user's.
         """
 
         def final(path: bytes) -> Blob | None:
@@ -110,20 +111,20 @@ class BranchFiles:
         return self.taken({path: final(path) for path in committed}) | self.taken(others, include)
 
     def kept(self) -> Changes:
-        """Return the paths that stay as in the user's commit, whatever the agent had there."""
+        """Return the paths that keep their version from the user's commit, regardless of the agent's changes."""
         others = self._tracked.keys() - self._submodules - {entry.path for entry in self._tree.tree.files()}
         paths = self._left_out | self._private | {path for path in others if not self._was_sent(path)}
         return {path: OWN_VERSION if path in self._tracked else None for path in paths - self._aside}
 
     def changed_submodules(self) -> list[bytes]:
-        """Return the submodules that were sent with other files than their commit on the branch has."""
+        """Return the submodules whose sent files differ from the commit that the branch records for them."""
         dirty = self._tree.record.dirty if self._tree.record else frozenset()
         return sorted(path for path in self._submodules if digest_of(path) in dirty)
 
     def _unstaged_secrets(self, new: Iterable[bytes]) -> list[bytes]:
-        """Return the secrets that were only in the user's working tree.
+        """Return the secret files that existed only in the user's working tree.
 
-        A branch gets pushed, so it must not have them.
+        Branches get pushed, so they must not contain these.
         """
         versions = ((path, blob) for path in new for blob in (self._tree.base(path), self._tree.own(path)) if blob)
         found = {path for path, blob in versions if looks_secret(path, blob.size, blob.read)}
@@ -131,7 +132,7 @@ class BranchFiles:
         return sorted(found.difference(staged))
 
     def taken(self, changes: Changes, include: Sequence[str] = ANY) -> Changes:
-        """Return the changes that a commit may have, and report the others."""
+        """Return the changes that a commit may contain, and report the others."""
         new = {path: blob for path, blob in changes.items() if not self._is_hers(path, blob)}
         refused = Admission(self._conversation, include).refusals(new)
         refused = dict.fromkeys(self._over_private_files(filter(new.get, new)), _IN_THE_WAY) | refused
@@ -157,7 +158,7 @@ class BranchFiles:
         return Omission(why_git_refuses(path, blob))
 
     def _over_private_files(self, paths: Iterable[bytes]) -> list[bytes]:
-        """Return the paths that would replace an ignored file. A checkout or merge would delete it without asking."""
+        """Return the paths that would replace an ignored file, which a checkout or merge would silently delete."""
         with working_tree(self._conversation.place) as disk:
             others = {path: [*filter(disk.get, parents(path)), *disk.below(path)] for path in paths}
         in_the_way = {other for found in others.values() for other in found}

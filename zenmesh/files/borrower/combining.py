@@ -1,14 +1,14 @@
-"""Combines the results of earlier tasks into the changes that a later task on the same repository starts from.
+"""Combine the results of earlier tasks into the starting changes for a later task on the same repository.
 
     the later task's files - the commits of the first result ---- a merge commit
                            \\ the commits of the second result -/
 
-What an agent left uncommitted becomes a commit. Commits are named by their contents, so results that started from
-the same earlier result share its commits, and the newest shared commits are the base of their merge.
-That also holds if the user has edited her files in between: each commit is replayed on them in the same way.
+Anything that an agent left uncommitted becomes a commit. Commits are content-addressed, so results that started from
+the same earlier result share its commits, and the newest shared commits are their merge base. This is true even if
+the user edited files in between, because each commit is replayed onto them deterministically.
 
-Only the store is read, never the user's directory. Each result counts with the tree that its branch would have
-(`patch.py`), and the outcome is a result like any other.
+Only the store is read, never the user's directory. Each result contributes the tree that its branch would have (see
+`patch.py`), and the outcome is an ordinary result.
 """
 
 from __future__ import annotations
@@ -56,9 +56,9 @@ from zenmesh.files.trees.store import Chunks
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """The result of an earlier task. `subject` names it in commit messages and conflict markers.
+    """The result of an earlier task. `subject` identifies it in commit messages and conflict markers.
 
-    `checked` names the tree on which its check has passed.
+    `checked` is the ID of the tree on which its check passed.
     """
 
     subject: str
@@ -69,12 +69,12 @@ class Part:
 
 @dataclass(frozen=True, slots=True)
 class Combined:
-    """The root of the changes, and the files in conflict. Lines in conflict have git's markers, uncommitted."""
+    """The root hash of the combined changes, and their conflicts. Conflict markers are left uncommitted."""
 
     root: bytes
     conflicts: tuple[str, ...] = ()
-    left_out: tuple[str, ...] = ()  # a sentence for each change of an agent that it lacks
-    paths: tuple[str, ...] = ()  # of the conflicts
+    left_out: tuple[str, ...] = ()  # one message per agent change that was omitted
+    paths: tuple[str, ...] = ()  # the conflicting paths
 
 
 def same_repository(one: bytes, other: bytes, store: Chunks) -> bool:
@@ -85,7 +85,7 @@ def same_repository(one: bytes, other: bytes, store: Chunks) -> bool:
 
 
 def diff_for(sent: bytes | None, part: Part, store: Chunks, limit: int) -> bytes:
-    """Return the first `limit` bytes of a part's diff, for a task that got `sent`. Raises DirectoryError."""
+    """Return the first `limit` bytes of a part's diff, for a task that received `sent`. Raises DirectoryError."""
     with explained():
         later = SentTree(sent, store) if sent and same_repository(sent, part.sent, store) else None
         patch = Patch.stored(part.sent, part.result, store, Target.COMMITS, checked=part.checked)
@@ -93,7 +93,7 @@ def diff_for(sent: bytes | None, part: Part, store: Chunks, limit: int) -> bytes
 
 
 def combine(sent: bytes, parts: Sequence[Part], store: Chunks) -> Combined:
-    """Merge results of the same repository into changes of `sent`, in their order. Raises DirectoryError."""
+    """Merge results from the same repository, in order, into changes on top of `sent`. Raises DirectoryError."""
     left_out: list[str] = []
     with explained(), remembering():
         history = _History(sent, store)
@@ -114,7 +114,7 @@ def _for_later(patch: Patch, later: SentTree | None) -> dict[bytes, Edit]:
 
 
 class _History:
-    """Commits on top of the files that were sent, and the merge of them so far."""
+    """Commits on top of the sent files, and their merge so far."""
 
     def __init__(self, sent: bytes, store: Chunks) -> None:
         self._sent, self._store = sent, store
@@ -123,25 +123,25 @@ class _History:
         self._commits: dict[str, Commit] = {}  # parents first
         self._changes: dict[str, Writes] = {}
         self._tip = BASE
-        self._uncommitted: Writes = {}  # the files with markers
+        self._uncommitted: Writes = {}  # files with conflict markers
         self._conflicts: dict[bytes, str] = {}
-        self._clashes: list[tuple[str, Edits, Fork, str]] = []  # results in conflict with the user, by their tips
+        self._clashes: list[tuple[str, Edits, Fork, str]] = []  # results that conflict with the user's edits
 
     def add(self, part: Part, report: Report) -> str:
         """Add the commits of a result, and return the last."""
         earlier = self._tree if part.sent == self._sent else BaseTree(part.sent, self._store)
         patch = Patch.stored(part.sent, part.result, self._store, Target.COMMITS, report, part.checked)
-        # Under the same rules, a file that this task lacks is not private: the user has deleted or renamed it.
+        # Under the same rules, a file missing from this task is not private: the user has deleted or renamed it.
         same_rules = len({read_root(self._store.get(root)).rules for root in (part.sent, self._sent)}) == 1
         edits = Edits(_for_later(patch, None if same_rules else self._tree.tree))
         for path in sorted(patch.edits.keys() - edits.edits.keys()):
             report(
                 path,
-                Coded(Code.LEFT_OUT, "is not among the files of this task, so an earlier change of it is left out"),
+                Coded(Code.LEFT_OUT, "was not sent with this task, so an earlier task's change to it is omitted"),
             )
         fork = Fork(files_of(earlier.tree), partial(self._moved_since, earlier), self._unsafe)
         merge = Merge(edits, self._files, fork=fork)
-        # Under other rules, a commit may have a copy of a file that this task's lender must not get.
+        # Under different rules, a commit may contain a copy of a file that this task's lender must not receive.
         last = Overlay(SentFiles(earlier.tree), {path: edit.result for path, edit in edits.edits.items()})
         gate = None if same_rules else Gate(earlier.base, last.get, strict=True)
         tip = BASE if earlier.older else self._add_commits(earlier, part.result, patch.left_out, gate)
@@ -182,7 +182,7 @@ class _History:
         conflicts = tuple(f"{shown(path)}: {why}" for path, why in sorted(self._conflicts.items()))
         commits = [self._commits[one] for one in reversed(self.ancestors(self._tip)) if one != BASE]
         if len(commits) > MAX_COMMITS:
-            raise ManifestError(f"they have over {MAX_COMMITS} commits together")
+            raise ManifestError(f"together they exceed the limit of {MAX_COMMITS} commits")
         branch = (self._tree.record or Sent()).branch
         work = Work(
             tuple(commits), branch or self._tip, {branch: self._tip} if branch else {}, forced=self._ignored(writes)
@@ -195,7 +195,7 @@ class _History:
         return Combined(packer.finish(git=write_files(data, self._store)), conflicts, left_out, paths)
 
     def _ignored(self, writes: Writes) -> tuple[str, ...]:
-        """Return the new files that git ignores. A lender returns them only if it is told that they are committed."""
+        """Return the new files that git ignores. A lender returns these only if they are marked as committed."""
         new = [path for path, blob in writes.items() if blob and not self._files.get(path)]
         files, folders = Overlay(self._files, writes), {b"", *(one + b"/" for path in new for one in parents(path))}
         found = ((folder, files.get(folder + b".gitignore")) for folder in folders)
@@ -204,10 +204,10 @@ class _History:
         return tuple(path.decode("latin-1") for path in sorted(rules.ignored_among(new)))
 
     def _note(self, conflicts: Iterable[bytes], subject: str) -> None:
-        self._conflicts |= dict.fromkeys(conflicts, f"the changes of '{subject}' are in conflict")
+        self._conflicts |= dict.fromkeys(conflicts, f"conflicts with the changes from '{subject}'")
 
     def _merged(self, base: Writes, ours: Writes, theirs: Writes, label: str = "") -> tuple[Writes, list[bytes]]:
-        """Return the merge of two versions of the sent files, and the paths in conflict."""
+        """Merge two versions of the sent files. Return the result and the conflicting paths."""
         start, changes = Overlay(self._files, base), self._between(base, theirs)
         edits = {path: Edit(was := start.get(path), was, blob) for path, blob in changes.items()}
         fork = Fork(start, lambda: {*base, *ours}, self._unsafe)
@@ -215,7 +215,7 @@ class _History:
         return ours | merge.writes, list(merge.conflicts)
 
     def _base(self, ours: Collection[str], theirs: Collection[str]) -> Writes:
-        """Return the files from which two histories part. As in git, several newest shared commits are merged."""
+        """Return the files at the merge base of two histories. As in git, multiple merge bases are merged first."""
         shared = [one for one in ours if one in theirs]
         older = {parent for one in shared if one != BASE for parent in self._commits[one].parents}
         first, *others = (one for one in shared if one not in older)
@@ -223,7 +223,7 @@ class _History:
         for other in others:
             base, new = self._base(history, above := self.ancestors(other)), self._at(other).writes
             merged, conflicts = self._merged(base, files, new, "another base")
-            # A conflict without markers goes back to its base, so that no side's solution looks like no change.
+            # Reset a conflict without markers to its base, so that neither side's resolution looks unchanged.
             start, one, two, marked = (Overlay(self._files, writes) for writes in (base, files, new, merged))
             undone = {
                 path: start.get(path) for path in conflicts if marked.get(path) in (one.get(path), two.get(path))
@@ -243,11 +243,11 @@ class _History:
         return paths_of(earlier.tree) ^ set(self._files.below(b""))
 
     def _unsafe(self, writes: Writes) -> dict[bytes, str]:
-        """Return the unsafe writes. `Patch` applies the other rules when the combination lands."""
+        """Return the unsafe writes. `Patch` enforces the other rules when the combined result is applied."""
         return {path: why for path, blob in writes.items() if (why := unsafe(self._tree.tree.prefix + path, blob))}
 
     def _add_commits(self, earlier: BaseTree, result: bytes, left_out: Container[bytes], gate: Gate | None) -> str:
-        """Add an agent's commits and return the last, or BASE if they are damaged or do not start at the base."""
+        """Add an agent's commits and return the last one, or BASE if they are corrupt or do not start at the base."""
         names = {BASE: BASE}
         try:
             data = earlier.latest(result)
@@ -295,7 +295,7 @@ class _History:
         return name
 
     def ancestors(self, tip: str) -> dict[str, None]:
-        """Return `tip` and its ancestors, the newest first and the base last."""
+        """Return `tip` and its ancestors, newest first and ending with the base."""
         commits = Work(tuple(self._commits.values())).leading_to(tip)
         return dict.fromkeys([*(commit.id for commit in reversed(commits)), BASE])
 

@@ -1,4 +1,4 @@
-"""Asks git which files may differ from the user's commit. Git can do that while the files are being packed."""
+"""Ask git which files may differ from the user's commit, concurrently with packing the files."""
 
 from __future__ import annotations
 
@@ -15,28 +15,28 @@ Letters = dict[bytes, bytes]
 
 
 class Comparison:
-    """Starts git in the background. Raises DirectoryError."""
+    """A comparison of the working tree with HEAD, run by git in the background. Raises DirectoryError."""
 
     def __init__(self, place: Path) -> None:
         self.began_ns = time.time_ns()
         self.head = git.commit_of(place, "HEAD")
         self.changed: Callable[[], Letters] = in_background(partial(_changed_files, place, self.head))
-        self.is_stale = False  # the packing sets it if a file may be newer than git's look at it
+        self.is_stale = False  # set during packing if a file may have changed after git checked it
 
 
 def begin_comparison(place: Path) -> Comparison:
-    """Start the comparison of this operation. Call it just before the files are packed."""
+    """Start the comparison for the current operation. Call this just before packing the files."""
     return remembered(("comparison", place), lambda: Comparison(place))
 
 
 def comparison_of_packed(place: Path) -> Comparison:
-    """Return a comparison that has seen each edit in the files that were just packed."""
+    """Return a comparison that reflects every edit in the files that were just packed."""
     early = begin_comparison(place)
     return Comparison(place) if early.is_stale or early.head != git.commit_of(place, "HEAD") else early
 
 
 def _changed_files(place: Path, head: str) -> Letters:
-    """Return git's letter for each file of the index that may differ from `head`. This reads no file."""
+    """Return git's status letter for each indexed file that may differ from `head`, without reading any file."""
     if not head:
         return {}
     options = "-z", "--name-status", "--relative", "--ignore-submodules"

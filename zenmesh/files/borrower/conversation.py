@@ -1,4 +1,4 @@
-"""Pairs a sent tree with its local directory and with the rules of its conversation."""
+"""Associate a sent tree with its local directory and its conversation's ignore rules."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ from zenmesh.files.trees.store import Chunks
 
 
 class Conversation:
-    """Opens the tree `sent` for a diff, an apply or the next turn. Raises DirectoryError, ManifestError and OSError.
+    """Opens the tree `sent` for a diff, an apply or the next turn. Raises DirectoryError, ManifestError or OSError.
 
-    `directory` may be anywhere in a repository. By default it is where `sent` came from. If that is gone and not
-    `required`, `survey` is None. With `note`, the current ignore rules are added to the conversation's rules.
-    Without `local`, only the store is read. Without `scan`, `survey` is None until `scan` is called.
+    `directory` may be anywhere in the repository, and defaults to where `sent` came from. If that no longer exists
+    and is not `required`, `survey` is None. With `note`, the current ignore rules are added to the conversation's
+    rules. Without `local`, only the store is read. Without `scan`, `survey` is None until `scan` is called.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class Conversation:
                 raise
 
     def scan(self, *, note: bool = True) -> None:
-        """Scan the directory. That takes long in a large one. Call it before `rules` are read."""
+        """Scan the directory, which is slow if it is large. Call this before reading `rules`."""
         origin, repo = self.origin, self.sent.checkout is not None
         self.survey = Survey(self.place, repo=repo, note=note, exclude=origin.exclude if origin else ())
         if note and origin is not None and origin.rules != self.rules:  # applying a result may delete a new rule
@@ -68,7 +68,7 @@ class Conversation:
 
     @cached_property
     def rules(self) -> Rules:
-        """The rules of all turns so far, and those that are in force now."""
+        """The rules from all previous turns, combined with the current ones."""
         if self.origin is not None and self.origin.rules is not None:
             rules = self.origin.rules
         else:
@@ -79,10 +79,10 @@ class Conversation:
         return replace(rules.joined(self.survey.rules), withheld=self._unseen(self.survey.rules.withheld))
 
     def _unseen(self, names: tuple[str, ...]) -> tuple[str, ...]:
-        """Return the files whose contents the agent has neither got nor written. The others are no secret to it."""
+        """Return the files whose contents the agent has never seen: it neither received nor wrote them."""
         seen = {path: [self.sent.base(path), self.sent.got(path)] for path in map(os.fsencode, names)}
         for result in self.origin.applied if self.origin and names else ():
-            with suppress(ZenmeshError, ManifestError):  # the node has dropped it
+            with suppress(ZenmeshError, ManifestError):  # the node no longer stores it
                 edits = edits_of(self.sent, bytes.fromhex(result), self._store)
                 for path in seen.keys() & edits.keys():
                     seen[path].append(edits[path].result)
@@ -96,26 +96,32 @@ class Conversation:
 
     @property
     def place(self) -> Path:
-        """The local directory that corresponds to the sent tree now."""
+        """The local directory that currently corresponds to the sent tree."""
         assert self._place is not None
         return self._place
 
     def was_applied(self, result: bytes) -> bool:
-        """Return True if zenmesh has applied `result` in `place`, or a part of it. The files may lack it again."""
+        """Return True if all or part of `result` was applied in `place`, even if it has since been reverted."""
         origin = self.origin
         return origin is not None and origin.directory == str(self.place) and result.hex() in origin.applied
 
 
 def place_of(checkout: Checkout | None, directory: Path | None, origin: origins.Origin | None) -> Path:
-    """Return the local directory that corresponds to a sent tree now. Raises DirectoryError and OSError."""
+    """Return the local directory that currently corresponds to a sent tree. Raises DirectoryError or OSError."""
     if directory is None or (origin is not None and os.path.realpath(directory) == origin.directory):
         if origin is None:
-            raise DirectoryError("the task's directory was sent by another user or machine: name it with --repo")
+            raise DirectoryError(
+                "the task's directory was sent by another user or machine: specify your copy with --repo"
+            )
         place = Path(origin.directory)
         if not place.is_dir() or os.path.realpath(place) != origin.directory:
-            raise DirectoryError(f"the task's directory is no longer at {place}: name it with --repo")
+            raise DirectoryError(
+                f"the task's directory is no longer at {place}: specify its new location with --repo"
+            )
         if checkout is not None and git.top_of(place) / os.fsdecode(checkout.prefix) != place:
-            raise DirectoryError(f"{place} is no longer in the repository that was sent: name that one with --repo")
+            raise DirectoryError(
+                f"{place} is no longer in the repository that was sent: specify that repository with --repo"
+            )
         return place
     if checkout is not None:
         directory = git.top_of(directory)
@@ -123,5 +129,5 @@ def place_of(checkout: Checkout | None, directory: Path | None, origin: origins.
             directory /= os.fsdecode(checkout.prefix.rpartition(b"/")[0])  # `parent_of` has checked this path
     place = Path(os.path.realpath(directory))
     if in_git(os.fsencode(place)):
-        raise DirectoryError(f"{directory} lies in a .git")
+        raise DirectoryError(f"{directory} is inside a .git directory")
     return place

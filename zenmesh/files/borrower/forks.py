@@ -1,6 +1,6 @@
-"""Finds the files that the user has added and deleted since a task was sent, so that a merge can follow her renames.
+"""Find the files that the user has added or deleted since sending a task, so that a merge can follow renames.
 
-Only files that she may send take part. So no rename carries an agent's lines into a private file, or out of one.
+Only files that may be sent are considered, so a rename never moves an agent's lines into or out of a private file.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from zenmesh.files.trees.paths import in_git
 
 
 def fork_on_disk(conversation: Conversation, own: Overlay, include: Sequence[str]) -> Fork:
-    """Return the fork of a result and the working tree. `own` takes an earlier apply of the task back."""
+    """Return the `Fork` between a result and the working tree. `own` undoes any earlier apply of the task."""
 
     def moved() -> set[bytes]:
         before, top = paths_of(conversation.sent), os.fsencode(conversation.place) + b"/"
@@ -33,12 +33,12 @@ def fork_on_disk(conversation: Conversation, own: Overlay, include: Sequence[str
 
 
 def fork_of_turn(patch: Patch, own: Overlay, paths: Callable[[], set[bytes]], rules: Rules) -> Fork:
-    """Return the fork of a result and the files that the next turn may send. `paths` lists those."""
+    """Return the `Fork` between a result and the files that the next turn may send, which `paths` lists."""
     conversation = patch.conversation
 
     def moved() -> set[bytes]:
         missing = [path for path, edit in patch.edits.items() if edit.base and own.get(path) is None]
-        if rules.refused(missing):  # it has become private, which must not be taken for a rename
+        if rules.refused(missing):  # it has become private, which must not be mistaken for a rename
             return set()
         return {path for path in (*paths_of(conversation.sent) ^ paths(), *own.writes) if not in_git(path)}
 
@@ -46,12 +46,12 @@ def fork_of_turn(patch: Patch, own: Overlay, paths: Callable[[], set[bytes]], ru
 
 
 def files_of(sent: SentTree) -> Overlay:
-    """Return the files that the sender had."""
+    """Return the sender's own files at the time of sending."""
     return Overlay(SentFiles(sent), {path: sent.base(path) for path in sent.local})
 
 
 def paths_of(sent: SentTree) -> set[bytes]:
-    """Return the paths of the files that the sender had."""
+    """Return the paths of the sender's own files at the time of sending."""
     return {entry.path for entry in sent.files() if entry.path not in sent.local}.union(filter(sent.base, sent.local))
 
 
@@ -65,7 +65,7 @@ def _listed(conversation: Conversation) -> set[bytes]:
 
 
 def _is_readable(file: bytes) -> bool:
-    """Return True for a link, and for a regular file that we may read."""
+    """Return True for a symlink or a readable regular file."""
     with suppress(OSError):
         mode = os.lstat(file).st_mode
         return stat.S_ISLNK(mode) or (stat.S_ISREG(mode) and os.access(file, os.R_OK))

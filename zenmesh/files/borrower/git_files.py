@@ -1,4 +1,4 @@
-"""Reads files from the user's commits and her index, in the form that her working tree has them."""
+"""Read files from the user's commits and index, converted to their working-tree form."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _CRLF, _LF = b"\r\n", b"\n"
 
 
 class GitFiles:
-    """Reads the files below `place`. `sample` returns a version of a path from the working tree."""
+    """Reads committed files under `place`. `sample` returns a working-tree version of a path."""
 
     def __init__(self, place: Path, writer: CommitWriter, sample: Callable[[bytes], Blob | None]) -> None:
         self._place, self._writer, self._sample = place, writer, sample
@@ -38,7 +38,7 @@ class GitFiles:
         return {path: read(path) for path in paths}
 
     def _with_her_line_ends(self, path: bytes, name: str, text: bytes) -> bytes:
-        """Return `text` with the line ends of the sample, if git sees no difference, as with `core.autocrlf`."""
+        """Convert `text` to the sample's line endings if git sees no difference, as with `core.autocrlf`."""
         if (sample := self._sample(path)) is None or (_CRLF in sample.read()) == (_CRLF in text):
             return text
         other = text.replace(_CRLF, _LF) if _CRLF in text else text.replace(_LF, _CRLF)

@@ -1,4 +1,4 @@
-"""Adds git data to a repository that the borrower sends: its commit, its history and the agent's earlier work."""
+"""Add git data to a repository that the borrower sends: its commit, its history and the agent's earlier work."""
 
 from __future__ import annotations
 
@@ -53,10 +53,10 @@ def add_git(
     last_turn: tuple[bytes, bytes | None] | None = None,
     on_branch: bool = False,
 ) -> bytes:
-    """Return the root of a repository that was just sent, with its git data. Raises DirectoryError.
+    """Add git data to the root of a repository that was just sent, and return the new root. Raises DirectoryError.
 
-    `last_turn` is the sent root and the result of the turn before. With `on_branch` or a history, the agent's branch
-    has the name of the user's. It keeps following hers in later turns.
+    `last_turn` is the previous turn's sent root and result. With `on_branch` or `history`, the agent's branch is
+    named after the user's, and keeps following it in later turns.
     """
     with explained():
         top, origin = root_of(root, store), origins.recall(root)
@@ -65,9 +65,9 @@ def add_git(
         comparison = comparison_of_packed(place)
         prefix, head = top.checkout.prefix if top.checkout else b"", comparison.head
         if prefix and last_turn is None and not history:
-            tell(f"only {shown(prefix)} is sent. The repository's top stays here, with its CLAUDE.md and lock files")
+            tell(f"only {shown(prefix)} is sent, not the repository root with its CLAUDE.md and lock files")
         if history and not head:
-            tell("there is no commit yet, so no history is sent")
+            tell("the repository has no commits yet, so no history is sent")
         turn = None if last_turn is None else _NextTurn(root, *last_turn, store, place, rules)
         entries, files, packs = Entries(root, store), Files(), list[Listing]()
         respellings, changed = _respelled_files(place), comparison.changed()
@@ -97,14 +97,16 @@ def add_git(
 
 
 def _check_rules(place: Path, head: str, rules: Rules, turn: _NextTurn | None) -> None:
-    """Raise DirectoryError if the history has a file that `rules` do not allow to be sent."""
+    """Raise DirectoryError if the history contains a file that `rules` do not allow to be sent."""
     paths = paths_in_history(place, head) if rules.has_exclusions else {}
     if named := [shown(path) for path in filter(rules.exclusion(), paths)]:
-        advice = "start a conversation without --history, or without the exclusion"
-        raise DirectoryError(f"--history would send {some(named)}, which you exclude: {advice}")
+        advice = "start a conversation without --history, or remove the exclusion"
+        raise DirectoryError(f"--history would send {some(named)}, which you have excluded: {advice}")
     if turn is not None and (named := [shown(path) for path in turn.private_in_history(head)]):
-        advice = "`--include PATTERN` allows that"
-        raise DirectoryError(f"--history would send {some(named)}, which this conversation has left out: {advice}")
+        advice = "use `--include PATTERN` to allow this"
+        raise DirectoryError(
+            f"--history would send {some(named)}, which this conversation has not sent so far: {advice}"
+        )
 
 
 class _NextTurn:
@@ -117,7 +119,7 @@ class _NextTurn:
         self._old, self._new = old, new = BaseTree(sent, store), BaseTree(root, store)
         self._paths = sorted({*differing_paths(sent, root, store), *old.older, *new.tree.local})
         self.was_on_branch = old.record is not None and old.record.branch != Sent().branch
-        # These were sent before, and the user's rules have become stricter since.
+        # These were sent before, but the user's rules have since become stricter.
         hers = [path for path in self._paths if (old.base(path) or old.own(path)) and not new.sent(path)]
         self._private = rules.refused(hers)
         self._copies = {
@@ -131,17 +133,17 @@ class _NextTurn:
         before = self._old.record
         known = [before.head, *before.history.refs.values()] if before and before.history else []
         paths = paths_in_history(self._place, head, known)
-        # Skip contents that the agent has anyway: the user may have merged an ignored file that the agent committed.
+        # Skip contents that the agent already has: the user may have merged an ignored file that the agent committed.
         unseen = {
             path: paths[path] - {git.id_of(self._new.sent(path))} for path in self._rules.lasting.refused(paths)
         }
-        with suppress(ManifestError):  # `carry` says what is wrong
+        with suppress(ManifestError):  # `carry` reports the error
             data = self._old.latest(self._result)
             for version in (one for commit in (data.work() or Work()).commits for one in commit.changes):
                 if unseen.get(version.path):
                     unseen[version.path].discard(git.id_of(data.blob(version)))
         private = {path for path, ids in unseen.items() if ids}
-        return sorted(private and private - encrypted_among(self._place, private))  # commits have no plain text
+        return sorted(private and private - encrypted_among(self._place, private))  # those are committed encrypted
 
     def carry(self, record: Sent, files: Files, tell: Tell) -> Sent:
         """Add the agent's work to `files`, and return `record` with the base."""
@@ -162,7 +164,7 @@ class _NextTurn:
             with explained("the agent's commits"):
                 files |= self._work(before, record, committed, tell)
         except DirectoryError as error:
-            tell(f"{error}. The agent finds their changes uncommitted")
+            tell(f"{error}. The agent will see those changes as uncommitted")
         return replace(record, base=tuple(base), dirty=frozenset(dirty))
 
     def _work(self, before: Sent, record: Sent, committed: Container[bytes], tell: Tell) -> Files:
@@ -180,12 +182,14 @@ class _NextTurn:
             work = replace(
                 work, head=record.branch or tip, refs=refs | ({record.branch: tip} if record.branch else {})
             )
-        # `digest` reads each blob now, so that a damaged one is detected here and does not stop the conversation.
+        # `digest` reads each blob now, so that a corrupt one is detected here and does not block the conversation.
         files = {name: blob.pieces() for name, blob in blobs.items() if name.startswith("blob-") and blob.digest}
         return files | {WORK: [msgspec.json.encode(work)]}
 
     def _without_repeats(self, work: Work, before: Sent, record: Sent, tell: Tell) -> Work:
-        """Drop the commits that would repeat hers on a branch that has moved: a rebase, or a merge that she has."""
+        """After the user's branch has moved, drop commits that would duplicate it: a rebase, or a merge that it
+        has.
+        """
         place, last = self._place, work.commit_of(work.head)
         foundations = [one for one in work.foundations_of(last) if was_sent(one, before, place)]
         if not foundations or work.head != before.branch:
@@ -193,7 +197,10 @@ class _NextTurn:
         if not all(git.reaches(place, [record.head], one) for one in foundations):
             if work.line_to(last)[1] == BASE:
                 return work
-            tell("your branch has moved since the agent's rebase, so it finds the changes of that rebase uncommitted")
+            tell(
+                "your branch has moved since the agent rebased it, so the agent will see the changes from that"
+                " rebase as uncommitted"
+            )
         work = replace(work, refs=work.refs | {work.head: BASE})
         tips = [*work.refs.values(), *(one for one, _ in work.stashes)]
         tips += [tree.uncommitted or tree.head for tree in work.worktrees]
@@ -203,9 +210,9 @@ class _NextTurn:
     def _rebased(
         self, data: GitData, work: Work, blobs: dict[str, Blob], committed: Container[bytes], moved_to: Sent | None
     ) -> Work:
-        """Take what the user has committed, removed or ruled out from the agent's commits, and fill `blobs`.
+        """Strip from the agent's commits whatever the user has committed, removed or excluded, and fill in `blobs`.
 
-        Nothing is lost: the changes to such a file that the user did not commit are still in the working tree.
+        Nothing is lost: any changes to such a file that the user did not commit are still in the working tree.
         """
         current = {commit.id for commit in work.leading_to(work.commit_of(work.head))}
         known, dropped, commits = {commit.id for commit in work.commits}, dict[str, str](), list[Commit]()
@@ -214,7 +221,7 @@ class _NextTurn:
             return dropped.get(one, one if one in known or moved_to is None else BASE)
 
         def merged(one: str) -> str:
-            """Keep a sent commit that the agent has merged, until her branch has it too."""
+            """Keep a sent commit that the agent has merged, until the user's branch contains it too."""
             place = self._place
             if moved_to and one not in known and was_sent(one, moved_to, place):
                 return BASE if git.reaches(place, [moved_to.head], one) else one
@@ -240,7 +247,7 @@ class _NextTurn:
     def _carried(
         self, version: Version, blob: Blob | None, committed: Container[bytes], is_current: bool
     ) -> tuple[Version, Blob | None] | None:
-        """Return one change of a commit as the next turn gets it, or None."""
+        """Return one of a commit's changes as the next turn should receive it, or None to drop it."""
         path, removals, new = version.path, self._removals, blob
         if path in self._private or (self._is_excluded(path) and not self._new.sent(path)):
             return None
@@ -248,7 +255,8 @@ class _NextTurn:
             return None
         if is_current:
             return None if path in committed or removals.are_in(path, blob) else (version, blob)
-        # No working tree has the work of another branch or a stash, so it is merged. A whole file would revert hers.
+        # Work on another branch or in a stash is in no working tree, so merge it. A whole file would revert user
+        # edits.
         if blob and path in committed:
             new = removals.merged(path, self._old.base(path), self._new.own(path), blob, "the agent's")
         if (new := removals.without(path, new)) == blob:
@@ -262,7 +270,7 @@ class _Everything:
 
 
 def committed_between(place: Path, old: str, new: str) -> Container[bytes]:
-    """Return the paths that differ between two commits: all, if the old one is gone."""
+    """Return the paths that differ between two commits, or all paths if the old commit no longer exists."""
     if old == new:
         return ()
     if not old or not new or not git.commit_of(place, old):
@@ -271,7 +279,7 @@ def committed_between(place: Path, old: str, new: str) -> Container[bytes]:
 
 
 def _respelled_files(place: Path) -> dict[bytes, bytes]:
-    """Return the tracked files that have another name on the disk. Git does not see that they are renamed."""
+    """Return the tracked files whose names are spelled differently on disk, which git does not see as renames."""
     if not ((ignore_case := git.ignores_case(place)) or sys.platform == "darwin"):
         return {}
     tracked = set(git.names(git.run(place, "ls-files", "-z").stdout))
@@ -280,7 +288,7 @@ def _respelled_files(place: Path) -> dict[bytes, bytes]:
 
 
 def _changed_submodules(place: Path, head: str) -> list[bytes]:
-    """Return the submodules that are at another commit than `head` names, or have uncommitted changes."""
+    """Return the submodules that are at a different commit than `head` records, or have uncommitted changes."""
     if not any((above / ".gitmodules").exists() for above in (place, *place.parents)):
         return []
     options = "-z", "--raw", "--relative", "--ignore-submodules=none"

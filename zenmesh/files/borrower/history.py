@@ -1,7 +1,7 @@
-"""Packs the history of the borrower's branch, with its tags and the default branch.
+"""Pack the history of the borrower's branch, with its tags and the default branch.
 
-The history travels in layers of one git pack each. A note remembers the layers of the last send. The next one reuses
-those that its history still contains, and packs only the commits beyond them.
+History is sent in layers of one git pack each. A note records the layers of the last send. The next send reuses those
+that are still part of the history, and packs only the newer commits.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from zenmesh.files.trees.node import NodeChunks
 from zenmesh.files.trees.store import Chunks
 
 MAX_LAYERS = 16
-RECENT = 32  # commits of a branch that may still be rewritten, if no remote has them
+RECENT = 32  # this many recent commits may still be rewritten, if no remote has them
 _DELETED = b"0" * 40
 _AS_STORED = {"GIT_NO_REPLACE_OBJECTS": "1", "GIT_GRAFT_FILE": os.devnull + "/none"}
 _USUAL_DEFAULTS = "refs/remotes/origin/main", "refs/remotes/origin/master", "refs/heads/main", "refs/heads/master"
@@ -42,20 +42,22 @@ class _Layer(msgspec.Struct):
 def check_history(top: Path, prefix: bytes, head: str) -> None:
     """Raise DirectoryError if the history of `head` cannot be sent."""
     if prefix:
-        raise DirectoryError("--history sends the whole repository, not a directory of it: give --repo its top")
+        raise DirectoryError(
+            "--history requires the whole repository, not a subdirectory: pass the repository root to --repo"
+        )
     if len(head) != 40:
-        raise DirectoryError("--history does not work with a SHA-256 repository: leave it out")
+        raise DirectoryError("--history is not supported for SHA-256 repositories")
     tips = _commits([head, *_branches(top).values()])
     partial = git.run(
         top, "config", "--get-regexp", r"^(extensions\.partialclone|remote\..*\.promisor)$", codes=(0, 1)
     )
     if partial.stdout and b"\n?" in _run(top, "rev-list", "--objects", "--missing=print", "--stdin", stdin=tips):
-        advice = "use a full clone, run `git fetch --refetch --no-filter` (git 2.36 or newer), or leave --history out"
-        raise DirectoryError(f"this is a partial clone, and files of its history are missing: {advice}")
+        advice = "use a full clone, run `git fetch --refetch --no-filter` (git 2.36 or newer), or omit --history"
+        raise DirectoryError(f"this is a partial clone, and some files in its history are missing: {advice}")
 
 
 def paths_in_history(top: Path, head: str, sent: Iterable[str] = ()) -> dict[bytes, set[bytes]]:
-    """Return each path that a commit touches, with the ids of its contents. Skip the commits that `sent` reach."""
+    """Return each path that any commit touches, with its blob IDs. Skip commits that are reachable from `sent`."""
     revisions = _commits([head, *_branches(top).values()], sent)
     commits = _run(top, "rev-list", "--ignore-missing", "--stdin", stdin=revisions)
     options = "--stdin", "-r", "-z", "-c", "--root", "--raw", "--no-commit-id"
@@ -76,8 +78,8 @@ def pack_history(top: Path, head: str, store: Chunks) -> tuple[History, list[Lis
     note = origins.state_directory() / "history" / origins.name_of(top).hex()
     layers = _reusable(note, top, tips, shallow, store)
     default = next((name for name in branches if name.startswith("refs/remotes/")), "")
-    # The commits that are not on the default branch are often rewritten, so they get a layer of their own. Without a
-    # remote, that holds for its recent commits too.
+    # Commits that are not on the default branch are often rewritten, so they get their own layer. Without a remote,
+    # the same goes for the default branch's recent commits.
     main = list(branches.values())[:1]
     settled = [] if default or layers else _settled(top, (main or tips)[0])
     for wanted in filter(None, (settled, main, tips)):
@@ -96,7 +98,7 @@ def pack_history(top: Path, head: str, store: Chunks) -> tuple[History, list[Lis
 
 
 def was_sent(commit: str, record: Sent | None, place: Path) -> bool:
-    """Return True if `commit` is part of the history that the agent has got."""
+    """Return True if `commit` is part of the history that the agent received."""
     if not (record and record.history and re.fullmatch("[0-9a-f]{40}", commit)):
         return False
     return git.commit_of(place, commit) == commit and git.reaches(
@@ -110,7 +112,7 @@ def hidden_files(top: Path) -> list[bytes]:
 
 
 def _branches(top: Path) -> dict[str, str]:
-    """Return the default branch, at the remote and here."""
+    """Return the refs of the default branch, both remote and local."""
     named = git.run(top, "symbolic-ref", "-q", "refs/remotes/origin/HEAD", codes=(0, 1, 128)).stdout.strip()
     names = [os.fsdecode(named)] * bool(named) + list(_USUAL_DEFAULTS)
     found = _refs(top, *names)
@@ -121,7 +123,7 @@ def _branches(top: Path) -> dict[str, str]:
 
 
 def _settled(top: Path, tip: str) -> list[str]:
-    """Return the commit before the recent ones of `tip`, or its first commit."""
+    """Return the newest commit that is not among the recent ones of `tip`, or else its first commit."""
     return _run(top, "rev-list", "--first-parent", f"-{RECENT + 1}", tip, "--").decode().split()[-1:]
 
 
@@ -131,7 +133,7 @@ def _refs(top: Path, *arguments: str) -> dict[str, str]:
 
 
 def _reusable(note: Path, top: Path, tips: list[str], shallow: tuple[str, ...], store: Chunks) -> list[_Layer]:
-    """Return the leading layers of the last send that the store still has, and whose commits `tips` still reach."""
+    """Return the leading layers of the last send that are still in the store and reachable from `tips`."""
     layers: list[_Layer] = []
     with suppress(OSError, msgspec.DecodeError, DirectoryError, ManifestError):
         old = msgspec.msgpack.decode(note.read_bytes(), type=list[_Layer])
@@ -145,7 +147,9 @@ def _reusable(note: Path, top: Path, tips: list[str], shallow: tuple[str, ...], 
 
 
 def _large(layers: list[_Layer]) -> int:
-    """Return how many layers stay when there are too many: the first, and those that outweigh all after them."""
+    """Return how many layers to keep if there are too many: the first, and those larger than all later ones
+    together.
+    """
     sizes = [layer.listing.size for layer in layers]
     return next((at for at in range(1, MAX_LAYERS // 2) if sizes[at] < sum(sizes[at + 1 :])), MAX_LAYERS // 2)
 
@@ -156,8 +160,8 @@ def _pack(top: Path, revisions: bytes, store: Chunks) -> Listing:
         with pack.open("wb") as file:
             options = "--revs", "--stdout", "--delta-base-offset", "--quiet"
             git.run(top, "pack-objects", *options, stdin=revisions, stdout=file, variables=_AS_STORED)
-        command = "index-pack", "--object-format=sha1"  # outside of a repository, git would use its default hash
-        indexed = git.run(Path(scratch), *command, pack.name, scratch=True, limited=False)  # the user's own bytes
+        command = "index-pack", "--object-format=sha1"  # outside a repository, git would use its default hash
+        indexed = git.run(Path(scratch), *command, pack.name, scratch=True, limited=False)  # trusted local data
         name = indexed.stdout.decode().strip()
         if isinstance(store, NodeChunks):
             store.expect(lambda: pack.stat().st_size)

@@ -1,6 +1,6 @@
-"""Finds each `.zenmeshignore` that holds for a directory: in it, below it, and above it in its repository.
+"""Find every `.zenmeshignore` that applies to a directory: in it, below it, or above it in its repository.
 
-All functions raise DirectoryError for a file that cannot be read with certainty, and OSError.
+All functions raise DirectoryError for a file that cannot be parsed unambiguously, and may raise OSError.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ _LINK = b"120000"
 
 
 class IgnoreSearch:
-    """The search for the real path `place`. `submodules` are those below it.
+    """Searches for the ignore files that apply to the resolved path `place`. `submodules` are those below it.
 
-    Without `tracked`, git is known to track no such file below `place`.
+    Pass `tracked=False` if git is known to track no such file below `place`.
     """
 
     def __init__(self, place: Path, submodules: Collection[bytes] = (), *, tracked: bool = True) -> None:
@@ -35,14 +35,14 @@ class IgnoreSearch:
         inner = (place / os.fsdecode(top) for top in submodules)
         asked = (*tops, *inner) if tracked else [top for top in tops if top != place]
         self._sparse = {directory: text for top in asked for directory, text in _only_in_git(top, place)}
-        self.directories: list[Path] = []  # those that have such a file on the disk
+        self.directories: list[Path] = []  # the directories that have an ignore file on disk
 
     def rules(
         self, skipped: Container[bytes] = (), exclude: tuple[str, ...] = (), listed: Collection[bytes] | None = None
     ) -> Rules:
-        """Return the rules of all files. Directories that are `skipped` or excluded are not searched.
+        """Return the rules from all ignore files. Directories that are `skipped` or excluded are not searched.
 
-        If all paths outside of `skipped` are `listed`, the search reads only the directories that may have a file.
+        If `listed` contains every path outside `skipped`, only directories that may contain an ignore file are read.
         """
         ways = None if listed is None else _ways_to_files(self._place, listed)
 
@@ -89,7 +89,7 @@ class IgnoreSearch:
 
 
 def _ways_to_files(place: Path, listed: Collection[bytes]) -> set[bytes]:
-    """Return the folded directories that may have a `.zenmeshignore` or a misnamed one, with their parents."""
+    """Return the case-folded directories that may contain a `.zenmeshignore` or a misnamed one, and their parents."""
     names = defaultdict[bytes, list[bytes]](list)
     for path in listed:
         directory, _, name = path.rpartition(b"/")
@@ -99,13 +99,13 @@ def _ways_to_files(place: Path, listed: Collection[bytes]) -> set[bytes]:
         directory
         for directory in {parent for one in names for parent in parents(one + b"/")}
         if may_name_it(os.fsdecode(b"/".join(names.get(directory, ()))))
-        or os.path.lexists(b"/".join((top, directory, own)))  # git lists no pipe and no empty directory
+        or os.path.lexists(b"/".join((top, directory, own)))  # git does not list pipes or empty directories
     ]
     return {folded(parent) for directory in found for parent in parents(directory + b"/")}
 
 
 def _listed(top: int, path: bytes) -> tuple[list[str], list[str]]:
-    """Return the names of the directories and of all else at `path`. Return none if a send cannot enter it."""
+    """Return the names of the subdirectories and other entries at `path`, or none if a send could not enter it."""
     directories, others = list[str](), list[str]()
     try:
         if len(path) < MAX_PATH:
@@ -119,7 +119,7 @@ def _listed(top: int, path: bytes) -> tuple[list[str], list[str]]:
 
 
 def _tops_above(place: Path) -> Iterator[Path]:
-    """Yield the top of the repository that holds `place`, and of each repository that has it as a submodule."""
+    """Yield the root of the repository that contains `place`, and of each superproject above it."""
     tops = [one for one in (place, *place.parents) if os.path.lexists(one / ".git")]
     for top in tops:
         yield top
@@ -128,7 +128,7 @@ def _tops_above(place: Path) -> Iterator[Path]:
 
 
 def _only_in_git(top: Path, place: Path) -> Iterator[tuple[Path, str]]:
-    """Yield the directory and text of each file for `place` that a sparse checkout has left off the disk."""
+    """Yield the directory and text of each applicable ignore file that a sparse checkout omits from the disk."""
     for row in git.names(_ask(top, "ls-files", "-z", "-t", "--stage", "--", f":(glob)**/{IGNORE_FILE}")):
         about, _, path = row.partition(b"\t")
         (tag, mode, blob, _), file = about.split(), top / os.fsdecode(path)
@@ -136,12 +136,12 @@ def _only_in_git(top: Path, place: Path) -> Iterator[tuple[Path, str]]:
         if tag == b"S" and holds and not os.path.lexists(file):
             name = shown(os.fsencode(file))
             if mode == _LINK:
-                raise DirectoryError(f"{name} is a link that your sparse checkout lacks: check it out")
+                raise DirectoryError(f"{name} is a symlink that is missing from your sparse checkout: check it out")
             yield file.parent, certain_text(git.run(top, "cat-file", "blob", blob.decode()).stdout, name)
 
 
 def _ask(top: Path, *arguments: str) -> bytes:
-    """Return git's answer, or nothing if git is missing or refuses the repository. `--dir` works without git."""
+    """Return git's output, or b"" if git is missing or rejects the repository, since `--dir` works without git."""
     try:
         plain = dict.fromkeys(("GIT_LITERAL_PATHSPECS", "GIT_NOGLOB_PATHSPECS"), "0")
         return git.run(top, *arguments, variables=plain).stdout

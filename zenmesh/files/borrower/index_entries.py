@@ -1,7 +1,7 @@
-"""Sums up git's index, so that a later send finds where it has changed without a copy of it.
+"""Summarize git's index, so that a later send can find what has changed without keeping a copy.
 
-The entries are cut into groups by their paths, and only a hash of each group is kept. An entry is what
-`git ls-files --debug` prints: the path, its marks, and the inode, size and times that git compares with the disk.
+Entries are split into groups by path, and only each group's hash is stored. An entry is what `git ls-files --debug`
+prints: the path, its flags, and the inode, size and timestamps that git compares with the disk.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ GROUP = 128  # entries, on average
 
 _ENTRY = re.compile(rb". [^\0]+\0  ctime: .*\n  mtime: .*\n  dev: .*\n  uid: .*\n  size: .*\n")
 
-Groups = dict[bytes, tuple[bytes, bytes]]  # by the hash of each: its first and its last position
+Groups = dict[bytes, tuple[bytes, bytes]]  # maps each group's hash to its first and last position
 
 
 class IndexEntries(NamedTuple):
-    """The entries below one directory."""
+    """A summary of the index entries under one directory."""
 
     groups: Groups
     unwatched: list[bytes]  # as in `git.unwatched_in`
 
 
 def read_entries(place: Path) -> IndexEntries | None:
-    """Return None if git prints another format, since it does not promise this one. Raises DirectoryError."""
+    """Summarize the index, or return None if git's unstable debug format has changed. Raises DirectoryError."""
     # Without this setting, a sparse checkout hides skip-worktree while a file exists, but misses its deletion.
     text = git.run(place, "-c", "sparse.expectFilesOutsideOfPatterns=true", "ls-files", "-z", "-v", "--debug").stdout
     if sum(map(len, rows := _ENTRY.findall(text))) != len(text):

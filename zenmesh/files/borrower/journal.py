@@ -1,6 +1,6 @@
-"""The journal of an apply. It is on disk before the first file changes, so the apply can be finished or undone.
+"""The journal of an apply. It is written before any file changes, so that the apply can be completed or undone.
 
-Each task has one journal for each directory, among the user's notes. An apply of some of its files has its own:
+The user's state directory has one journal per task and directory. A partial apply has its own journal. The format is:
 
     contents of the files | index in msgpack | length of the index, 8 bytes
 """
@@ -24,7 +24,7 @@ from zenmesh.files.borrower import origins
 from zenmesh.files.trees.blobs import Blob, Edit, Edits
 from zenmesh.files.trees.errors import DirectoryError
 
-KEPT = 10  # journals of one directory
+KEPT = 10  # journals per directory
 
 _PART = "+"
 _Version = tuple[Kind, int | None, int, int]  # kind, mode, offset and size
@@ -36,15 +36,15 @@ class Applied(msgspec.Struct, frozen=True, array_like=True):
     task: str
     sent: bytes
     result: bytes
-    paths: tuple[bytes, ...] = ()  # the edits of an apply that took only some
+    paths: tuple[bytes, ...] = ()  # the applied paths, for a partial apply
 
     @property
     def work(self) -> str:
-        """The id of the task."""
+        """The task ID."""
         return self.task.partition(_PART)[0]
 
     def part(self, paths: Iterable[bytes]) -> Applied:
-        """Return the record of a further apply of this result, which is undone by itself."""
+        """Return the record for a partial apply of this result, which can be undone separately."""
         return Applied(f"{self.work}{_PART}{os.urandom(8).hex()}", self.sent, self.result, tuple(sorted(paths)))
 
 
@@ -57,8 +57,8 @@ class _Index(msgspec.Struct, array_like=True):
 class Journal(Edits):
     """The edits that undo an apply.
 
-    The `base` of each edit is what the apply wrote, `sent` is what the disk had just before, and `result` is the
-    user's file without any work of the task.
+    In each edit, `base` is what the apply wrote, `sent` is what was on disk just before, and `result` is the user's
+    file without any of the task's changes.
     """
 
     def __init__(self, applied: Applied, edits: dict[bytes, Edit], renames: Mapping[bytes, bytes]) -> None:
@@ -72,7 +72,7 @@ def file_of(place: Path, task: str) -> Path:
 
 
 def applies_of(place: Path, tasks: Iterable[str]) -> list[Applied]:
-    """Return the applies of these tasks that can be undone, the newest first. Raises DirectoryError and OSError."""
+    """Return these tasks' applies that can be undone, newest first. Raises DirectoryError or OSError."""
     names, found = tuple(file_of(place, task).name for task in tasks), []
     for file in reversed(files_in(place)):
         if file.name.startswith(names):
@@ -82,7 +82,7 @@ def applies_of(place: Path, tasks: Iterable[str]) -> list[Applied]:
 
 
 def files_in(place: Path) -> list[Path]:
-    """Return the journals of a directory, the newest last."""
+    """Return a directory's journal files, oldest first."""
     return sorted(_folder(place).glob("[0-9a-f]*"), key=lambda file: file.stat().st_mtime_ns)
 
 
@@ -117,20 +117,20 @@ def write(place: Path, journal: Journal) -> None:
 
 
 def forget(tasks: Iterable[str]) -> list[str]:
-    """Delete the journals of these tasks in all directories. Return a warning for each that stays."""
+    """Delete these tasks' journals in all directories. Return a warning for each that cannot be deleted."""
     names, warnings = tuple(file_of(Path(), task).name for task in tasks), []
     for file in origins.state_directory().glob("applied/*/*"):
         if file.name.startswith(names):
             try:
                 file.unlink(missing_ok=True)
             except OSError as error:
-                warnings.append(f"{file} keeps the files of an apply: {error.strerror}")
+                warnings.append(f"failed to delete {file}, which contains files from an apply: {error.strerror}")
     return warnings
 
 
 @contextmanager
 def read(file: Path) -> Iterator[Journal | None]:
-    """Open a journal, if it exists. It stays readable when it is replaced. Raises DirectoryError and OSError."""
+    """Open a journal, or yield None. It remains readable even if it is replaced. Raises DirectoryError or OSError."""
     if not os.path.isfile(file):
         yield None
         return
@@ -140,7 +140,7 @@ def read(file: Path) -> Iterator[Journal | None]:
             length = min(end, int.from_bytes(os.pread(handle, 8, end)))
             index = msgspec.msgpack.decode(os.pread(handle, length, end - length), type=_Index)
         except (OSError, msgspec.DecodeError) as error:
-            raise DirectoryError(f"the journal of an earlier apply is damaged: delete {file}") from error
+            raise DirectoryError(f"the journal of an earlier apply is corrupt: delete {file}") from error
         edits = {path: Edit(*(_blob(handle, one) for one in row)) for path, row in index.edits.items()}
         yield Journal(index.applied, edits, index.renames)
 

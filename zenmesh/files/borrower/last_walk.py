@@ -1,13 +1,12 @@
-"""Finds the sections of a repository that have not changed since its last walk, without walking them.
+"""Find the sections of a repository that are unchanged since its last walk, without walking them.
 
-Git has just compared each tracked file's inode, size, mtime and ctime with its index (`comparison.py`). If a file
-agreed with its entry at the last walk and agrees with the same entry now, it has not changed: git *vouches* for it.
-The status of all other paths is compared here:
-
+Git has just compared each tracked file's inode, size, mtime and ctime with its index (see `comparison.py`). If a file
+matched its entry at the last walk and matches the same entry now, it has not changed: git *vouches* for it. All other
+paths are checked here with `lstat`:
 - directories, untracked files, and files that differ from the index or from the commit;
-- files that git does not look at: in submodules, or marked assume-unchanged or skip-worktree.
+- files that git does not check: those in submodules, or marked assume-unchanged or skip-worktree.
 
-`git status` would not do. It calls a file clean after `touch` or `chmod 600`, and it runs filters.
+`git status` is not sufficient, because it reports a file as clean after `touch` or `chmod 600`, and it runs filters.
 """
 
 from __future__ import annotations
@@ -35,22 +34,25 @@ from zenmesh.files.trees.disk import Found
 
 STAMP = attrgetter("st_mode", "st_ino", "st_size", "st_mtime_ns", "st_ctime_ns")
 
-Stamps = dict[bytes, tuple[int, int]]  # the mode of each path, and a hash of its status
+Stamps = dict[bytes, tuple[int, int]]  # each path's mode, and a hash of its stat result
 
 
 class LastWalk(msgspec.Struct, array_like=True):
-    """What a walk has found. It holds for one index and one set of rules."""
+    """The findings of a walk, valid for one index and one set of rules."""
 
     index: int
     rules: bytes
     unwatched: list[bytes]
-    stamps: Stamps  # of the chosen paths that git did not vouch for
-    keys: list[bytes]  # of the sections
-    ends: list[bytes]  # the position of the last path of each section but the last
-    groups: Groups  # of the index
+    stamps: Stamps  # for the selected paths that git did not vouch for
+    keys: list[bytes]  # one per section
+    ends: list[bytes]  # the sort key of each section's last path, except for the final section
+    groups: Groups  # the summary of the index
 
     def following(self, index: int, entries: IndexEntries) -> LastWalk:
-        """Return what holds for another index, as after a commit. Sections with other entries lose their keys."""
+        """Update this record for a new index, such as after a commit.
+
+        Sections with changed entries lose their keys.
+        """
         keys = self.keys.copy()
         for _, (first, last) in self.groups.items() ^ entries.groups.items():
             for number in range(self.section_of(first), self.section_of(last + b"\0") + 1):  # as in `unchanged`
@@ -64,19 +66,19 @@ class LastWalk(msgspec.Struct, array_like=True):
         return range(self.section_of(directory), self.section_of(directory + b"\1") + 1)
 
     def unchanged(self, stamps: Stamps) -> set[int]:
-        """Return the numbers of the sections that a walk would find as they were."""
+        """Return the numbers of the sections that a walk would find unchanged."""
         numbers = set(range(len(self.keys)))
         for path in {path for path, _ in stamps.items() ^ self.stamps.items()}:
             modes = {one.get(path, (0, 0))[0] for one in (stamps, self.stamps)}
             is_other_directory = len(modes) > 1 and any(map(stat.S_ISDIR, modes))  # it may be unreadable now
             first, last = self.section_of(path), self.section_of(path + (b"\1" if is_other_directory else b"\0"))
-            numbers.difference_update(range(first, last + 1))  # also the next section, if the path has ended its own
+            numbers.difference_update(range(first, last + 1))  # also the next section, if the path ended its own
         return numbers
 
 
 @dataclass(frozen=True, kw_only=True)
 class Candidates:
-    """The paths that a send may take, and git's comparison of them. Raises DirectoryError."""
+    """The paths that a send may include, and git's comparison of them. Raises DirectoryError."""
 
     survey: Survey
     comparison: Comparison
@@ -85,7 +87,7 @@ class Candidates:
     takes: Callable[[Found], bool]
 
     def index(self, racy_ns: int) -> int | None:
-        """Return the stamp of git's index, or None if git can vouch for nothing now."""
+        """Return a fingerprint of git's index, or None if git currently cannot vouch for any file."""
         with suppress(OSError):
             status = os.stat(git.index_of(self.survey.place))
             if status.st_ctime_ns < self.survey.began_ns - racy_ns and self._is_compared:

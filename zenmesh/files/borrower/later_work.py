@@ -1,6 +1,6 @@
-"""Keeps the work of later commits out of an earlier one, if a hook stages whole files.
+"""Keep changes meant for later commits out of an earlier one when a hook stages whole files.
 
-The working tree has the work of all commits, so a formatter's `git add` would put all of it into the first.
+The working tree contains the changes of all commits, so a formatter's `git add` would put them all into the first.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from zenmesh.files.trees.blobs import Blob, Edit, Edits
 
 
 class LaterWork:
-    """Reads the files of `steps` before any hook has run. Raises DirectoryError."""
+    """Snapshots the files of `steps` before any hook runs. Raises DirectoryError."""
 
     def __init__(self, plan: Plan, steps: Sequence[Step]) -> None:
         self._plan = plan
@@ -29,9 +29,9 @@ class LaterWork:
         self._before = {path: blob and Blob.of(blob.kind, blob.read()) for path, blob in blobs.items()}
 
     def left_out(self, step: Step, planned: str, commit: str) -> str:
-        """Return the tree of `commit` without the later work, or an empty text if it has none.
+        """Return the tree of `commit` without the later changes, or "" if it contains none.
 
-        It keeps what the hook has changed in the lines of the tree `planned`.
+        The hook's changes to the lines in the tree `planned` are preserved.
         """
         plan = self._plan
         if not (later := self._later.get(step.id)):

@@ -1,6 +1,6 @@
-"""Measures what a result changes, and builds the sets of changes on which the borrower runs its check.
+"""Measure the size of a result, and build the change sets on which the borrower runs its check.
 
-These sets are the tree that the result proposes, without the agent's commits.
+These change sets contain the tree that the result proposes, without the agent's commits.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from zenmesh.files.trees.store import Chunks
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """The size of a result. `changes` has the root hash of the packed changes.
+    """The size of a result. `changes` contains the root hash of the packed changes.
 
-    If tests changed, a second hash names the same changes without the edits to tests.
+    If tests were changed, a second hash identifies the same changes without the edits to tests.
     """
 
     files: int

@@ -1,7 +1,7 @@
-"""Plans the merge of a patch with the edits that the user has made meanwhile. It writes nothing.
+"""Compute the merge of a patch with the edits that the user has made in the meantime, without writing anything.
 
-Git merges (`git_merge.py`). This module chooses the files that git needs to see, and keeps its outcome within the
-rules for files. A change that the other side cannot affect is taken as it is, without git.
+Git performs the merge (see `git_merge.py`). This module selects the files that git needs to see, and enforces the
+file rules on its output. A change that the other side cannot affect is applied directly, without git.
 """
 
 from __future__ import annotations
@@ -23,16 +23,16 @@ from zenmesh.files.trees.paths import parents
 Writes = dict[bytes, Blob | None]
 
 _MAX_ATTRIBUTES = 100 * MIB  # git ignores a larger `.gitattributes`
-_UNCHANGED = b"/.zenmesh-unchanged"  # an empty file, in place of the files of a directory that git does not get
+_UNCHANGED = b"/.zenmesh-unchanged"  # an empty placeholder for a directory's files that are not passed to git
 _EMPTY = Blob.of(Kind.FILE, b"")
 _BINARY_WITHIN = 8000  # git looks for a NUL in this many bytes
 
 
 class Tree(Protocol):
-    """The user's files as they are now."""
+    """The user's current files."""
 
     def get(self, path: bytes) -> Blob | None:
-        """Return the file or link at `path`, or None if there is nothing or a directory."""
+        """Return the file or symlink at `path`, or None if it is missing or a directory."""
 
     def below(self, path: bytes) -> Iterable[bytes]:
         """Return the paths of everything below `path` that is not a directory."""
@@ -58,7 +58,7 @@ class Overlay:
 
 
 class SentFiles:
-    """The files that a task got."""
+    """The files that a task received."""
 
     def __init__(self, sent: SentTree) -> None:
         self._sent = sent
@@ -72,10 +72,10 @@ class SentFiles:
 
 @dataclass(frozen=True, slots=True)
 class Fork:
-    """The point where two sides parted. With it, a merge follows our renames and finds renamed directories.
+    """The point where two sides diverged. It lets a merge follow our renames and detect renamed directories.
 
-    `moved` returns the paths that our side may have added to `base` or deleted from it. `refusals` judges the files
-    that the merge makes or moves, as `Admission.refusals` does. Both are called only if needed.
+    `moved` returns the paths that our side may have added to or deleted from `base`. `refusals` checks the files that
+    the merge creates or moves, like `Admission.refusals`. Both are called only if needed.
     """
 
     base: Tree
@@ -86,9 +86,9 @@ class Fork:
 class Merge:
     """Merges a patch into the user's tree `ours`. `writes` maps each path to its new file, or to None to delete it.
 
-    `conflicts` gives the reason for each path in conflict. The user's side wins a conflict. If `label` names the
-    patch, conflicting lines get git's markers instead, and a file in conflict is written where she has none.
-    Without `fork`, only the paths of the patch are looked at.
+    `conflicts` maps each conflicting path to the reason. By default, the user's side wins a conflict. If `label`
+    names the patch, conflicting lines get git-style markers instead, and a conflicting file is written if the user
+    has none at that path. Without `fork`, only the paths in the patch are considered.
     """
 
     def __init__(self, patch: Edits, ours: Tree, label: str = "", fork: Fork | None = None) -> None:
@@ -110,11 +110,13 @@ class Merge:
 
     @property
     def is_empty(self) -> bool:
-        """Whether the user's files have all of the edits."""
+        """Whether the user's files already contain all of the edits."""
         return not self.writes and not self.conflicts
 
     def _started(self, path: bytes, edit: Edit) -> Edit:
-        """Return the edit from the version of an earlier turn or a killed apply, if the user has that version."""
+        """Rebase the edit onto the version from an earlier turn or an interrupted apply, if the user has that
+        version.
+        """
         return (
             replace(edit, base=edit.sent)
             if edit.sent is not edit.base and self._ours.get(path) == edit.sent
@@ -122,7 +124,7 @@ class Merge:
         )
 
     def _contested(self, fork: Fork | None, patched: Collection[bytes]) -> dict[bytes, Edit]:
-        """Return the paths that git must see, each with their edit. They are all changed ones if renames matter."""
+        """Return the paths that git must merge, with their edits. If renames matter, this is every changed path."""
         ours, edits = self._ours, self._edits
         both = {path: edit for path, edit in edits.items() if not _is_settled(edit, ours.get(path))}
         has_deletion = any(edit.result is None or ours.get(path) is None for path, edit in both.items())
@@ -131,14 +133,14 @@ class Merge:
         moved = {path: self._untouched(path) for path in (fork.moved() if fork else ()) if path not in patched}
         deleted = {path: edit for path, edit in moved.items() if edit.base and self._lacks(path)}
         added = {path: edit for path, edit in moved.items() if not edit.base}
-        if not deleted and all(map(ours.get, both)):  # we have renamed nothing, so only a new file's place matters
+        if not deleted and all(map(ours.get, both)):  # we renamed nothing, so only new files' locations matter
             thinned = _directories_of(path for path, edit in edits.items() if edit.result is None)
             added = {path: edit for path, edit in added.items() if not thinned.isdisjoint(parents(path))}
         added = {path: edit for path, edit in added.items() if ours.get(path)}
         return edits | deleted | added if both or deleted or added else {}
 
     def _may_rename_a_directory(self) -> bool:
-        """Return True if the patch adds a file, and a side may have emptied a directory that this concerns."""
+        """Return True if the patch adds a file, and either side may have emptied a directory that affects it."""
         added = [path for path, edit in self._edits.items() if edit.base is None]
         deleted = {path for path, edit in self._edits.items() if edit.result is None}
         samples = (next(iter(self._base.below(directory)), None) for directory in _directories_of(added))
@@ -151,18 +153,18 @@ class Merge:
         return Edit(blob := self._base.get(path), blob, blob)
 
     def _lacks(self, path: bytes) -> bool:
-        with suppress(Conflict, PermissionError):  # a file that cannot be read is there
+        with suppress(Conflict, PermissionError):  # an unreadable file still exists
             return self._ours.get(path) is None
         return False
 
     def _merge(self, edits: dict[bytes, Edit]) -> None:
-        """Let git merge these paths, and take its outcome as far as the user's side wins."""
+        """Merge these paths with git, and use its output except where the user's side wins a conflict."""
         sides = [
             {path: edit.base for path, edit in edits.items() if edit.base},
             {path: blob for path in edits if (blob := self._ours.get(path))},
             {path: edit.result for path, edit in edits.items() if edit.result},
         ]
-        # A directory that keeps other files must not look renamed.
+        # A directory that still contains other files must not look renamed.
         thinned = _directories_of(path for path in sides[0] if not all(path in side for side in sides))
         rest = {one + _UNCHANGED: _EMPTY for one in thinned if not _has_only(self._base, one, edits)}
         base, ours, theirs = (rest | side for side in sides)
@@ -172,27 +174,29 @@ class Merge:
         self.writes = {path: blob for path, blob in self.writes.items() if path not in edits}
         for path, blob in merged.writes.items():
             if blob:
-                self.writes[path] = theirs[path] if blob == theirs.get(path) else blob  # an undo knows the old mode
-            elif path in sides[0]:  # a file that we have added stays, although git would move it with its directory
+                self.writes[path] = theirs[path] if blob == theirs.get(path) else blob  # preserve the mode for undo
+            elif path in sides[0]:  # keep a file that we added, even if git would move it with its directory
                 self.writes[path] = None
         self.conflicts = {path: _why(versions) for path, versions in merged.unmerged.items()}
         return self._withhold([path for path, one in merged.unmerged.items() if not self._is_taken(path, one)])
 
     def _is_taken(self, path: bytes, versions: Unmerged) -> bool:
-        """Return True if git's file for a conflict is written: it has the lines of both sides, or replaces none."""
+        """Return True if git's version of a conflict should be written: it has both sides' lines, or replaces
+        nothing.
+        """
         if versions.has_two_files:
             return self.writes.get(path) not in (None, self._ours.get(path))
         only_moved = versions.base is None and path not in self._edits  # into a directory that we have renamed
         return (bool(self._label) or only_moved) and versions.ours is None and not versions.displaced
 
     def _attributes(self, paths: Collection[bytes]) -> dict[bytes, Blob]:
-        """Return our `.gitattributes` files that concern these paths."""
+        """Return our `.gitattributes` files that apply to these paths."""
         names = b".gitattributes", *(directory + b"/.gitattributes" for directory in _directories_of(paths))
         files = ((name, self._ours.get(name)) for name in names)
         return {name: one for name, one in files if one and one.kind is not Kind.LINK and one.size < _MAX_ATTRIBUTES}
 
     def _refuse(self, fork: Fork) -> None:
-        """Turn each write that the rules refuse into a conflict. The files of the patch have passed them already."""
+        """Turn each write that the rules reject into a conflict. The patch's own files have already been checked."""
         edits = self._edits
         new = {
             path: blob for path, blob in self.writes.items() if path not in edits or blob is not edits[path].result
@@ -202,7 +206,7 @@ class Merge:
         self._withhold(refused)
 
     def _check_places(self) -> None:
-        """Record a conflict for each new file that has a file among its parents, or files below its path."""
+        """Record a conflict for each new file whose parent is a file, or whose path is a non-empty directory."""
         blocked = {}
         for path in [path for path, blob in self.writes.items() if blob and self._ours.get(path) is None]:
             others = (*parents(path), *self._ours.below(path))
@@ -211,10 +215,13 @@ class Merge:
         if blocked:
             self.conflicts |= blocked
             self._withhold(blocked)
-            self._check_places()  # a file that stays may be in the way, too
+            self._check_places()  # a file that now remains may also be in the way
 
     def _withhold(self, paths: Collection[bytes]) -> None:
-        """Drop the writes of `paths`. A file that was renamed to one stays: it may have the only copy of an edit."""
+        """Drop the writes to `paths`.
+
+        Keep the source of a dropped rename, since it may have the only copy of an edit.
+        """
         renames = renames_in(self._edits) if paths else {}
         for path in paths:
             self.writes.pop(path, None)
@@ -223,7 +230,7 @@ class Merge:
 
 
 def _is_settled(edit: Edit, ours: Blob | None) -> bool:
-    """Return True if we have not touched a path, or have the same new file. A deletion may be a rename."""
+    """Return True if our side left the path unchanged or has the same new file. A deletion may be a rename."""
     return ours == edit.base or (ours is not None and ours == edit.result)
 
 
@@ -239,21 +246,25 @@ def _why(versions: Unmerged) -> str:
     """Return the reason for a conflict."""
     base, ours, theirs = versions.base, versions.ours, versions.theirs
     if versions.displaced and not (ours and theirs):
-        return "you have a file there, and the agent a directory" if ours else "you have a directory there"
+        return (
+            "you have a file at this path, but the agent has a directory"
+            if ours
+            else "you have a directory at this path"
+        )
     if ours and theirs:
         if base is None:
-            return "the agent added it, and you have another file there"
+            return "you and the agent added different files at this path"
         if not versions.has_two_files:
-            return "both of you changed it, and links cannot be merged"
+            return "you and the agent both changed it, and symlinks cannot be merged"
         if any(one.size > MAX_MERGE or 0 in one.read()[:_BINARY_WITHIN] for one in (base, ours, theirs)):
-            return "both of you changed it, and it is binary or too large to merge"
-        return "both of you changed the same lines"
+            return "you and the agent both changed it, and it is binary or too large to merge"
+        return "you and the agent changed the same lines"
     if base and theirs:
         return f"you deleted it, and the agent {'renamed' if theirs == base else 'changed'} it"
     if base and ours:
         return f"you {'renamed' if ours == base else 'changed'} it, and the agent deleted it"
     if base:
-        return "each of you renamed it to another name"
+        return "you and the agent renamed it differently"
     if ours:
         return "you put it there, and the agent renamed it or its directory"
     return "the agent put it there, and you renamed it or its directory"

@@ -1,4 +1,4 @@
-"""Takes from git's index which files are programs, where the disk does not know: `core.fileMode` is false there."""
+"""Read executable bits from git's index on file systems that do not store them, where `core.fileMode` is false."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _KINDS = {b"100644": Kind.FILE, b"100755": Kind.PROGRAM}
 
 
 def kinds_in_git(directory: Path) -> dict[bytes, Kind]:
-    """Return the kind of each tracked file below `directory`, or nothing if the modes on the disk count."""
+    """Return the kind of each tracked file under `directory`, or {} if the modes on disk are reliable."""
     try:
         if git.trusts_modes(directory):
             return {}

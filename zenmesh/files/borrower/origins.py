@@ -1,6 +1,7 @@
-"""Remembers the directory and the rules of each sent root, so that a later command needs only the id of the task.
+"""Record the directory and rules of each sent root, so that later commands need only the task ID.
 
-The notes are the user's, below `$XDG_STATE_HOME`: the node may run as another user, and never sees her paths.
+These notes are stored per user under `$XDG_STATE_HOME`, because the node may run as another user and never sees local
+paths.
 """
 
 from __future__ import annotations
@@ -25,18 +26,19 @@ KEPT_S = 90 * 24 * 3600  # longer than any task keeps its files
 
 @dataclass
 class Origin:
-    """The directory and the rules that a root was sent from."""
+    """The directory from which a root was sent, and the rules that applied."""
 
     directory: str
     exclude: list[str] = field(default_factory=list)
     applied: list[str] = field(default_factory=list)  # the roots of the results that were applied there
-    rules: Rules | None = None  # earlier versions noted only `exclude`
+    rules: Rules | None = None  # earlier versions recorded only `exclude`
     branch: str | None = None  # the branch that was checked out
-    unapplied: dict[str, list[str]] = field(default_factory=dict)  # by result: the paths that its applies left out
-    kept: list[str] = field(default_factory=list)  # in conflict with her commits, so the agent has kept its version
+    unapplied: dict[str, list[str]] = field(default_factory=dict)  # the paths not yet applied, by result
+    # Files in conflict with the user's commits, for which the agent kept its version.
+    kept: list[str] = field(default_factory=list)
 
     def applied_among(self, result: bytes, paths: Iterable[bytes]) -> set[bytes]:
-        """Return the paths to which `result` was applied once. Only the files tell whether they still have it."""
+        """Return the paths to which `result` was applied at some point. They may have been reverted since."""
         rest = map(os.fsencode, self.unapplied.get(result.hex(), ()))
         return set(paths).difference(rest) if result.hex() in self.applied else set()
 
@@ -55,13 +57,13 @@ def remember(root: bytes, origin: Origin) -> None:
 
 
 def copy(root: bytes, other: bytes) -> None:
-    """Give the note about `root` to another root with the same files."""
+    """Copy the note for `root` to another root with the same files."""
     if (origin := recall(root)) is not None:
         remember(other, replace(recall(other) or origin, branch=origin.branch))
 
 
 def keep_rules(later: bytes, earlier: bytes) -> None:
-    """Add the rules of a turn to those of an earlier one, from which the conversation goes on."""
+    """Add a turn's rules to those of the earlier turn from which the conversation resumes."""
     if (new := recall(later)) and new.rules and (origin := recall(earlier)):
         rules = (origin.rules or Rules(tuple(origin.exclude))).joined(new.rules)
         remember(earlier, replace(origin, exclude=list(rules.exclude), rules=rules))
@@ -75,7 +77,7 @@ def add_excludes(root: bytes, patterns: Iterable[str]) -> None:
 
 
 def note_applied(sent: bytes, result: bytes, place: Path, *, applied: bool, rest: Iterable[bytes] = ()) -> None:
-    """Record whether `result` was applied in `place`, but for `rest`. Do nothing unless `sent` came from there."""
+    """Record whether `result` was applied in `place`, except for `rest`. Do nothing unless `sent` came from there."""
     if (origin := recall(sent)) is not None and origin.directory == str(place):
         origin.applied = [one for one in origin.applied if one != result.hex()] + [result.hex()] * applied
         origin.unapplied[result.hex()] = sorted(map(os.fsdecode, rest))
@@ -95,13 +97,13 @@ def note_on_branch(result: bytes) -> None:
 
 
 def was_taken(origin: Origin, result: bytes) -> bool:
-    """Return True if all of `result` was once applied or put on a branch, whatever the files have now."""
+    """Return True if all of `result` was ever applied or put on a branch, regardless of the current files."""
     is_applied = result.hex() in origin.applied and not origin.unapplied.get(result.hex())
     return is_applied or os.path.exists(_on_branch(result))
 
 
 def note_branch(task: str, sent: bytes) -> None:
-    """Record the branch of a new task. The note of its root may change: two branches can have the same files."""
+    """Record a new task's branch separately, since two branches with the same files share a root and its note."""
     origin, file = recall(sent), _branch(task)
     if origin is not None and origin.branch is not None and not os.path.exists(file):
         write_note(file, os.fsencode(origin.branch))
@@ -113,26 +115,26 @@ def move_to_branch(task: str, name: str) -> None:
 
 
 def branch_of(task: str, sent: bytes) -> str | None:
-    """Return the branch from which a task was sent: empty for a detached HEAD, and None if that is not known."""
+    """Return the branch from which a task was sent: "" for a detached HEAD, or None if unknown."""
     with suppress(OSError):
         return os.fsdecode(_branch(task).read_bytes())
     return None if (origin := recall(sent)) is None else origin.branch
 
 
 def note_plan_file(task: str, file: Path) -> None:
-    """Record the file of the plan that has `task` as a step."""
+    """Record the plan file that `task` is a step of."""
     write_note(_of_task("plans", task), os.fsencode(file))
 
 
 def plan_file_of(task: str) -> Path | None:
-    """Return the file of the plan that has `task` as a step, if this user has run it."""
+    """Return the plan file that `task` is a step of, if this user ran the plan."""
     with suppress(OSError):
         return Path(os.fsdecode(_of_task("plans", task).read_bytes()))
     return None
 
 
 def left_out(top: Path) -> list[bytes]:
-    """Return the untracked files and directories that the rules of a repository have left out."""
+    """Return the untracked files and directories that a repository's rules have previously excluded."""
     try:
         return _left_out(top).read_bytes().split(b"\0")
     except OSError:
@@ -140,12 +142,12 @@ def left_out(top: Path) -> list[bytes]:
 
 
 def note_left_out(top: Path, paths: Iterable[bytes]) -> None:
-    """Record the paths that the rules of a repository leave out, replacing the earlier list."""
+    """Record the paths that a repository's rules exclude, replacing the earlier list."""
     write_note(_left_out(top), b"\0".join(sorted(paths)))
 
 
 def digest_of(rules: Rules) -> bytes:
-    """Return the hash of the lasting rules, as stored in `Root.rules`."""
+    """Return the hash of the persistent rules, as stored in `Root.rules`."""
     lasting = {name: value for name, value in asdict(rules).items() if name != "withheld"}
     return sha256(json.dumps(lasting).encode()).digest()[:16]
 
@@ -156,7 +158,7 @@ def name_of(directory: Path) -> bytes:
 
 
 def write_note(place: Path, data: bytes) -> None:
-    """Replace a file, and remove old ones beside it. A failure is ignored."""
+    """Atomically replace a file, and remove expired ones in the same directory. Errors are ignored."""
     with suppress(OSError):
         place.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         handle, temporary = tempfile.mkstemp(dir=place.parent)
@@ -179,7 +181,7 @@ def remove_old(notes: Iterable[Path]) -> None:
 
 
 def state_directory() -> Path:
-    """Return the directory of this user's notes."""
+    """Return this user's state directory, where the notes are stored."""
     return Path(os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state"), "zenmesh")
 
 

@@ -1,4 +1,4 @@
-"""Names the work that an agent left outside of its main working tree: on other branches, in worktrees, in stashes."""
+"""Report work that an agent left outside its main working tree: on other branches, in worktrees or in stashes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _HEADS = "refs/heads/"
 
 
 def other_work(work: Work) -> dict[str, str]:
-    """Return the last commit of each branch and worktree that has work beyond the agent's HEAD, by its name."""
+    """Map each branch and worktree that has commits beyond the agent's HEAD to its last commit."""
     tips = {name: tip for name, tip in work.refs.items() if name.startswith(_HEADS)}
     for tree in work.worktrees:
         tips[tree.head if tree.head.startswith(_HEADS) else tree.path] = tree.uncommitted or work.commit_of(tree.head)
@@ -23,20 +23,20 @@ def other_work(work: Work) -> dict[str, str]:
 
 
 def tell_other_work(work: Work, others: dict[str, str], tell: Tell) -> None:
-    """Tell the user about the branches in `others`, the stashes, and commits that did not come back."""
+    """Tell the user about the branches in `others`, the stashes, and any commits that were not returned."""
     if work.problem:
-        tell(f"the agent's commits did not come back, only its files: {shown(work.problem.encode(errors='replace'))}")
+        tell(f"only the agent's files were returned, not its commits: {shown(work.problem.encode(errors='replace'))}")
     if others:
         names = some([shown(name.encode()) for name in others])
-        advice = "`zenmesh task apply ID --branch NEW --from NAME` takes it"
+        advice = "To retrieve it, run `zenmesh task apply ID --branch NEW --from NAME`"
         tell(f"the agent left work on another branch or in a worktree: {names}. {advice}")
     if work.stashes:
         names = some([shown(message.encode("latin-1")) for _, message in work.stashes])
-        tell(f"the agent left work in its stash: {names}. Ask for it in the next turn")
+        tell(f"the agent left work in a git stash: {names}. To retrieve it, ask the agent in the next turn")
 
 
 def name_other_work(result: bytes, store: Chunks, tell: Tell) -> None:
-    """Tell the user about the work of a result that is not among its changed files."""
-    with suppress(ManifestError):  # `--branch` says what is wrong with it
+    """Tell the user about any work in a result that is not part of its changed files."""
+    with suppress(ManifestError):  # `--branch` reports the error
         if (work := GitData(result, store).work()) is not None:
             tell_other_work(work, other_work(work), tell)

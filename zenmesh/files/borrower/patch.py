@@ -1,7 +1,8 @@
-"""Turns a result into the tree that lands.
+"""Compute which of an agent's changes may be applied to the user's files, and the resulting tree.
 
-Size, diff, review, check, apply, branch and later steps all take their files from `Patch`, and leave out nothing
-themselves. So they agree, and `Patch` can say how that tree differs from the one that was checked.
+Size measurements, diffs, reviews, checks, applies, branches and later steps all get their files from `Patch` and do
+no filtering of their own. They are therefore consistent, and `Patch` can report how its tree differs from the one
+that was checked.
 """
 
 from __future__ import annotations
@@ -32,12 +33,16 @@ from zenmesh.files.trees.errors import Report, Tell, explained, left_out
 from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.store import Chunks
 
-INCLUDE_TAKES_IT = ". `--include PATTERN` takes it"
+INCLUDE_TAKES_IT = ". Use `--include PATTERN` to apply it"
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """The change of one file. Paths are relative to the directory that was sent, and the agent chose them."""
+    """A change to one file.
+
+    `path` is relative to the directory that was sent. For a rename, `old_path` is the previous path. The agent
+    chooses these paths, so treat them as untrusted input.
+    """
 
     path: str
     status: Literal["added", "modified", "deleted", "renamed", "conflict"]
@@ -45,18 +50,18 @@ class Change:
 
 
 class Target(Enum):
-    """The place where a result lands."""
+    """The kind of destination that a result is applied to."""
 
-    FILES = auto()  # a working tree. It takes no new file that the rules ignore
-    COMMITS = auto()  # a branch, or a later step. It takes such a file if the agent committed it, and git can hold it
-    BOTH = auto()  # a proposal, which must be the same in both places: of a best-of, or for a review
+    FILES = auto()  # a working tree, which accepts no new files that the rules ignore
+    COMMITS = auto()  # a branch or later step, which accepts them if committed and storable in git
+    BOTH = auto()  # a best-of or review proposal, which must be the same in both
 
 
 class Patch(Edits):
-    """The changes of a conversation that the user does not have yet, as far as they may land at `target`.
+    """The conversation's changes that the user does not have yet, filtered to those allowed at `target`.
 
-    `left_out` has the other edits, and each is passed to `report`. `checked` names the tree on which a check passed.
-    A file that this tree lacks stays out, unless `include` matches it.
+    `left_out` contains the rejected edits, each of which is passed to `report`. `checked` is the ID of the tree on
+    which a check passed. A file that is not in that tree is rejected, unless `include` matches it.
     """
 
     def __init__(
@@ -90,20 +95,20 @@ class Patch(Edits):
         report: Callable[[bytes, str], None] = lambda path, what: None,
         checked: str | None = None,
     ) -> Patch:
-        """Return the patch by the rules that travelled with the files. A node has no others."""
+        """Return the patch using only the rules that were sent with the files, which are all that a node has."""
         conversation = Conversation(sent, store, local=False)
         return cls(sent, result, store, report, conversation, target=target, checked=checked)
 
     @property
     def tree(self) -> dict[bytes, Edit]:
-        """The tree that lands, as edits of the files that were sent. A path that is left out has the user's file."""
+        """The resulting tree, as edits to the sent files. Rejected paths keep the user's version."""
         return self.edits | {path: replace(edit, result=edit.base) for path, edit in self.left_out.items()}
 
     @cached_property
     def checked_tree(self) -> Mapping[bytes, Edit] | None:
         """The tree that was checked, or None if it is unknown.
 
-        A lender checks all that it returns, and the user's node checks what it proposes.
+        A lender checks everything that it returns, and the user's node checks the tree that it proposes.
         """
         if not self._checked:
             return None
@@ -114,12 +119,12 @@ class Patch(Edits):
 
     @cached_property
     def renames(self) -> dict[bytes, bytes]:
-        """The old path of each renamed file, by its new path."""
+        """A mapping from each renamed file's new path to its old path."""
         return renames_in(self.edits)
 
     @cached_property
     def applied(self) -> set[bytes]:
-        """The paths whose edits zenmesh has applied once. `Pending` knows whether the files still have them."""
+        """The paths whose edits were applied at some point. `Pending` determines whether they are still there."""
         conversation, result = self.conversation, self._result
         if result and conversation.survey and conversation.origin and conversation.was_applied(result):
             return conversation.origin.applied_among(result, self.edits)
@@ -127,7 +132,7 @@ class Patch(Edits):
 
     @property
     def sent_commit(self) -> str:
-        """The user's commit when she sent the files, or an empty text."""
+        """The user's HEAD commit when the files were sent, or ""."""
         record = GitData(self._sent, self._store).sent()
         return record.head if record else ""
 
@@ -137,11 +142,13 @@ class Patch(Edits):
         return Edits({path: edit for path, edit in self.edits.items() if path in paths}, renames)
 
     def diff(self, limit: int | None = None) -> bytes:
-        """Return the patch as `git apply` takes it, with paths from the top of the repository, or its start."""
+        """Return the patch for `git apply`, with paths relative to the repository root, truncated to `limit`
+        bytes.
+        """
         return patch_of(self, self.prefix, limit)
 
     def lines(self) -> tuple[int, int]:
-        """Return how many lines it adds and removes."""
+        """Return the numbers of added and removed lines."""
         return lines_of(self)
 
     def _refusals(self, target: Target, include: Sequence[str]) -> dict[bytes, str]:
@@ -162,13 +169,13 @@ class Patch(Edits):
 
     def _committed(self) -> set[bytes]:
         """Return the paths that the agent's commits have touched."""
-        with suppress(ManifestError):  # a branch says what is wrong with them
+        with suppress(ManifestError):  # creating a branch reports the error
             work = BaseTree(self._sent, self._store).latest(self._result).work() or Work()
             return {one.path for commit in work.leading_to(work.commit_of(work.head)) for one in commit.changes}
         return set()
 
     def _tell_left_out(self, refusals: Mapping[bytes, str], report: Callable[[bytes, str], None]) -> None:
-        """Report each edit that is left out, and each deletion whose renamed file is left out."""
+        """Report each rejected edit, and each deletion that is part of a rename whose destination was rejected."""
         for path, edit in self.left_out.items():
             may_include = refusals[path] in (*TAKEN_BY_INCLUDE, Refusal.NOT_CHECKED) and edit.base is None
             advice = INCLUDE_TAKES_IT if may_include and self.conversation.is_local else ""
@@ -178,7 +185,8 @@ class Patch(Edits):
                 report(
                     old,
                     Coded(
-                        Code.LEFT_OUT, f"is deleted. Warning: the agent moved it to {shown(new)}, which is left out"
+                        Code.LEFT_OUT,
+                        f"is deleted. Warning: the agent moved it to {shown(new)}, which is not applied",
                     ),
                 )
 
@@ -195,9 +203,9 @@ def diff(
     checked: str | None = None,
     choose: Callable[[Patch], Edits] | None = None,
 ) -> bytes:
-    """Return what `apply` would do as a patch for `git apply`, with renames, modes and binaries.
+    """Return what `apply` would do as a patch for `git apply`, including renames, modes and binary files.
 
-    `choose` returns the part that is shown. Raises DirectoryError.
+    `choose` selects the part to show. Raises DirectoryError.
     """
     with Report(tell) as report, explained(), remembering():
         scan = may_have_edits(sent, result, store)
@@ -241,7 +249,7 @@ def describe(
     renames: Mapping[bytes, bytes],
     conflicts: Collection[bytes] = (),
 ) -> list[Change]:
-    """Return the changes for paths that go from one version to another."""
+    """Convert a mapping from paths to (old, new) versions into a list of `Change` objects."""
     renames = {new: old for new, old in renames.items() if new in steps and old in steps}
     moved, found = set(renames.values()), []
     for path in sorted({*steps, *conflicts} - moved):

@@ -1,7 +1,7 @@
-"""Reads from the user's files which of a turn's edits they lack. An edit is there if merging it changes nothing.
+"""Determine which of a turn's edits are missing from the user's files. An edit is present if merging it is a no-op.
 
-The files cannot answer one question: whether a conflict arose before or after the edit came. So an edit that was
-applied or committed once, and conflicts now, counts as there: the user has worked on those lines since.
+The files alone cannot show whether a conflict arose before or after the edit arrived. An edit that was once applied
+or committed and conflicts now therefore counts as present: the user has changed those lines since.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ from zenmesh.files.trees.store import Chunks
 
 
 class Pending:
-    """Compares a patch with the working tree. Raises DirectoryError and OSError.
+    """Compares a patch with the working tree. Raises DirectoryError or OSError.
 
-    `paths` has the edits that the files lack. `taken_back` has those of them that were applied before. `reworked`
-    has the edits that came once, and conflict with the files now.
+    `paths` contains the edits that are missing from the files. `taken_back` is the subset that was applied before.
+    `reworked` contains the edits that were once present and now conflict with the files.
     """
 
     def __init__(self, patch: Patch, tree: WorkingTree, include: Sequence[str] = ()) -> None:
         applied, own = patch.applied, Overlay(tree, {})
         differing = {path for path, edit in patch.edits.items() if not _has(tree, path, edit.result)}
-        unreadable = {path for path in differing if not _is_readable(tree, path)}  # an apply says what is wrong
+        unreadable = {path for path in differing if not _is_readable(tree, path)}  # an apply reports the error
         self.paths, self.reworked = unreadable - applied, set[bytes]()
         if differing - unreadable:
             edits = patch.only((differing | (patch.edits.keys() - applied)) - unreadable)
@@ -49,7 +49,7 @@ class Pending:
 
 
 def lacking(patch: Patch) -> Edits:
-    """Return the edits that the user's files lack: all, if her directory is gone."""
+    """Return the edits that are missing from the user's files, or all of them if the directory no longer exists."""
     if patch.conversation.survey is None:
         return patch
     with working_tree(patch.conversation.place) as tree:
@@ -57,9 +57,9 @@ def lacking(patch: Patch) -> Edits:
 
 
 def seems_applied(sent: bytes, result: bytes, store: Chunks) -> bool | None:
-    """Return whether the files have a result, or None if it has no changes. Raises DirectoryError.
+    """Return whether a result is applied to the files, or None if it has no changes. Raises DirectoryError.
 
-    It only compares whole files, and runs no git: a list asks this of many conversations.
+    This only compares whole files and does not run git, because listings call it for many conversations.
     """
     with explained():
         if not (edits := edits_of(SentTree(sent, store), result, store)):
@@ -78,7 +78,9 @@ def seems_applied(sent: bytes, result: bytes, store: Chunks) -> bool | None:
 
 
 def edits_behind(paths: Collection[bytes], edits: Edits, ours: Overlay) -> set[bytes]:
-    """Return the edits that make a merge write these paths, or fail there. Both names of a renamed file count."""
+    """Return the edits that cause a merge to write to, or conflict at, these paths, including both sides of
+    renames.
+    """
     found = edits.edits.keys() & paths
     if len(found) < len(paths):  # the merge has followed a file that the user has moved
         found |= {path for path, edit in edits.edits.items() if edit.result and ours.get(path) is None}
@@ -86,7 +88,10 @@ def edits_behind(paths: Collection[bytes], edits: Edits, ours: Overlay) -> set[b
 
 
 def named(patch: Patch, names: Sequence[str]) -> set[bytes]:
-    """Return the edits of these files, directories or shell patterns. Raises DirectoryError if a name has none."""
+    """Return the edited paths that match these files, directories or globs.
+
+    Raises DirectoryError if one has no match.
+    """
     found = set[bytes]()
     for name in (os.fsencode(os.path.normpath(name)) for name in names):
         own = [path for path in patch.edits if name in (b".", path, *parents(path))]
@@ -97,11 +102,11 @@ def named(patch: Patch, names: Sequence[str]) -> set[bytes]:
 
 
 def taken_away(sent: SentTree, place: Path, applies: Sequence[journal.Applied]) -> Iterator[tuple[str, list[bytes]]]:
-    """Yield the tasks whose applied files were sent as `sent`, and are as before the apply now. Raises OSError.
+    """Yield each task with the applied files that were sent in `sent` but have since been reverted. Raises OSError.
 
-    `applies` has the newest first.
+    `applies` must be ordered newest first.
     """
-    written = set[bytes]()  # a later apply has written what they have now
+    written = set[bytes]()  # paths whose current contents come from a later apply
     with working_tree(place) as tree:
         for applied in applies:
             with journal.read(journal.file_of(place, applied.task)) as found:
@@ -126,7 +131,7 @@ def _is_readable(tree: WorkingTree, path: bytes) -> bool:
 
 
 def _committed(patch: Patch, paths: Collection[bytes]) -> set[bytes]:
-    """Return the paths whose edits have come by git, such as a merge of the agent's branch."""
+    """Return the paths whose edits arrived through git, for example by merging the agent's branch."""
     versions = {path: blob for path in paths if (blob := patch.edits[path].result)}
     since = versions and patch.sent_commit
     return once_committed(patch.conversation.place, since, versions) if since else set()

@@ -1,4 +1,4 @@
-"""Previews a send: lists the files that it would upload, without uploading them."""
+"""Preview a send: list the files that it would upload, without uploading them."""
 
 from __future__ import annotations
 
@@ -16,15 +16,19 @@ from zenmesh.files.trees.store import Chunks, entries_of
 
 @dataclass(frozen=True, slots=True)
 class Preview:
-    """The files that a task would send."""
+    """The files that a task would send, as returned by `Client.preview`.
 
-    files: dict[str, int]  # the bytes of each file or link, by its path
-    git_bytes: int  # of commits, and of the history if that is sent
-    personal: dict[str, int] = field(default_factory=dict)  # the bytes of each personal file, by its path
+    `files` maps the path of each file or symlink to its size in bytes, and `personal` does the same for your personal
+    files. `git_bytes` is the size of the git data: commits, and the history if it is sent.
+    """
+
+    files: dict[str, int]  # the size of each file or symlink, by path
+    git_bytes: int  # the size of the commits and any history
+    personal: dict[str, int] = field(default_factory=dict)  # the size of each personal file, by path
 
 
 def preview(send: Callable[[Chunks], bytes], node: Chunks) -> Preview:
-    """Let `send` store a tree in a temporary file, and list it. `node` is only read. Raises DirectoryError."""
+    """Run `send` against a temporary store, and list the tree. `node` is only read. Raises DirectoryError."""
     with explained(), tempfile.TemporaryFile() as file:
         root = send(store := _Scratch(file, node))
         entries = (entry for entry in entries_of(root, store) if entry.kind is not Kind.DIRECTORY)

@@ -1,6 +1,7 @@
-"""Finds the uncommitted lines that the user has removed between two turns: her own, or the agent's.
+"""Find the uncommitted lines, whether the user's or the agent's, that the user has removed between two turns.
 
-The base and the agent's commits go to each further lender, and become the branch. So they must lose those lines too.
+The base and the agent's commits are sent to each later lender and become the branch, so those lines must be removed
+from them too.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from zenmesh.files.trees.blobs import Blob, Edit, Edits
 
 
 class Removals:
-    """Compares what the agent `left` of the turn `old` with the turn `new`. Only `paths` and those may differ."""
+    """Compares the agent's edits (`left`) in turn `old` with turn `new`. Only those and `paths` may differ."""
 
     def __init__(
         self, place: Path, old: BaseTree, left: Mapping[bytes, Edit], new: BaseTree, paths: Collection[bytes]
@@ -38,7 +39,7 @@ class Removals:
         return bool((lines := self._lines.get(path)) and lines & lines_of(blob))
 
     def base(self, path: bytes) -> Blob | None:
-        """Return the base's version of a file, with her edit if that removes lines of it."""
+        """Return the base's version of a file, with the user's edit applied if it removes lines from that version."""
         if not self.are_in(path, base := self._old.base(path)):
             return base
         edited = self.merged(path, self._left[path], base, self._new.sent(path))

@@ -1,6 +1,6 @@
-"""Names that a disk takes for one: on a Mac, those that differ only in case or in their Unicode form.
+"""Handle file names that a file system treats as equal: on macOS, those that differ only in case or Unicode form.
 
-There git goes on printing a file's old case after a rename, and prints composed characters for decomposed ones.
+On such a system, git keeps reporting a file's old case after a rename, and reports decomposed characters as composed.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 
 
 def folded(path: bytes) -> bytes:
-    """Return the same bytes for all spellings of `path`."""
+    """Normalize the case and Unicode form of `path`, so that all of its spellings compare equal."""
     if path.isascii():
         return path.lower()
     text = unicodedata.normalize("NFD", path.decode(errors="surrogateescape"))
@@ -22,9 +22,10 @@ def folded(path: bytes) -> bytes:
 
 
 def respelled(place: Path, paths: Iterable[bytes], *, ignore_case: bool) -> dict[bytes, bytes]:
-    """Return the name on the disk for each of git's `paths` that has another one there.
+    """Return the on-disk name of each of git's `paths` that is spelled differently on disk.
 
-    Two spellings are one file only if git or the disk says so. Elsewhere the other one may be a private file.
+    Two spellings are the same file only if git or the file system treats them so. Otherwise, the other one may be a
+    private file.
     """
     top = os.fsencode(place)
 

@@ -1,8 +1,8 @@
-"""Packs a repository without reading the files that have not changed since it was last sent.
+"""Pack a repository without reading the files that have not changed since it was last sent.
 
-The walk is cut into sections, each with pages and chunks of its own. The cache names them by a hash of the paths,
-inodes, sizes and times in the section. The root is the same with and without the cache. The sections that
-git shows to be unchanged are not even walked (`last_walk.py`).
+The walk is split into sections, each with its own pages and chunks. The cache is keyed by a hash of each section's
+paths, inodes, sizes and timestamps. The root is the same with or without the cache. Sections that git shows to be
+unchanged are not even walked (see `last_walk.py`).
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.packing import Reader
 from zenmesh.files.trees.store import Chunks
 
-RACY_NS = 2 * 10**9  # a younger file can change without new timestamps, because some clocks tick only every 2 s
+RACY_NS = 2 * 10**9  # newer files can change without a new timestamp, since some have 2 s resolution
 SECTION_ENTRIES, SECTION_SIZE = 512, 16 * MIB  # a section ends after about this much
 
 Kinds = Mapping[bytes, Kind]
@@ -52,15 +52,18 @@ class _Cache(msgspec.Struct, array_like=True):
 
 
 class _Walked(NamedTuple):
-    """A section of this walk."""
+    """A section found by the current walk."""
 
     key: bytes
-    end: bytes  # the position of its last path
-    found: list[Found]  # empty if it was passed over
+    end: bytes  # the sort key of its last path
+    found: list[Found]  # empty if it was skipped
 
 
 def ends_section(path: bytes, size: int) -> bool:
-    """Return True if a section ends after this entry. No other entry counts, so an edit affects only its section."""
+    """Return True if a section ends after this entry.
+
+    Other entries are irrelevant, so edits affect only one section.
+    """
     return zlib.crc32(path) * SECTION_SIZE < (SECTION_SIZE // SECTION_ENTRIES + size) << 32
 
 
@@ -74,9 +77,9 @@ def pack_walk(
     candidates: Candidates | None = None,
     rules: bytes = b"",
 ) -> bytes:
-    """Store what `walk` chooses below `directory`, which is open as `top`, and return the root.
+    """Store the entries that `walk` selects under `directory`, which is open as `top`, and return the root hash.
 
-    The comparison of `candidates` becomes stale if a file may have changed since two seconds before it began.
+    The comparison in `candidates` is marked stale if a file may have changed later than two seconds before it began.
     """
     origin = origins.name_of(directory)
     file = origins.state_directory() / "stat-cache" / origin.hex()
@@ -90,7 +93,7 @@ def pack_walk(
         store.expect(lambda: sum(one.status.st_size for one in unread if one.inner is None))
     else:
         sections, last = _walked(walk(None), kinds), None
-    is_top_recent = os.fstat(top).st_ctime_ns >= settled  # no section shows a deletion there
+    is_top_recent = os.fstat(top).st_ctime_ns >= settled  # no section reflects a deletion at the top level
     packer = Packer(noting := _NotingStore(store))
     reader = _SectionReader(directory, packer, report)
     reader.kinds = kinds
@@ -104,7 +107,7 @@ def pack_walk(
             if as_listed and all(max(one.status.st_mtime_ns, one.status.st_ctime_ns) < settled for one in section):
                 new[key] = _Section(listing, b"".join(noting.names))
             pause()
-    finally:  # also after a stop: `_held` asks which chunks have arrived
+    finally:  # even if interrupted: `_held` checks which chunks arrived
         if (new or last != cache.last) and isinstance(store, NodeChunks):
             data = msgspec.msgpack.encode(_Cache(old | new, last))
             origins.write_note(file, sha256(data).digest() + data)
@@ -116,7 +119,7 @@ def pack_walk(
 def _walk_with_cache(
     top: int, walk: Walk, store: NodeChunks, cache: _Cache, candidates: Candidates | None, rules: bytes, kinds: Kinds
 ) -> tuple[list[_Walked], dict[bytes, _Section], LastWalk | None]:
-    """Return the sections, those of them that need not be read, and the note for the next walk."""
+    """Return all sections, the cached ones that need not be read, and the record for the next walk."""
     candidates = None if kinds else candidates  # a disk without modes may have no ctimes either
     if candidates and (last := _still_true(cache.last, candidates, rules)):
         stamps = candidates.look_at(unvouched := candidates.unvouched(last.unwatched), top)
@@ -132,7 +135,7 @@ def _walk_with_cache(
 
 
 def _still_true(last: LastWalk | None, candidates: Candidates, rules: bytes) -> LastWalk | None:
-    """Return what holds of the last walk under git's present index."""
+    """Return the parts of the last walk's record that are still valid for git's current index."""
     if last is None or last.rules != rules or (index := candidates.index(RACY_NS)) is None:
         return None
     if index == last.index:
@@ -146,9 +149,9 @@ def _walked(chosen: Iterable[Found], kinds: Kinds) -> list[_Walked]:
 
 
 def _walked_between(same: Container[bytes], last: LastWalk, walk: Walk) -> list[_Walked]:
-    """Return all sections, and walk only where `last` has one that is not the `same`.
+    """Return all sections, walking only those in `last` whose keys are not in `same`.
 
-    Return none if such a section has lost its end, and so reaches into one that was not walked.
+    Return [] if a walked section has lost its end, and so extends into one that was not walked.
     """
     changed = {number: list[Found]() for number, key in enumerate(last.keys) if key not in same}
     for found in walk(lambda one: any(number in changed for number in last.sections_below(one.path))):
@@ -167,7 +170,7 @@ def _walked_between(same: Container[bytes], last: LastWalk, walk: Walk) -> list[
 
 
 def _note_of_all(candidates: Candidates, rules: bytes, sections: list[_Walked]) -> LastWalk | None:
-    """Return the note of a whole walk, if it agrees with git, and git vouches for most of it."""
+    """Return the record of a full walk, if it is consistent with git and git vouches for most of it."""
     if candidates.index(RACY_NS) is None or (entries := read_entries(candidates.survey.place)) is None:
         return None
     unvouched = candidates.unvouched(entries.unwatched)
@@ -183,13 +186,13 @@ def _with_sections(note: LastWalk, sections: list[_Walked]) -> LastWalk:
 
 
 def _key_of(section: list[Found], kinds: Kinds) -> bytes:
-    pause()  # a walk takes long, and its caller may have given up
+    pause()  # a walk is slow, and its caller may have been cancelled
     stamps = [(one.path, hash(STAMP(one.status))) for one in section]
     return sha256(msgspec.msgpack.encode((stamps, kinds and [kinds.get(one.path) for one in section]))).digest()
 
 
 def _load(file: Path) -> _Cache:
-    """Read the cache. A damaged one is empty."""
+    """Read the cache, treating a corrupt one as empty."""
     with suppress(OSError, msgspec.DecodeError):
         data = file.read_bytes()
         if sha256(data[HASH_SIZE:]).digest() == data[:HASH_SIZE]:
@@ -198,7 +201,10 @@ def _load(file: Path) -> _Cache:
 
 
 def _held(cache: _Cache, keys: Container[bytes], store: NodeChunks) -> dict[bytes, _Section]:
-    """Return the sections with these keys that the node still holds. The question keeps their chunks."""
+    """Return the sections with these keys that the node still stores.
+
+    Asking also keeps their chunks from expiring.
+    """
     sections = {key: section for key, section in cache.sections.items() if key in keys}
     missing = store.missing(b"".join(section.chunks for section in sections.values()))
     return {key: section for key, section in sections.items() if missing.isdisjoint(hashes_of(section.chunks))}
@@ -215,7 +221,7 @@ def _sections(chosen: Iterable[Found]) -> Iterator[list[Found]]:
 
 
 class _SectionReader(Reader):
-    kinds: Kinds  # they replace those of the disk
+    kinds: Kinds  # these override the kinds on disk
     _plain: list[tuple[bytes, int | None]]
 
     def read_section(self, top: int, section: list[Found]) -> bool:
@@ -236,7 +242,7 @@ class _SectionReader(Reader):
         if (kind := self.kinds.get(entry.path)) is not None and entry.kind in FILES:
             entry = replace(entry, kind=kind, mode=0o755 if kind is Kind.PROGRAM else 0o644)
         self._packer.add(entry, pieces)
-        if not entry.target:  # other links decide whether such a link leads out
+        if not entry.target:  # whether such a symlink escapes depends on other symlinks
             self._plain.append((entry.path, entry.mtime_ns))
 
 
@@ -262,5 +268,5 @@ prepare(_Cache)
 def pack_repository(
     directory: Path, top: int, chosen: Iterable[Found], store: Chunks, report: Report, checkout: Checkout, **more: Any
 ) -> bytes:
-    """Like `pack_walk`, for programs of earlier releases, which walk by themselves."""
+    """Like `pack_walk`, for programs written for earlier releases, which do their own walk."""
     return pack_walk(directory, top, lambda _: chosen, store, report, checkout, **more)

@@ -16,7 +16,7 @@ Writes = Mapping[bytes, Blob | None]
 
 
 class StoredTree:
-    """The directory `root`, which we have packed. Raises ManifestError."""
+    """A read and write view of the directory `root`, which was packed locally. Raises ManifestError."""
 
     def __init__(self, root: bytes, store: Chunks) -> None:
         self._name, self._root = root, root_of(root, store)
@@ -35,9 +35,9 @@ class StoredTree:
         return (entry.path for entry in self._entries.below(path))
 
     def changed(self, writes: Writes, bases: Mapping[bytes, Entry | None]) -> bytes:
-        """Store the tree with these files written or deleted, and return its root.
+        """Store the tree with these files written or deleted, and return its root hash.
 
-        A later patch starts from the files that they replace, or from those in `bases`.
+        A later patch uses the replaced files as its base, or the entries in `bases` where given.
         """
         changes, root = self._changes(writes), self._root
         added = defaultdict[bytes, list[Entry]](list)  # by page
@@ -60,7 +60,7 @@ class StoredTree:
         return packer.finish(local=local.finish(), origin=root.origin, checkout=root.checkout, rules=root.rules)
 
     def _changes(self, writes: Writes) -> dict[bytes, Entry | None]:
-        """Return the new entry of each path that changes, or None. A directory goes with its last entry."""
+        """Return the new entry for each changed path, or None. A directory is removed with its last entry."""
         above = {parent for path in writes for parent in parents(path)}
         files = {path: blob for path, blob in writes.items() if blob}
         replaced = (entry.path for path in files for entry in self._entries.all_below(path))

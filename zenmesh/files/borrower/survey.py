@@ -1,4 +1,4 @@
-"""A scan of a user's directory: the files that git knows, and the rules that are in force there now."""
+"""Scan a user's directory for the files that git lists and the ignore rules that currently apply."""
 
 from __future__ import annotations
 
@@ -27,9 +27,10 @@ from zenmesh.files.trees.paths import IGNORE_FILE, links_from, parents
 
 
 class Survey:
-    """A scan of the real path `place`, as a repository or as plain files. Raises DirectoryError and OSError.
+    """A scan of the resolved path `place`, as a repository or as plain files. Raises DirectoryError or OSError.
 
-    With `note`, later scans remember what is left out now. Plain files are not searched where `exclude` matches.
+    With `note`, the paths that are excluded now are recorded for later scans. For plain files, directories that match
+    `exclude` are not searched.
     """
 
     def __init__(self, place: Path, *, repo: bool, note: bool = True, exclude: Sequence[str] = ()) -> None:
@@ -38,11 +39,11 @@ class Survey:
         self.checkout: Checkout | None = None
         self.known = git.Known()
         self.git: GitRules | None = None
-        self.encrypted: set[bytes] = set()  # git encrypts them, so only an include sends their plain text
+        self.encrypted: set[bytes] = set()  # encrypted in git, so their plain text is sent only if included
         self._ignored: list[bytes] = []  # untracked files and whole directories
         if repo:
             with remembering():
-                ignored = in_background(partial(git.ignored_in, place))  # git lists the whole tree for each answer
+                ignored = in_background(partial(git.ignored_in, place))  # each of these calls lists the whole tree
                 self.known = git.known_in(place)
                 tracked = [path for path in self.known.tracked if path[-6:] == b"ignore"]
                 has_own = any(path.endswith(IGNORE_FILE.encode()) for path in tracked)
@@ -63,7 +64,9 @@ class Survey:
             self.rules = replace(self._search.rules(exclude=tuple(exclude)), held=held)
 
     def completed(self, rules: Rules) -> Rules:
-        """Return `rules` with each `.zenmeshignore` in the directories that only an include or a `!` lets in."""
+        """Extend `rules` with each `.zenmeshignore` in directories that are sent only because of an include or a
+        `!`.
+        """
         if not rules.include and not any(pattern.startswith("!") for pattern in rules.exclude):
             return rules
         entered = {parent for path in self.included(rules.include) for parent in parents(path)}
@@ -108,7 +111,7 @@ class Survey:
     def _git_rules(
         self, checkout: Checkout, ignored: tuple[list[bytes], list[bytes]], files: list[bytes]
     ) -> GitRules:
-        """Read git's rules. `files` has each tracked `.gitignore`."""
+        """Read git's ignore rules. `files` includes every tracked `.gitignore`."""
         texts, tracked = [], []
         for top in (b"", *self.known.submodules):
             matched, others = git.ignored_in(self.place / os.fsdecode(top)) if top else ignored
@@ -118,12 +121,12 @@ class Survey:
         for path in sorted([path for path in paths if path.endswith(b".gitignore")]):
             if os.path.basename(path) == b".gitignore":
                 file = self.place / os.fsdecode(path)
-                if os.path.realpath(file) == str(file) and file.is_file():  # git follows no link to its rules
+                if os.path.realpath(file) == str(file) and file.is_file():  # git does not follow symlinks to these
                     texts.append((path.removesuffix(b".gitignore"), file.read_bytes()))
         return replace(GitRules.of(checkout, texts, tracked), ignore_case=git.ignores_case(self.place))
 
     def _held(self, prefix: bytes, note: bool) -> tuple[str, ...]:
-        """Return the untracked files that an earlier scan left out and no rule matches now."""
+        """Return the untracked files that an earlier scan excluded but that no rule matches now."""
         top = self.place.parents[prefix.count(b"/") - 1] if prefix else self.place
         noted = origins.left_out(top)
         held = under(noted, [prefix + path for path in self.known.untracked])

@@ -1,11 +1,12 @@
-"""The files for the next turn of a conversation: the agent's work so far, with the borrower's edits since.
+"""Compute the files for a conversation's next turn: the agent's work so far, plus the borrower's edits since.
 
-If the last turn was applied, that is the working tree. Otherwise the two are merged, and `Root.local` keeps the
-borrower's versions of the files that differ. So the patch of any turn starts from the borrower's real files, and
-includes the earlier turns that were not applied.
+If the last turn was applied, that is the working tree. Otherwise the two are merged, and `Root.local` stores the
+borrower's versions of the files that differ. Every turn's patch is therefore relative to the borrower's real files,
+and includes any earlier turns that were not applied.
 
-In a conflict, an edit that she is making wins. But a switch, a pull or a stash rejects nothing. There the agent keeps
-its file, and `Root.local` keeps the version that it started from: the conflict waits for the apply.
+In a conflict, the borrower's uncommitted edit wins. A branch switch, pull or stash, however, does not count as
+rejecting the agent's work. In that case the agent keeps its file, `Root.local` keeps the version that it started
+from, and the conflict is deferred until the apply.
 """
 
 from __future__ import annotations
@@ -32,7 +33,10 @@ from zenmesh.files.trees.disk import opened, walk
 from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, left_out, some
 from zenmesh.files.trees.store import Chunks
 
-_KEPT = "conflicts with what git has put there. The agent keeps its version, and an apply will show the conflict"
+_KEPT = (
+    "conflicts with changes made by a git operation. The agent keeps its version, and the conflict will appear when"
+    " you apply"
+)
 
 
 def send_next_turn(
@@ -46,10 +50,10 @@ def send_next_turn(
     task: str = "",
     on_packed: Callable[[bytes], None] = lambda root: None,
 ) -> bytes:
-    """Store the files for the turn after the one that got `sent` and gave `result`. Raises DirectoryError.
+    """Store the files for the turn after the one that received `sent` and returned `result`. Raises DirectoryError.
 
-    The rules of earlier turns stay in force. `task` is the id under which `apply` recorded `result`.
-    `on_packed` gets the root of the user's own files, which are stored too.
+    The rules of earlier turns still apply. `task` is the ID under which `apply` recorded `result`. `on_packed` is
+    called with the root hash of the user's own files, which are also stored.
     """
     with Report(tell) as report, explained():
         conversation = Conversation(sent, store, directory)
@@ -57,7 +61,9 @@ def send_next_turn(
         assert survey is not None
         named = directory is None or survey.place.is_relative_to(os.path.realpath(directory))
         if not named and (origin is None or origin.directory != str(survey.place)):
-            raise DirectoryError(f"the conversation would send {survey.place}, which is more than {directory}")
+            raise DirectoryError(
+                f"the conversation would send {survey.place}, which includes files outside {directory}"
+            )
         patch = Patch(sent, result, store, Report(lambda _: None), conversation)
         held = () if origin is not None else _never_sent(conversation, patch.edits)
         rules = conversation.rules.joined(Rules(tuple(exclude), tuple(include), held=held))
@@ -65,7 +71,7 @@ def send_next_turn(
         on_packed(current)
         switch = switch_since(task, sent, survey.place) if survey.checkout else None
         edits = _carried(patch, switch, task, tell)
-        for path, edit in patch.left_out.items():  # the agent keeps a file of its own that the user did not take
+        for path, edit in patch.left_out.items():  # the agent keeps its own new files that were not applied
             if why := unsafe(patch.prefix + path, edit.result):
                 report(path, left_out(why))
             elif edit.base is None:
@@ -73,7 +79,7 @@ def send_next_turn(
         if not edits:
             return current
         tree = StoredTree(current, store)
-        with journal.read(journal.file_of(survey.place, task)) as earlier:  # a checkpoint or killed apply left it
+        with journal.read(journal.file_of(survey.place, task)) as earlier:  # from a checkpoint or interrupted apply
             back = earlier.edits.items() if earlier and not patch.applied else ()
             own = Overlay(tree, Merge(Edits({path: one for path, one in back if tree.get(path)}), tree).writes)
             fork, work = fork_of_turn(patch, own, tree.paths, rules), Edits(edits, patch.only(edits).renames)
@@ -85,7 +91,7 @@ def send_next_turn(
             for path in sorted(kept):
                 report(path, _KEPT)
             for path, why in merge.conflicts.items():
-                report(path, f"goes to the agent with your edit: {why}")
+                report(path, f"has a conflict, so the agent receives your version: {why}")
             wanted = {**own.writes, **merge.writes}
             writes = {path: blob for path, blob in wanted.items() if blob != tree.get(path)}
             if not (writes := writes | {path: edits[path].result for path in kept}):
@@ -97,28 +103,29 @@ def send_next_turn(
 
 
 def _carried(patch: Patch, switch: Switch | None, task: str, tell: Tell) -> dict[bytes, Edit]:
-    """Return the edits that the next turn gets on top of the user's files.
+    """Return the edits that the next turn receives on top of the user's files.
 
-    An edit that she has applied and taken back stays out, unless she has switched: it was on the wrong branch then.
+    An edit that was applied and then reverted is dropped, unless the user switched branches, which suggests that it
+    was on the wrong one.
     """
     with working_tree(patch.conversation.place) as disk:
         pending = Pending(patch, disk)
     paths = patch.edits.keys() - patch.applied - pending.reworked
     if switch is None:
-        dropped, why = pending.taken_back, "which you have taken back"
+        dropped, why = pending.taken_back, "which you have reverted"
     else:
         paths |= pending.taken_back
-        dropped, why = pending.reworked, "where this branch has other lines"
-        along = ", with the agent's work that is not applied" * bool(pending.paths)
-        tell(f"the conversation goes from {branch_text(switch.was)} to {branch_text(switch.now)}{along}")
+        dropped, why = pending.reworked, "which conflict with this branch"
+        along = ", along with the agent's unapplied changes" * bool(pending.paths)
+        tell(f"the conversation is moving from {branch_text(switch.was)} to {branch_text(switch.now)}{along}")
     if names := some(sorted(map(shown, dropped))):
-        again = f"`zenmesh task apply {task[:8] or 'ID'}` has them"
-        tell(f"the agent goes on without its changes to {names}, {why}. {again}")
+        again = f"To recover them, run `zenmesh task apply {task[:8] or 'ID'}`"
+        tell(f"the agent will continue without its changes to {names}, {why}. {again}")
     return patch.only(paths).edits
 
 
 def _kept(conflicts: set[bytes], conversation: Conversation, rules: Rules, switch: Switch | None) -> set[bytes]:
-    """Return the conflicts in which the agent keeps its file: all but those with an edit that the user is making."""
+    """Return the conflicts in which the agent keeps its file: all except those with an uncommitted user edit."""
     survey, origin = conversation.survey, conversation.origin
     if not conflicts or survey is None or survey.checkout is None:
         return set()

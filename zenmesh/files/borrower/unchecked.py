@@ -1,4 +1,4 @@
-"""Says how the files that have landed differ from those on which the check passed."""
+"""Report how the applied files differ from those on which the check passed."""
 
 from __future__ import annotations
 
@@ -19,11 +19,14 @@ from zenmesh.files.trees.disk import opened, walk
 from zenmesh.files.trees.errors import Conflict, Tell, explained, some
 from zenmesh.files.trees.store import Chunks
 
-OWN_VERSION = Blob(Kind.FILE, -1, tuple)  # stands for a file of the user's that is not read. It equals no other
+OWN_VERSION = Blob(Kind.FILE, -1, tuple)  # a placeholder for an unread user file, equal to no other blob
 
 
 def still_checked(sent: bytes, result: bytes | None, checked: str | None, root: bytes, store: Chunks) -> str | None:
-    """Return the tree id of `root`, if it has exactly the files of the last turn's check. Raises DirectoryError."""
+    """Return the tree ID of `root` if its files are exactly those that the last turn checked.
+
+    Raises DirectoryError.
+    """
 
     def blob(tree: SentTree, path: bytes) -> Blob | None:
         return Blob.stored(tree.entries.get(path), tree.contents)
@@ -39,10 +42,16 @@ def still_checked(sent: bytes, result: bytes | None, checked: str | None, root: 
 
 
 def tell_unchecked(patch: Patch, place: str, landed: Mapping[bytes, Blob | None], tell: Tell) -> None:
-    """Warn unless `place` has exactly the checked files. It has the tree of `patch`, except for `landed`."""
+    """Warn unless `place` contains exactly the checked files.
+
+    It contains the tree of `patch`, overlaid with `landed`.
+    """
     if (checked := patch.checked_tree) is None:
         tell(
-            Serious(Code.UNCHECKED, f"the check may have passed on other files than {place} has: run it again there")
+            Serious(
+                Code.UNCHECKED,
+                f"the check may have passed on files that differ from those in {place}: run it again there",
+            )
         )
         return
     sent = patch.conversation.sent
@@ -57,9 +66,9 @@ def tell_unchecked(patch: Patch, place: str, landed: Mapping[bytes, Blob | None]
             missing.append(shown(path))
         else:
             different.append(shown(path))
-    paths = {"with": extra, "without": missing, "with another version of": different}
+    paths = {"with": extra, "without": missing, "with a different version of": different}
     if causes := "; ".join(f"{how} {some(names)}" for how, names in paths.items() if names):
-        tell(Serious(Code.UNCHECKED, f"the check passed on other files than {place} has. It ran {causes}"))
+        tell(Serious(Code.UNCHECKED, f"the check passed on files that differ from those in {place}. It ran {causes}"))
 
 
 def tell_unchecked_on_disk(patch: Patch, tell: Tell) -> None:
@@ -94,7 +103,7 @@ def _has_time_and_size(file: bytes, entry: Entry) -> bool:
 
 
 def _unsent(conversation: Conversation, sent: Mapping[bytes, Entry]) -> Iterator[bytes]:
-    """Yield the files that the task did not get, if git tracks them or a task would get them now."""
+    """Yield the files that the task did not receive, if git tracks them or they would be sent now."""
     survey = conversation.survey
     assert survey is not None, "an apply has a directory"
     if survey.checkout is None:

@@ -1,8 +1,8 @@
-"""Finds the conflicts that a task was given and has not resolved. A check need not notice them.
+"""Find the merge conflicts that a task received but did not resolve, which a check might not notice.
 
-A conflict in a text is resolved when its markers are gone. Other conflicts have no markers, such as a file that one
-side changed and the other deleted, and the task starts with one side's version. Leaving that alone may be a decision
-or an oversight. So the agent must change or remove the file, or answer with the line `Keep: PATH`.
+A text conflict is resolved when its markers are gone. Other conflicts have no markers, for example when one side
+changed a file and the other deleted it, and the task starts with one side's version. Leaving that unchanged may be a
+decision or an oversight, so the agent must change or remove the file, or include the line `Keep: PATH` in its reply.
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ class Unresolved:
 def unresolved(
     sent: bytes, start: bytes, result: bytes | None, conflicts: Sequence[str], answer: str, store: Chunks
 ) -> Unresolved:
-    """Judge the `result` of a task that began with `start` and its `conflicts`. Raises DirectoryError.
+    """Check the `result` of a task that started from `start` with these `conflicts`. Raises DirectoryError.
 
-    `start` and `conflicts` are those of a `Combined`.
+    `start` and `conflicts` come from a `Combined`.
     """
     with explained(), remembering():
         tree = BaseTree(sent, store)
@@ -81,7 +81,7 @@ def _name_in(conflict: str, names: Mapping[str, bytes]) -> str:
 
 
 def _markers(blob: Blob | None) -> Counter[bytes]:
-    """Count the lines that look like markers. It holds one piece of the file at a time."""
+    """Count the lines that look like conflict markers, streaming the file to limit memory use."""
     found, rest = Counter[bytes](), b""
     for piece in blob.pieces() if blob and blob.kind is not Kind.LINK else ():
         lines, _, rest = (rest + piece).rpartition(b"\n")
@@ -92,6 +92,6 @@ def _markers(blob: Blob | None) -> Counter[bytes]:
 
 
 def _labels(markers: Counter[bytes], own: Blob | None) -> set[bytes]:
-    """Return the markers that name a side, unless the user's own version of the file has them, as a manual may."""
+    """Return the labelled markers, except those in the user's own version of the file, such as in documentation."""
     labelled = Counter({line: count for line, count in markers.items() if not line.startswith(b"=")})
     return set(labelled - _markers(own)) if labelled else set()

@@ -1,4 +1,4 @@
-"""Finds the files of an earlier send that the user's rules keep at home now."""
+"""Find the files from an earlier send that the user's ignore rules now exclude."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from zenmesh.files.trees.store import Chunks
 
 
 def withdrawn_from(sent: bytes, store: Chunks) -> str:
-    """Name the files of `sent` that may no longer leave, or return "". Only this user's own sends can be judged.
+    """List the files in `sent` that may no longer be sent, or return "". This works only for this user's own sends.
 
     Raises DirectoryError if the rules cannot be read.
     """
@@ -26,7 +26,7 @@ def withdrawn_from(sent: bytes, store: Chunks) -> str:
         return ""
     try:
         paths = (tree := SentTree(sent, store)).base_paths()
-    except (ZenmeshError, ManifestError):  # the node has dropped them, so it cannot send them either
+    except (ZenmeshError, ManifestError):  # the node no longer stores them, so it cannot send them
         return ""
     with explained(origin.directory):
         is_there = False
@@ -34,7 +34,7 @@ def withdrawn_from(sent: bytes, store: Chunks) -> str:
             is_there = bool(place_of(tree.checkout, None, origin))
         conversation = Conversation(sent, store, required=is_there, note=False)
         rules, survey = conversation.rules.lasting, conversation.survey
-        # An ignore rule says nothing about a file that only the other branch has, and tracks.
+        # Git ignore rules do not apply to a file that exists, and is tracked, only on another branch.
         found = {
             path
             for path, why in rules.refused(paths).items()

@@ -1,4 +1,4 @@
-"""Finds the files that stay at home although no rule names them: untracked secrets, and edits hidden from git."""
+"""Find files that are not sent even though no rule matches them: untracked secrets, and edits hidden from git."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from zenmesh.files.trees.disk import READ, Found, opened
 
 
 def withheld_in(place: Path, known: git.Known) -> list[bytes]:
-    """Return those files of a repository. Raises DirectoryError and OSError."""
+    """Return a repository's untracked secrets and files with hidden edits. Raises DirectoryError or OSError."""
     with opened(place) as top:
         secrets = [found.path for found in _files(top, list(known.untracked)) if has_secret(found)]
         unwatched = [found.path for found in _files(top, list(known.unwatched))]
@@ -46,7 +46,7 @@ def _files(top: int, paths: list[bytes]) -> Iterator[Found]:
 
 
 def _ids(place: Path, paths: list[bytes]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield each path with the id that `git add` would give its contents."""
+    """Yield each path with the object ID that `git add` would give its contents."""
     for at in range(0, len(paths), PATHS_A_CALL):
         some = paths[at : at + PATHS_A_CALL]
         yield from zip(some, git.run(place, "hash-object", "--", *map(os.fsdecode, some)).stdout.split(), strict=True)

@@ -1,7 +1,8 @@
-"""Reads and changes the files of a person's working tree: all of a change or nothing, and never through a link.
+"""Read and modify a user's working tree, all or nothing, and without ever following a symlink.
 
-New contents go to a staging directory first, so a full disk changes nothing. Then each file is replaced by one
-rename. If a step fails, the earlier ones are undone. After kill -9 each file is old or new.
+New contents are written to a staging directory first, so a full disk changes nothing. Each file is then replaced by a
+single rename. If a step fails, the earlier ones are rolled back. After kill -9, each file is either entirely old or
+entirely new.
 """
 
 from __future__ import annotations
@@ -35,12 +36,12 @@ from zenmesh.files.trees.disk import (
 from zenmesh.files.trees.errors import Conflict, DirectoryError
 from zenmesh.files.trees.paths import STAGING, parents
 
-MAX_KEPT = 256 * MIB  # bytes of small files that stay in memory once they are read
+MAX_KEPT = 256 * MIB  # total bytes of small files to cache in memory
 
 
 @contextmanager
 def working_tree(directory: Path, *, lock: bool = False) -> Iterator[WorkingTree]:
-    """Open a working tree. With `lock`, wait until no other process changes it."""
+    """Open a working tree. With `lock`, wait for exclusive access."""
     with opened(directory) as top, closing(WorkingTree(directory, top)) as tree:
         if lock:
             with suppress(OSError):  # some network file systems have no locks
@@ -57,18 +58,18 @@ class WorkingTree:
         self._blobs: dict[bytes, Blob | None] = {}
         self._stamps: dict[bytes, int] = {}
         self._names: dict[bytes, set[bytes]] = {}
-        self._ready: set[bytes] = set()  # the directories that `change` has found or made
+        self._ready: set[bytes] = set()  # the directories that `change` has found or created
         self._open: tuple[bytes, int] | None = None  # the directory of the last path
         self._kept = 0
 
     def close(self) -> None:
-        """Close the directory that was used last."""
+        """Close the cached directory descriptor."""
         if self._open is not None:
             handle, self._open = self._open[1], None
             os.close(handle)
 
     def get(self, path: bytes) -> Blob | None:
-        """Return the file or link at `path`, or None if there is nothing or a directory."""
+        """Return the file or symlink at `path`, or None if it is missing or a directory."""
         if path not in self._blobs:
             try:
                 self._blobs[path] = self._read(path) if self._exists(path) else None
@@ -87,17 +88,17 @@ class WorkingTree:
         return []
 
     def has_staging(self) -> bool:
-        """Return True if a change is under way, or was killed."""
+        """Return True if a change is in progress or was interrupted."""
         return os.path.lexists(self.directory / STAGING)
 
     def remove_staging(self) -> bool:
-        """Remove what a killed change has left. Return True if there was something."""
+        """Remove the staging directory of an interrupted change. Return True if there was one."""
         found = self.has_staging()
         remove(self.directory / STAGING)
         return found
 
     def change(self, writes: Mapping[bytes, Blob | None]) -> None:
-        """Write these files, and delete those with None. Each must have been read with `get` before."""
+        """Write these files, and delete those mapped to None. Each must have been read with `get` first."""
         os.mkdir(STAGING, 0o700, dir_fd=self._top)
         undo = ExitStack()
         with opened(STAGING.encode(), self._top) as staging:
@@ -107,7 +108,10 @@ class WorkingTree:
                 try:
                     undo.close()
                 except OSError as error:
-                    raise DirectoryError(f"it failed half way ({error}): run it again, or give --undo") from error
+                    raise DirectoryError(
+                        f"only some files were updated before an error ({error}): run the command again, or use"
+                        " --undo"
+                    ) from error
                 self.remove_staging()
                 raise
         self.remove_staging()
@@ -126,7 +130,7 @@ class WorkingTree:
         for path in filter(self._stamps.__contains__, writes):
             parent, name = self._at(path)
             if stamp(os.lstat(name, dir_fd=parent)) != self._stamps[path]:
-                raise Conflict({path: "it changed just now"})
+                raise Conflict({path: "it was modified during the operation"})
         for number, path in sorted(enumerate(writes), key=_order(writes)):
             self._replace(path, staging, b"old-%d" % number, b"new-%d" % number if writes[path] else None, undo)
 
@@ -147,7 +151,9 @@ class WorkingTree:
             os.rename(new, name, src_dir_fd=staging, dst_dir_fd=parent)
 
     def _clear(self, path: bytes, staging: int, old: bytes, undo: ExitStack) -> None:
-        """Make room for a new name. The disk may take it for another name, which differs only in its spelling."""
+        """Make room for a new name, which the file system may treat as equal to an existing name with another
+        spelling.
+        """
         parent, name = self._at(path)
         try:
             mode = os.lstat(name, dir_fd=parent).st_mode
@@ -156,13 +162,17 @@ class WorkingTree:
         twins = [other for other in names_in(parent) if folded(other) == folded(name)]
         there = path if name in twins or not twins else path.removesuffix(name) + twins[0]
         if not (stat.S_ISDIR(mode) and _has_no_files(parent, name)):
-            why = "something else is in its place" if there == path else f"this disk takes it for {shown(there)}"
+            why = (
+                "something else exists at that path"
+                if there == path
+                else f"this file system treats it as the same file as {shown(there)}"
+            )
             raise Conflict({path: why})
         undo.callback(self._put_back, there, staging, old)
         os.rename(name, old, src_dir_fd=parent, dst_dir_fd=staging)
 
     def _make(self, directory: bytes, staging: int, old: bytes, undo: ExitStack) -> None:
-        """Make sure that `directory` exists in this spelling."""
+        """Ensure that `directory` exists with exactly this spelling."""
         if not self._exists(directory):
             self._clear(directory, staging, old, undo)
         self._ready.add(directory)
@@ -229,7 +239,7 @@ class WorkingTree:
 
 
 def _order(writes: Mapping[bytes, Blob | None]) -> Callable[[tuple[int, bytes]], int]:
-    """Return the sort key of writes.
+    """Return the sort key that orders writes.
 
     Deletions come last, so that a renamed file always exists, unless they block a write.
     """
@@ -248,7 +258,10 @@ def _order(writes: Mapping[bytes, Blob | None]) -> Callable[[tuple[int, bytes]],
 
 
 def _stage(staging: int, name: bytes, blob: Blob) -> None:
-    """Write a new version. It keeps the user's mode; the agent decides only whether it can be executed."""
+    """Stage a new version of a file.
+
+    It keeps the user's permissions, except that the agent sets the executable bit.
+    """
     if blob.kind is Kind.LINK:
         os.symlink(blob.read(), name, dir_fd=staging)
         return

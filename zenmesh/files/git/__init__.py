@@ -1,1 +1,1 @@
-"""Git's part of a task's files: running git, its objects, its ignore rules, and the commits that travel."""
+"""The git layer for task files: running git, git objects, ignore rules, and the commits that are transferred."""

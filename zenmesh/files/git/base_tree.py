@@ -22,15 +22,15 @@ class BaseTree:
             self.older = {version.path: self.git.blob(version) for version in self.record.base}
 
     def sent(self, path: bytes) -> Blob | None:
-        """Return what the agent found at `path`."""
+        """Return the version of `path` that the agent received."""
         return self.tree.got(path)
 
     def own(self, path: bytes) -> Blob | None:
-        """Return what the borrower had at `path`."""
+        """Return the borrower's own version of `path`."""
         return self.tree.base(path)
 
     def base(self, path: bytes) -> Blob | None:
-        """Return what the base has at `path`."""
+        """Return the base's version of `path`."""
         return self.older[path] if path in self.older else self.sent(path)
 
     def base_paths(self) -> list[bytes]:
@@ -38,6 +38,6 @@ class BaseTree:
         return list(filter(self.base, dict.fromkeys((*self.tree.entries, *self.older))))
 
     def latest(self, result: bytes | None) -> GitData:
-        """Return the git data with the agent's newest commits. The result of an old lender has none."""
+        """Return the git data that contains the agent's newest commits. Results from old lenders have none."""
         returned = self.git if result is None else GitData(result, self._store)
         return returned if WORK in returned.entries else self.git

@@ -1,7 +1,7 @@
-"""Checks the name of a branch that zenmesh is about to write. It refuses whatever `git branch -f` refuses.
+"""Validate a branch that zenmesh is about to write, rejecting everything that `git branch -f` would reject.
 
-`git branch -f` cannot do the writing: it moves a branch even if that has moved meanwhile, and git 2.34 looks only at
-one worktree. So check again right before `git update-ref --no-deref`, which refuses a moved or locked branch.
+`git branch -f` itself is unsuitable: it overwrites a branch that has moved in the meantime, and git 2.34 checks only
+one worktree. Check again right before `git update-ref --no-deref`, which refuses to update a moved or locked branch.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from zenmesh.files.git import git
 from zenmesh.files.trees.errors import DirectoryError
 from zenmesh.files.trees.paths import parents
 
-# The files in which each worktree names the branches that it will return to or move. No command of git prints them.
+# The files in which each worktree records the branches that it will return to or move. No git command prints them.
 _IN_USE = {
     "rebase-merge/head-name": "is being rebased",
     "rebase-apply/head-name": "is being rebased",
-    "rebase-merge/update-refs": "will be moved by a rebase that is under way",
+    "rebase-merge/update-refs": "will be updated by a rebase in progress",
     "BISECT_START": "is being bisected",
 }
 
@@ -41,23 +41,26 @@ def check_name(
     taken = ask("for-each-ref", "--format=%(refname:strip=2)", "refs/heads").splitlines()
     if clash := next((other for other in taken if own in parents(other) or other in parents(own)), None):
         raise DirectoryError(
-            Coded(Code.BRANCH_TAKEN, f"git cannot have a branch {shown(own)} beside {shown(clash)}: {advice}")
+            Coded(
+                Code.BRANCH_TAKEN,
+                f"cannot create branch {shown(own)} because its name conflicts with branch {shown(clash)}: {advice}",
+            )
         )
     if own in taken and not may_exist:
-        why = "exists"
+        why = "already exists"
     elif target := ask("symbolic-ref", "--quiet", ref):
-        why = f"is another name for {shown(target)}"
+        why = f"is a symbolic ref to {shown(target)}"
     elif os.fsencode(f"branch {ref}") in ask("worktree", "list", "--porcelain").splitlines():
         why = "is checked out"
     else:
         why = _use_of(own, directory / os.fsdecode(ask("rev-parse", "--git-common-dir")))
     if why:
-        raise DirectoryError(Coded(Code.BRANCH_TAKEN, f"the branch {shown(own)} {why}: {advice}"))
+        raise DirectoryError(Coded(Code.BRANCH_TAKEN, f"branch {shown(own)} {why}: {advice}"))
     return own in taken
 
 
 def _use_of(name: bytes, common: Path) -> str:
-    """Return what a worktree of the repository in `common` is doing with a branch, or an empty text."""
+    """Describe how a worktree of the repository in `common` is using a branch, or return ""."""
     for worktree in (common, *common.glob("worktrees/*")):
         for file, use in _IN_USE.items():
             with suppress(OSError):

@@ -1,6 +1,7 @@
-"""Builds an agent's commits anew: for a branch, a plan, a best-of, a review and `/commit`.
+"""Recreate an agent's commits, for a branch, a plan, a best-of task, a review or `/commit`.
 
-The user has read one diff, from the first tree to the last. `Gate` keeps the commits between them within that diff.
+The user has reviewed a single diff, from the first tree to the last. `Gate` keeps the intermediate commits within
+that diff.
 """
 
 from __future__ import annotations
@@ -22,22 +23,23 @@ Read = Callable[[bytes], Blob | None]
 
 
 class Step(NamedTuple):
-    """A commit to build. A parent is BASE, an earlier step or a commit. `changes` start from the first parent."""
+    """A commit to build. Each parent is BASE, an earlier step or a commit. `changes` are relative to the first."""
 
     id: str
     parents: tuple[str, ...]
     message: str
     changes: Mapping[bytes, Blob | None]
     may_be_empty: bool = False
-    entries: Entries | None = None  # what it takes from the user's history, beside `changes`
-    author: str = ""  # with the date, if it repeats a commit of her history
+    entries: Entries | None = None  # entries from the user's history, in addition to `changes`
+    author: str = ""  # author and date, if it replays one of the user's commits
 
 
 class Gate:
-    """Judges each version of a file against the diff from `first` to `last`. Pass it the oldest commit first.
+    """Checks each version of a file against the diff from `first` to `last`. Pass it the commits oldest first.
 
-    A version of a path that the diff lacks is dropped. One with lines that the diff lacks is named. If the gate is
-    `strict`, or the path is in `folded`, the last version takes its place, as with `git commit --fixup`.
+    A change to a path that is not in the diff is dropped. A version with lines that are not in the diff is reported.
+    If the gate is `strict`, or the path is in `folded`, that version is replaced by the final one, as with
+    `git commit --fixup`.
     """
 
     def __init__(
@@ -47,7 +49,7 @@ class Gate:
         self.dropped, self.folded, self._unseen = set[bytes](), set[bytes](), set[bytes]()
 
     def passed(self, changes: Mapping[bytes, Blob | None]) -> dict[bytes, Blob | None]:
-        """Return the changes that a commit may have in place of these."""
+        """Return the filtered version of a commit's changes."""
         kept = {}
         for path, blob in changes.items():
             first, last = self._first(path), self._last(path)
@@ -63,11 +65,16 @@ class Gate:
     def tell(self, tell: Tell) -> None:
         folded = set(filter(self._is_folded, self._unseen))
         if self.dropped:
-            tell(f"the agent's commits lose what the diff does not have: {names_of(self.dropped)}")
+            tell(
+                f"removed changes from the agent's commits because they are not in the diff: {names_of(self.dropped)}"
+            )
         if folded:
-            tell(f"the commits have the last version of {names_of(folded)}: the diff does not show the earlier ones")
+            tell(
+                f"the commits use the final version of {names_of(folded)}, because the diff does not show the"
+                " earlier versions"
+            )
         if kept := self._unseen - folded:
-            tell(f"its commits have earlier versions of {names_of(kept)}, which the diff does not show")
+            tell(f"the agent's commits contain earlier versions of {names_of(kept)}, which the diff does not show")
 
     def _is_folded(self, path: bytes) -> bool:
         return path in self._unseen and (self._strict or path in self.folded)
@@ -76,9 +83,9 @@ class Gate:
 def build(
     writer: CommitWriter, base: str, steps: Iterable[Step], commit: Callable[[Step, str, Sequence[str]], str]
 ) -> dict[str, str]:
-    """Build the steps on the commit `base`, and return the commit of each. One that changes nothing is skipped.
+    """Build the steps on top of the commit `base`, and map each step to its commit. Empty steps are skipped.
 
-    `commit` gets a step with its tree and its parents, and makes the commit.
+    `commit` is called with a step, its tree and its parents, and creates the commit.
     """
     made = {BASE: base}
     for step in steps:
@@ -90,7 +97,7 @@ def build(
 
 
 def lines_of(*versions: Blob | None) -> set[bytes]:
-    """Return the lines of these files, without their indentation and their ends."""
+    """Return the set of lines in these files, stripped of surrounding whitespace."""
     found = set[bytes]()
     for blob in filter(None, versions):
         found.update(map(bytes.strip, blob.read().splitlines()) if blob.size <= MAX_COMPARED else [blob.digest])
@@ -98,7 +105,7 @@ def lines_of(*versions: Blob | None) -> set[bytes]:
 
 
 def summary_of(paths: Collection[bytes]) -> str:
-    """Return a subject for a change that nobody has described."""
+    """Generate a commit subject from the changed paths, for a change without a description."""
     first, *others = sorted(shown(os.path.basename(path)) for path in paths) or ["nothing"]
     return subject_of(
         " and ".join([f"Update {first}", *([counted(len(others), "more file")] if others[1:] else others)])

@@ -1,9 +1,9 @@
-"""Builds the command line of every git that zenmesh starts outside of a sandbox.
+"""Build the command line for every git process that zenmesh starts outside a sandbox.
 
-A user's working tree has files that an agent wrote, and her settings can make git start them. So hooks, the file
-system monitor, and the drivers for diffs and merges are off. Her filters stay on, since a commit without Git LFS or
-git-crypt would be wrong. A filter is off only while a file that it may load has uncommitted changes. A program
-that logs in is refused then.
+A user's working tree contains files that an agent wrote, and the user's git config could make git execute them.
+Hooks, the file system monitor, and diff and merge drivers are therefore disabled. Filters remain enabled, because a
+commit made without Git LFS or git-crypt would be wrong. A filter is disabled only while a file that it may load has
+uncommitted changes. In the same situation, a command that needs an authentication program is refused.
 """
 
 from __future__ import annotations
@@ -31,11 +31,11 @@ _NAMED_PROGRAMS = (
 _OF_A_LOGIN = ("gpg", "credential", "core", "remote", "lfs")  # a push may be signed
 _WITH_LOGIN = ("credential", "fetch", "lfs", "ls-remote", "push")
 _WITH_DIFF_DRIVERS = ("diff", "log", "show")
-# These commands may run `git status` in a submodule, which has a config of its own.
+# These commands may run `git status` in a submodule, which has its own config.
 _INTO_SUBMODULES = ("commit", "diff", "diff-index", "status", "switch")
 _SUBMODULE = "160000 "
 _OF_ONE_CALL = ("GIT_INDEX_FILE", "GIT_LITERAL_PATHSPECS")  # they would change what counts as uncommitted
-# As zenmesh calls them, these commands write no ref and no index, and convert no file. So they start no program.
+# As zenmesh calls them, these commands write no refs or index and convert no files, so they run no other programs.
 _ONLY_READING = frozenset(
     "check-attr check-ignore check-ref-format config diff-tree for-each-ref log ls-files ls-tree merge-base rev-list "  # noqa: SIM905
     "rev-parse show show-ref var".split()
@@ -44,7 +44,7 @@ _WILDCARD = re.compile(r"[*?[\\]")
 
 
 class Setting(NamedTuple):
-    """One line of git's config, such as `filter.lfs.clean`. `file` is empty if it stands in no file."""
+    """One git config entry, such as `filter.lfs.clean`. `file` is empty if it does not come from a file."""
 
     section: str
     name: str
@@ -56,9 +56,9 @@ class Setting(NamedTuple):
 def git_command(
     directory: Path, arguments: Sequence[str], environment: Mapping[str, str], *, hooks: bool = False
 ) -> list[str]:
-    """Return the command that runs git in `directory`. Raises DirectoryError and OSError.
+    """Return the command that runs git in `directory`. Raises DirectoryError or OSError.
 
-    `hooks` leaves all her hooks and filters on. It needs her consent.
+    `hooks` leaves all of the user's hooks and filters enabled, which requires the user's consent.
     """
     if hooks:
         return _command(directory, _ALWAYS, arguments)
@@ -74,12 +74,12 @@ def git_command(
 
 
 def scratch_command(directory: Path, arguments: Sequence[str]) -> list[str]:
-    """Return the command for a scratch directory, where git reads no settings of the user."""
+    """Return the command for a scratch directory, where git reads none of the user's config."""
     return _command(directory, _ALWAYS | _NO_HOOKS, arguments)
 
 
 def named_programs(directory: Path, environment: Mapping[str, str]) -> list[Setting]:
-    """Return the settings that define hooks, filters, merge drivers, and programs that sign or log in."""
+    """Return the config entries that define hooks, filters, merge drivers, and signing or authentication programs."""
     rows = _read(directory, {}, ["config", "-z", "--show-origin", "--get-regexp", _NAMED_PROGRAMS], environment)
     fields, found = rows.split("\0")[:-1], []
     for origin, row in zip(fields[::2], fields[1::2], strict=True):
@@ -99,23 +99,25 @@ def changed_files(directory: Path, settings: Sequence[Setting], environment: Map
 
 
 def check_login(directory: Path, environment: Mapping[str, str]) -> None:
-    """Raise DirectoryError if a program that reaches a remote may load a changed file. It cannot be switched off."""
+    """Raise DirectoryError if a program used to reach a remote may load a changed file, since it cannot be
+    disabled.
+    """
     settings = [one for one in named_programs(directory, environment) if one.section in _OF_A_LOGIN]
     for setting, file in changed_files(directory, settings, environment).items():
         raise DirectoryError(refusal(setting, file))
 
 
 def refusal(setting: Setting, file: str) -> str:
-    """Say that a program would run a changed file, and how she goes on."""
+    """Explain that a program would run a file with uncommitted changes, and how to proceed."""
     variable = shown(os.fsencode(".".join(filter(None, setting[:3]))))
     return (
-        f"git's {variable} may run the uncommitted changes to {shown(os.fsencode(file))}. "
-        "Read them, and commit that file with git or restore it"
+        f"the git setting {variable} could execute uncommitted changes in {shown(os.fsencode(file))}. Review them,"
+        " then commit or restore that file with git"
     )
 
 
 def _named_programs_off(directory: Path, words: Sequence[str], environment: Mapping[str, str]) -> dict[str, str]:
-    """Return the settings that switch her programs off. Git hands them on to its calls in submodules."""
+    """Return the config overrides that disable the user's programs. Git passes them on to submodules."""
     if words[0] in _WITH_LOGIN:
         check_login(directory, environment)
     found = {directory: named_programs(directory, environment)}
@@ -126,7 +128,7 @@ def _named_programs_off(directory: Path, words: Sequence[str], environment: Mapp
     off: dict[str, str] = {}
     changed: list[Setting] = []
     for place, settings in found.items():
-        # Git 2.54 has no switch for all hooks, and none for all hooks of an event.
+        # Git 2.54 has no option to disable all hooks, or all hooks for one event.
         off |= {f"hook.{one.name}.enabled": "false" for one in settings if one.section == "hook"}
         off |= {f"merge.{one.name}.driver": _TEXT_MERGE for one in settings if one.section == "merge"}
         filters = [one for one in settings if one.section == "filter"]
@@ -137,7 +139,7 @@ def _named_programs_off(directory: Path, words: Sequence[str], environment: Mapp
 
 
 def _with_safe_path(filters: Iterable[Setting], top: Path) -> dict[str, str]:
-    """Keep Python from taking a file of the working tree, such as `json.py`, for a module of an installed filter."""
+    """Stop an installed Python filter from importing a working-tree file, such as `json.py`, as a module."""
     last = {f"filter.{one.name}.{one.key}": one.value for one in filters}
     return {
         variable: f"export PYTHONSAFEPATH=1; {command}"
@@ -154,7 +156,7 @@ def _filters_off(settings: Iterable[Setting]) -> dict[str, str]:
 def _changed_below(
     top: Path, start: Path, settings: Iterable[Setting], environment: Mapping[str, str]
 ) -> dict[Setting, str]:
-    """Do the work of `changed_files` for programs that start in `start`, which is `top` or a submodule of it."""
+    """Like `changed_files`, for programs that run in `start`, which is `top` or one of its submodules."""
     changed = {}
     for setting in settings:
         loaded = loaded_by(setting.value, start, top, environment.get("PATH", os.defpath))
@@ -165,7 +167,7 @@ def _changed_below(
 
 
 def _first_changed(loaded: Loaded, top: Path, environment: Mapping[str, str]) -> Path | None:
-    """Ask git about each file, in the repository or the submodule that holds it."""
+    """Return the first loaded file with uncommitted changes, asking the repository or submodule that contains it."""
     patterns = defaultdict[Path, list[str]](list)
     wanted = [(file.parent, _escaped(file.name)) for file in loaded.files]
     wanted += [(directory, f"**/*{suffix}") for directory, suffix in loaded.kinds]
@@ -191,7 +193,7 @@ def _top_of(directory: Path, environment: Mapping[str, str]) -> Path | None:
 
 
 def _submodules_of(top: Path | None, environment: Mapping[str, str]) -> list[Path]:
-    """Return the submodules that are checked out, and theirs."""
+    """Return the submodules that are checked out, recursively."""
     if top is None or not (top / ".gitmodules").exists():
         return []
     rows = _read(top, _ALWAYS, ["ls-files", "-z", "--stage"], environment).split("\0")
@@ -210,7 +212,7 @@ def _position_of_command(words: Sequence[str]) -> int:
 def _read(
     directory: Path, settings: Mapping[str, str], arguments: Sequence[str], environment: Mapping[str, str]
 ) -> str:
-    """Return what git prints. If it fails here, the command that follows fails too, and says why."""
+    """Return git's output. Errors are ignored, because the command that follows will fail too and report them."""
     command = _command(directory, settings, arguments)
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, env=environment, check=False)
     return os.fsdecode(done.stdout)
@@ -220,6 +222,8 @@ def _command(directory: Path, settings: Mapping[str, str], arguments: Sequence[s
     options: list[str] = []
     for variable, value in settings.items():
         if "=" in variable:
-            raise DirectoryError(f"git cannot switch {shown(os.fsencode(variable))} off: take the = out of its name")
+            raise DirectoryError(
+                f"cannot disable the git setting {shown(os.fsencode(variable))}: remove the = from its name"
+            )
         options += "-c", f"{variable}={value}"
     return ["git", "-C", str(directory), *options, *arguments]

@@ -1,4 +1,4 @@
-"""Writes commits into a person's repository with git's plumbing. It runs no hook, and has an index of its own."""
+"""Write commits to a user's repository with git plumbing commands, using a separate index and running no hooks."""
 
 from __future__ import annotations
 
@@ -28,17 +28,18 @@ _NOBODY = {"NAME": "zenmesh", "EMAIL": "zenmesh@localhost"}
 _CONTROL = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ufdd0-\ufdef]")
 _CHECKED_BY_GIT = re.compile(
     r"\.(gitmodules|gitattributes|gitignore|mailmap)|(?=.{8}\Z).{0,6}~[1-9]\d*"
-)  # the second alternative matches the short names of NTFS
+)  # the second alternative matches NTFS short names
 _MAX_ATTRIBUTE_LINE = 2047
 _AUTHOR = re.compile(r"(?P<NAME>.*) <(?P<EMAIL>.*)> (?P<DATE>.*)")
 
-Entries = dict[bytes, bytes]  # for each path from the top, the mode and the id of an object. Mode 000000 deletes
+Entries = dict[bytes, bytes]  # the mode and object ID for each path from the repository root; mode 000000 deletes
 
 
 class CommitWriter:
-    """Makes objects in the repository at `top`. Paths are below `prefix`. Raises DirectoryError and OSError.
+    """Creates git objects in the repository at `top`. Paths are relative to `prefix`. Raises DirectoryError or
+    OSError.
 
-    With `exact`, contents and modes are written as they are. `variables` are for git.
+    With `exact`, contents and modes are written without conversion. `variables` are environment variables for git.
     """
 
     def __init__(
@@ -56,10 +57,10 @@ class CommitWriter:
         self._variables |= self.identity
         self._has_modes = exact or self.ask("config", "--type=bool", "--default=true", "core.fileMode") == "true"
         self._trees = {"": self.ask("hash-object", "-t", "tree", "--stdin")}  # by commit
-        self._converted: dict[bytes, tuple[str, Blob]] = {}  # each file's last version, after git's object of it
+        self._converted: dict[bytes, tuple[str, Blob]] = {}  # each converted file's object ID and original contents
 
     def ask(self, *arguments: str, stdin: bytes = b"") -> str:
-        """Run git, and return what it printed."""
+        """Run git and return its output."""
         return self._run(*arguments, stdin=stdin).decode(errors="replace").strip()
 
     def modes_in(self, commit: str) -> dict[bytes, bytes]:
@@ -94,7 +95,7 @@ class CommitWriter:
         return self.ask("write-tree", "--missing-ok")
 
     def commit(self, tree: str, parents: Iterable[str], message: str, author: str = "") -> str:
-        """Make a commit in the user's name. `author` is as for `variables_of`."""
+        """Create a commit under the user's name. `author` is as for `variables_of`."""
         options = [word for parent in parents for word in ("-p", parent)]
         text = message.encode() + b"\n"
         commit = self._run("commit-tree", *options, tree, stdin=text, **variables_of(author)).decode().strip()
@@ -102,7 +103,9 @@ class CommitWriter:
         return commit
 
     def altered(self) -> list[bytes]:
-        """Return the files that a checkout gives back with other contents, because a filter or `eol` loses some."""
+        """Return the files whose contents would differ after a checkout, because a filter or `eol` conversion is
+        lossy.
+        """
         found, file = [], self._scratch / "checkout"
         for path, (name, blob) in self._converted.items():
             with file.open("w+b") as output:
@@ -114,7 +117,7 @@ class CommitWriter:
         return found
 
     def _write(self, blobs: Mapping[bytes, Blob]) -> dict[bytes, str]:
-        """Store contents. The user's git filters run in her working tree, never among files that the agent named."""
+        """Store the blobs. The user's git filters run in the user's working tree, never among agent-named files."""
         files, with_returns = dict[bytes, Path](), set[bytes]()
         for number, (path, blob) in enumerate(blobs.items()):
             files[path] = self._scratch / str(number)
@@ -134,7 +137,7 @@ class CommitWriter:
             if self._prefix + path in converted and blob.kind is not Kind.LINK:
                 file_path = str(files.pop(path))
                 names[path] = self.ask("hash-object", "-w", f"--path={os.fsdecode(self._prefix + path)}", file_path)
-                # No smudge filter runs on the agent's own bytes: a pointer of Git LFS would start a download.
+                # Never run a smudge filter on the agent's raw bytes: a Git LFS pointer would start a download.
                 if names[path] != self.ask("hash-object", "--no-filters", file_path):
                     self._converted[path] = names[path], blob
         listing = b"".join(os.fsencode(file) + b"\n" for file in files.values())
@@ -156,7 +159,7 @@ class CommitWriter:
 
 
 def missing_identity(top: Path, variables: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Return the variables that name an author and a committer, as far as git knows none."""
+    """Return environment variables that provide a fallback author and committer where git has none configured."""
     identity: dict[str, str] = {}
     for role in ("AUTHOR", "COMMITTER"):
         if git.run(top, "var", f"GIT_{role}_IDENT", codes=(0, 128), variables=variables).returncode:
@@ -165,7 +168,7 @@ def missing_identity(top: Path, variables: Mapping[str, str] | None = None) -> d
 
 
 def variables_of(author: str) -> dict[str, str]:
-    """Return the variables that give a commit this author and date, as they stand in a commit. None for ""."""
+    """Return the environment variables that set a commit's author and date from a raw author line, or {} for ""."""
     match = _AUTHOR.fullmatch(author)
     return {f"GIT_AUTHOR_{part}": value for part, value in match.groupdict().items()} if match else {}
 
@@ -183,18 +186,18 @@ def subject_of(request: str) -> str:
 
 
 def why_git_refuses(path: bytes, blob: Blob | None) -> str:
-    """Return why `git fsck` could find fault with a tree that has this file, or an empty text."""
+    """Return why `git fsck` might reject a tree that contains this file, or ""."""
     *above, name = (file_name(part).partition(":")[0].rstrip(". ") for part in re.split(rb"[/\\]", path))
     if name == ".gitmodules":
-        return "describes submodules, which only you change"
+        return "configures submodules, which agents may not change"
     if blob is None:
         return ""
     if any(map(_CHECKED_BY_GIT.fullmatch, above)) or (_CHECKED_BY_GIT.fullmatch(name) and "~" in name):
         return "has a name that git reserves"
     if _CHECKED_BY_GIT.fullmatch(name) and blob.kind is Kind.LINK:
-        return "must not be a link"
+        return "must not be a symlink"
     if name == ".gitattributes" and (
         blob.size > MIB or max(map(len, blob.read().split(b"\n"))) > _MAX_ATTRIBUTE_LINE
     ):
-        return "is too long for git"
+        return "is too large, or has a line that is too long, for git"
     return ""

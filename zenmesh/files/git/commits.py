@@ -1,15 +1,16 @@
-"""The git data of a task, as it travels in `Root.git`: a flat directory beside the files.
+"""A task's git data, which is transferred in `Root.git` as a flat directory alongside the files.
 
-    sent.json     `Sent`: how the sent files relate to the borrower's commit. Only in a root that the borrower sends
+    sent.json     `Sent`: how the sent files relate to the borrower's commit. Only in roots that the borrower sends
     work.json     `Work`: the agent's commits as messages with snapshots, and its branches, stashes and worktrees
-    blob-…        the contents that `Work` names
-    base-…        the contents that `Sent.base` names
-    pack-…        the history, as git's packs and their indexes
+    blob-…        the file contents that `Work` refers to
+    base-…        the file contents that `Sent.base` refers to
+    pack-…        the history, as git packs and their indexes
 
-A conversation has one repository. Its *base* is the borrower's files at the first turn, and changes only where she
-commits. So her later edits, and the agent's uncommitted work, are uncommitted changes in every turn.
+A conversation has one repository. Its *base* is the borrower's files at the first turn, and changes only where the
+borrower commits. The borrower's later edits and the agent's uncommitted work therefore appear as uncommitted changes
+in every turn.
 
-Paths and messages are bytes, and stand in JSON as Latin-1. The agent can write `work.json`, so it is not trusted.
+Paths and messages are bytes, encoded in JSON as Latin-1. The agent can write `work.json`, so it is not trusted.
 """
 
 from __future__ import annotations
@@ -41,14 +42,14 @@ from zenmesh.files.trees.packer import ListingWriter
 from zenmesh.files.trees.store import Caps, Chunks, Contents, listed, root_of
 
 SENT, WORK = "sent.json", "work.json"
-BASE = "base"  # stands for the id of the commit that the agent began with
+BASE = "base"  # placeholder for the ID of the commit that the agent started from
 OF_A_STEP = "agent <agent@localhost> 946684800 +0000"  # the author of what an earlier step left uncommitted
 MAX_COMMITS = 1000
-MAX_CHANGES = Caps(size=1 * GIB)  # of all commits together
+MAX_CHANGES = Caps(size=1 * GIB)  # for all commits together
 MAX_RECORD = 64 * MIB  # bytes of `sent.json` or `work.json`
 FILE_NAME = re.compile(r"(sent|work)\.json|(blob|base)-[0-9a-f]{1,64}|pack-[0-9a-f]{40}\.(pack|idx)")
 
-Mode = Literal["100644", "100755", "120000", "000000"]  # the last one deletes
+Mode = Literal["100644", "100755", "120000", "000000"]  # the last one means deleted
 MODES: dict[Kind, Mode] = {Kind.FILE: "100644", Kind.PROGRAM: "100755", Kind.LINK: "120000"}
 _KINDS = {mode: kind for kind, mode in MODES.items()}
 
@@ -63,7 +64,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
 
     name: Name
     mode: Mode = "000000"
-    file: str = ""  # the name of the file in the git data that has the contents
+    file: str = ""  # the name of the git data file that has the contents
 
     @property
     def path(self) -> bytes:
@@ -71,7 +72,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Commit(msgspec.Struct, frozen=True):
-    """One commit of the agent. `changes` start from its first parent, or from the base if it has none."""
+    """One of the agent's commits. `changes` are relative to its first parent, or to the base if it has none."""
 
     id: Id
     parents: Annotated[tuple[Id, ...], Meta(max_length=16)]
@@ -84,10 +85,10 @@ class Commit(msgspec.Struct, frozen=True):
 
 
 class Worktree(msgspec.Struct, frozen=True):
-    """A further working tree of the agent."""
+    """An additional git worktree that the agent created."""
 
     path: Name
-    head: Name  # a ref, or the id of a commit
+    head: Name  # a ref or a commit ID
     uncommitted: Id | None = None  # a commit with its files, if they differ from `head`
 
 
@@ -95,19 +96,19 @@ class Work(msgspec.Struct, frozen=True):
     """The agent's git work: commits, refs, stashes and worktrees."""
 
     commits: Annotated[tuple[Commit, ...], Meta(max_length=MAX_COMMITS)] = ()  # parents first
-    head: Name = BASE  # a ref, or the id of a commit
-    refs: dict[Name, Id] = {}  # the branches and tags that it made, moved or has checked out
-    stashes: tuple[tuple[Id, Name], ...] = ()  # with their messages, the oldest first
+    head: Name = BASE  # a ref or a commit ID
+    refs: dict[Name, Id] = {}  # the branches and tags that it created, moved or checked out
+    stashes: tuple[tuple[Id, Name], ...] = ()  # with their messages, oldest first
     worktrees: tuple[Worktree, ...] = ()
     forced: tuple[Name, ...] = ()  # new files that it committed although a rule ignores them
     problem: str = ""  # why its commits could not be collected
 
     def commit_of(self, head: str) -> str:
-        """Return the id that a ref or an id stands for. A branch without a commit gives the base."""
+        """Resolve a ref or an ID to a commit ID. A branch without commits resolves to the base."""
         return self.refs.get(head, BASE if head.startswith("refs/") else head)
 
     def line_to(self, tip: str) -> tuple[list[Commit], str]:
-        """Return the agent's commits up to `tip` by their first parents, the oldest first, and where they start."""
+        """Return the agent's first-parent commits up to `tip`, oldest first, and the commit that they start from."""
         by_id, line = {one.id: one for one in self.commits}, list[Commit]()
         while one := by_id.pop(tip, None):
             line.append(one)
@@ -115,7 +116,7 @@ class Work(msgspec.Struct, frozen=True):
         return line[::-1], tip
 
     def foundations_of(self, tip: str) -> list[str]:
-        """Return the commits of the sent history that `tip` builds on, beside the base."""
+        """Return the commits from the sent history that `tip` builds on, other than the base."""
         commits = self.leading_to(tip)
         own = {BASE, *(commit.id for commit in commits)}
         parents = tip, *(parent for commit in commits for parent in commit.parents)
@@ -133,20 +134,20 @@ class Work(msgspec.Struct, frozen=True):
 
 
 class History(msgspec.Struct, frozen=True):
-    """The data that the agent's repository needs beside the packs."""
+    """The history data that the agent's repository needs in addition to the packs."""
 
     refs: dict[str, str] = {}
     default: str = ""  # the ref that origin/HEAD points to
     shallow: tuple[str, ...] = ()
     autocrlf: bool = False
     added: tuple[str, ...] = ()  # new files that the borrower has staged
-    hidden: tuple[str, ...] = ()  # files that the borrower's git filters, or whose edits it does not see
+    hidden: tuple[str, ...] = ()  # files that the borrower's git filters, or whose edits it ignores
 
 
 class Sent(msgspec.Struct, frozen=True):
-    """The position of the sent files in the borrower's repository."""
+    """How the sent files relate to the borrower's repository."""
 
-    head: str = ""  # the borrower's commit; empty before the first
+    head: str = ""  # the borrower's commit, or empty if there is none yet
     branch: str = "refs/heads/main"  # the branch that the agent starts on; empty for a detached HEAD
     dirty: frozenset[str] = frozenset()  # `digest_of` each tracked path where the base may differ from `head`
     base: tuple[Version, ...] = ()  # where the base differs from the files of this root
@@ -166,7 +167,7 @@ class GitData:
         self.entries: dict[str, Entry] = {}
         for entry in listed(root_of(root, store).git, store):
             if entry.kind not in FILES or not FILE_NAME.fullmatch(name := entry.path.decode("latin-1")):
-                raise ManifestError(f"{shown(entry.path)} is not part of git data")
+                raise ManifestError(f"unexpected entry {shown(entry.path)} in the git data")
             self.entries[name] = entry
 
     def sent(self) -> Sent | None:
@@ -174,7 +175,7 @@ class GitData:
         return self._record(SENT, Sent)
 
     def work(self) -> Work | None:
-        """Return `work.json`, which old lenders do not write. Its paths and sizes are checked."""
+        """Return `work.json`, which old lenders do not write, after validating its paths and sizes."""
         work = self._record(WORK, Work)
         versions = [version for commit in (work.commits if work else ()) for version in commit.changes]
         blobs = list(filter(None, map(self.blob, versions)))
@@ -182,7 +183,7 @@ class GitData:
         for version in versions:
             check_path(version.path)
         if any(blob.kind is Kind.LINK and blob.size >= MAX_PATH for blob in blobs):
-            raise ManifestError("the target of a link is too long")
+            raise ManifestError("a symlink target is too long")
         return work
 
     def blob(self, version: Version) -> Blob | None:
@@ -197,12 +198,12 @@ class GitData:
         if (entry := self.entries.get(name)) is None:
             return None
         if entry.size > MAX_RECORD:
-            raise ManifestError(f"its list of commits has over {MAX_RECORD // MIB} MiB")
+            raise ManifestError(f"the commit list exceeds the limit of {MAX_RECORD // MIB} MiB")
         return decode(b"".join(self.contents.of(entry)), kind)
 
 
 def has_history(root: bytes, store: Chunks) -> bool:
-    """Return whether a sent root brings the history along. Raises DirectoryError."""
+    """Return True if a sent root includes the git history. Raises DirectoryError."""
     with explained():
         record = GitData(root, store).sent()
         return record is not None and record.history is not None
@@ -213,13 +214,11 @@ def decode(data: bytes, kind: type[RecordT]) -> RecordT:
     try:
         return msgspec.json.decode(data, type=kind)
     except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
-        raise ManifestError(
-            f"its list of commits is damaged: {shown(str(error).encode(errors='replace'))}"
-        ) from error
+        raise ManifestError(f"the commit list is corrupt: {shown(str(error).encode(errors='replace'))}") from error
 
 
 def write_files(files: Mapping[str, Iterable[bytes]], store: Chunks, sections: Iterable[Listing] = ()) -> Listing:
-    """Store git data: these files with their contents, and `sections` that the store has already."""
+    """Store git data that consists of these files, plus `sections` that are already in the store."""
     writer = ListingWriter(store)
     for section in sections:
         writer.add_section(section)

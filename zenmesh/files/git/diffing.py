@@ -1,4 +1,4 @@
-"""Has git compare the two sides of edits: their renames, their size, and their diff."""
+"""Use git to compare the two sides of a set of edits: detect renames, count lines, and produce a diff."""
 
 from __future__ import annotations
 
@@ -20,22 +20,24 @@ from zenmesh.files.trees.errors import DirectoryError
 from zenmesh.files.trees.paths import in_git, parents
 
 MAX_DIFF = 1 * GIB  # bytes of the old and new files that git compares
-_BATCH = 4 * MIB  # bytes of old and new files in one batch, when only the start of a diff is wanted
-_MAX_SHOWN = 64 * MIB  # bytes of old and new files in a diff that the node makes
-_NAMED = 100  # files that a diff does not show
+_BATCH = 4 * MIB  # bytes of old and new files per batch, when only the start of a diff is needed
+_MAX_SHOWN = 64 * MIB  # bytes of old and new files in a diff that the node generates
+_NAMED = 100  # maximum number of files listed as missing from a diff
 _NEXT_FILE = re.compile(rb"(?<=\n)(?=diff --git )")
 _HEADER = 4096  # bytes at the start of a file's patch, in which its name is looked up
 
 
 def patch_of(change: Edits, prefix: bytes, limit: int | None = None) -> bytes:
-    """Return a patch as `git apply` takes it, with paths below `prefix`. Raises DirectoryError.
+    """Return a patch for `git apply`, with `prefix` prepended to its paths. Raises DirectoryError.
 
     With `limit`, return only that many bytes. Files far beyond the limit are not compared.
     """
     edits = change.edits
     if _size(edits) > MAX_DIFF:
-        raise DirectoryError(f"the changed files have over {MAX_DIFF // GIB} GiB, too much for a diff: use --out")
-    # `git apply` refuses a directory in the place of a link that the same patch renames.
+        raise DirectoryError(
+            f"the changed files exceed the {MAX_DIFF // GIB} GiB limit for a diff: use --out to download them"
+        )
+    # `git apply` refuses to replace a symlink with a directory if the same patch renames the symlink.
     links = {path for path, edit in edits.items() if edit.base and edit.base.kind is Kind.LINK}
     plain = any(not links.isdisjoint(parents(path)) for path in edits)
     options = "--patch", "--binary", "--no-renames" if plain else "--find-renames"
@@ -50,17 +52,18 @@ def patch_of(change: Edits, prefix: bytes, limit: int | None = None) -> bytes:
 
 
 def missing_from(start: bytes, paths: Iterable[bytes], prefix: bytes = b"") -> list[bytes]:
-    """Return the changed `paths` that the `start` of their patch does not show completely."""
+    """Return the changed `paths` that are not fully included in `start`, the truncated patch."""
     files = [{one.old_path, one.path} for one in files_of(start)]
     seen = set[bytes]().union(*files).difference(*files[-1:])
     return [path for path in paths if prefix + path not in seen]
 
 
 def cut_warning(missing: list[bytes], named: int = _NAMED) -> str:
-    """Return a sentence that names the files of `missing_from`."""
+    """Return a warning that lists the files from `missing_from`."""
     more = f" and {len(missing) - named:,} more" * (len(missing) > named)
     return Coded(
-        Code.UNREADABLE, f"the diff is cut. It lacks all or a part of {', '.join(map(shown, missing[:named]))}{more}"
+        Code.UNREADABLE,
+        f"the diff is truncated. It omits all or part of {', '.join(map(shown, missing[:named]))}{more}",
     )
 
 
@@ -71,7 +74,7 @@ def lines_of(change: Edits) -> tuple[int, int]:
 
 
 def diff_of(edits: dict[bytes, Edit], prefix: bytes, limit: int) -> bytes:
-    """Return the first `limit` bytes of a diff for display. Binary files are only named."""
+    """Return the first `limit` bytes of a diff for display. Binary files are listed without their contents."""
     shown_edits, size = {}, 0
     for path, edit in edits.items():
         if (size := size + _size({path: edit})) <= _MAX_SHOWN:
@@ -80,12 +83,12 @@ def diff_of(edits: dict[bytes, Edit], prefix: bytes, limit: int) -> bytes:
 
 
 def count_lines(edits: dict[bytes, Edit], binary: int = 1) -> tuple[int, int]:
-    """Return the lines that edits add and remove. Raises DirectoryError.
+    """Return the numbers of lines that the edits add and remove. Raises DirectoryError.
 
-    A binary file adds `binary` lines. A file with too many lines to compare counts as written anew.
+    A binary file counts as `binary` added lines. A file with too many lines to compare counts as fully rewritten.
     """
     if _size(edits) > MAX_DIFF:
-        raise DirectoryError(f"the changed files have over {MAX_DIFF // GIB} GiB")
+        raise DirectoryError(f"the changed files exceed the limit of {MAX_DIFF // GIB} GiB")
     large = {path: edit for path, edit in edits.items() if form_of(path, edit) is Form.LARGE}
     table = _by_form({path: edit for path, edit in edits.items() if path not in large}, b"", "--numstat", "-M")
     rows = [(binary, 0) if row.startswith(b"-") else tuple(map(int, row.split()[:2])) for row in table.splitlines()]
@@ -97,7 +100,7 @@ def count_lines(edits: dict[bytes, Edit], binary: int = 1) -> tuple[int, int]:
 
 
 def renames_in(edits: Mapping[bytes, Edit]) -> dict[bytes, bytes]:
-    """Return the old path of each renamed file, by its new path. Raises DirectoryError."""
+    """Map each renamed file's new path to its old path. Raises DirectoryError."""
     added = {path: edit for path, edit in edits.items() if edit.base is None and not in_git(path)}
     gone = {path: edit for path, edit in edits.items() if edit.result is None and not in_git(path)}
     if not added or not gone or _size(added | gone) > MAX_DIFF:
@@ -107,7 +110,7 @@ def renames_in(edits: Mapping[bytes, Edit]) -> dict[bytes, bytes]:
 
 
 def _batches(change: Edits) -> Iterator[dict[bytes, Edit]]:
-    """Yield the edits in parts. The two sides of a rename stay together."""
+    """Yield the edits in batches, keeping both sides of a rename together."""
     moved, batch, size = set(change.renames.values()), dict[bytes, Edit](), 0
     for path in (path for path in change.edits if path not in moved):
         sides = {one: change.edits[one] for one in (path, change.renames.get(path, path))}
@@ -124,7 +127,7 @@ def _size(edits: dict[bytes, Edit]) -> int:
 
 
 def _by_form(edits: dict[bytes, Edit], prefix: bytes, *options: str, limit: int | None = None) -> bytes:
-    """Compare the text files line by line, whatever git takes them for, and the others as binary files."""
+    """Diff text files line by line, overriding git's own detection, and all others as binary files."""
     texts = {path: edit for path, edit in edits.items() if form_of(path, edit) is Form.TEXT}
     others = {path: edit for path, edit in edits.items() if path not in texts}
     groups = (texts, "diff"), (others, "-diff")
@@ -132,7 +135,7 @@ def _by_form(edits: dict[bytes, Edit], prefix: bytes, *options: str, limit: int 
     if len(outputs) == 1:
         return outputs[0]
     files = (filter(None, _NEXT_FILE.split(output)) for output in outputs)
-    in_order: Iterable[bytes] = heapq.merge(*files, key=_path_in)  # as one git would print them
+    in_order: Iterable[bytes] = heapq.merge(*files, key=_path_in)  # in the order of a single git diff
     return b"".join(in_order)[:limit]
 
 
@@ -143,7 +146,7 @@ def _path_in(patch: bytes) -> bytes:
 def _compare(
     edits: dict[bytes, Edit], prefix: bytes, *options: str, limit: int | None = None, attribute: str = "!diff"
 ) -> bytes:
-    """Let git compare both sides, as objects in a scratch repository. No file gets a name that the agent chose."""
+    """Diff both sides as objects in a scratch repository, so that no file is created with an agent-chosen name."""
     sides = [(path, edit.base) for path, edit in edits.items()], [(path, edit.result) for path, edit in edits.items()]
     with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         trees = []

@@ -1,4 +1,4 @@
-"""Finds the files that a git filter encrypts, such as git-crypt. The working tree has them in plain text."""
+"""Find the files that a git filter such as git-crypt encrypts. They are in plain text in the working tree."""
 
 from __future__ import annotations
 

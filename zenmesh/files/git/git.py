@@ -1,6 +1,6 @@
-"""Runs git: on a person's own repository, or in a scratch directory. Never in a directory of an agent.
+"""Run git on a user's own repository or in a scratch directory, never in a directory that an agent controls.
 
-A git that reads the bytes of others runs outside of every sandbox, so it gets a limit of memory and time here.
+These processes run outside any sandbox, so those that read untrusted data are given memory and time limits.
 """
 
 from __future__ import annotations
@@ -31,44 +31,46 @@ from zenmesh.files.trees.paths import MAX_LINKS, parents
 OF_A_HOOK = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR", "GIT_OBJECT_DIRECTORY", "GIT_PREFIX")
 _CAREFUL = ("--no-optional-locks", "-c", "safe.bareRepository=explicit")
 
-MAX_MEMORY = 200 * MIB  # of a limited git, beside the room for its largest input
-MAX_CPU_S = 30  # of a limited git, and one more second for each `_BYTES_PER_S` of that input
-_COPIES = 4  # of its largest input fit into the memory of a limited git
+MAX_MEMORY = 200 * MIB  # for a limited git, plus room for its largest input
+MAX_CPU_S = 30  # for a limited git, plus one second per `_BYTES_PER_S` of that input
+_COPIES = 4  # a limited git has memory for this many copies of its largest input
 _BYTES_PER_S = 2 * MIB
-_PATIENCE = 10  # a git that gets no processor ends after so many times its limit
+_PATIENCE = 10  # the wall-clock timeout, as a multiple of the CPU limit
 _INDEX = 128 * MIB  # the size of the index of a very large repository
 _SMALL_WINDOWS = (
     "-c",
     "core.packedGitWindowSize=8m",
     "-c",
     "core.packedGitLimit=32m",
-)  # no limit counts mapped files
-# A shell sets the limits, since `preexec_fn` can deadlock a process with threads. A limit that the system refuses is
-# skipped. macOS has none for memory: there, only GIT_ALLOC_LIMIT holds, for each allocation.
+)  # mapped files do not count toward any limit
+# A shell sets the limits, because `preexec_fn` can deadlock a threaded process. Limits that the system rejects are
+# skipped. macOS has no memory limit, so only the per-allocation GIT_ALLOC_LIMIT applies there.
 _WITH_LIMITS = '{ ulimit -c 0; ulimit -d "$1"; ulimit -t "$2"; } 2>/dev/null; shift 2; exec "$@"'
 _NO_MEMORY = re.compile(rb"^fatal: .*(?:out of memory|attempting to allocate|cannot allocate memory)", re.I | re.M)
 _TRACKED_FILE = b"H 100"  # the tag and the start of the mode, in a row of `ls-files -v --stage`
-UNWATCHED = (b"S", b"h", b"s", b"m")  # the tags there: S is skip-worktree, and a small letter assume-unchanged
-_NOT_FOUND = 127  # a shell's exit code
-_NO_GIT = "this needs git, which is not installed"
+UNWATCHED = (b"S", b"h", b"s", b"m")  # its tags: S is skip-worktree, and lowercase is assume-unchanged
+_NOT_FOUND = 127  # the shell's exit code for "command not found"
+_NO_GIT = "git is required, but it is not installed"
 
 
 class OverLimit(DirectoryError):
-    """Git was stopped, because the files need more memory or time than it may take."""
+    """Git was stopped because it exceeded its memory or time limit."""
 
     def __init__(self, limit: str) -> None:
-        super().__init__(f"git needs over {limit} for these files, and was stopped. Ask for a smaller change")
+        super().__init__(
+            f"git was stopped because it needed more than {limit} for these files. Ask the agent for a smaller change"
+        )
 
 
 @dataclass
 class Known:
     """The paths below a directory that git does not ignore."""
 
-    tracked: set[bytes] = field(default_factory=set)  # the working tree may lack some
+    tracked: set[bytes] = field(default_factory=set)  # some may be missing from the working tree
     untracked: set[bytes] = field(default_factory=set)
-    submodules: list[bytes] = field(default_factory=list)  # those that are checked out, each with a final slash
-    foreign: dict[bytes, str] = field(default_factory=dict)  # other repositories, and why they do not travel
-    unwatched: dict[bytes, bytes] = field(default_factory=dict)  # as `unwatched_in`, each with its id in the index
+    submodules: list[bytes] = field(default_factory=list)  # those that are checked out, with a trailing slash
+    foreign: dict[bytes, str] = field(default_factory=dict)  # nested repositories, and why they are not sent
+    unwatched: dict[bytes, bytes] = field(default_factory=dict)  # as in `unwatched_in`, with their index IDs
 
 
 def run(
@@ -85,9 +87,11 @@ def run(
 ) -> subprocess.CompletedProcess[bytes]:
     """Run git. Raises DirectoryError unless its exit code is in `codes`. `scratch` ignores the user's git config.
 
-    A git in a scratch directory is `limited` by default: beyond its memory or time, this raises OverLimit. The limits
-    grow with `size`, the bytes that git must hold at once, such as all versions of the largest file.
-    No hook runs without `hooks`, which needs the user's consent: see `git_command`.
+    In a scratch directory, git is `limited` by default, and OverLimit is raised if it exceeds its memory or time. The
+    limits grow with `size`, the number of bytes that git must keep in memory, such as all versions of the largest
+    file.
+
+    Hooks run only with `hooks`, which requires the user's consent: see `git_command`.
     """
     if scratch:
         env = {"PATH": os.environ.get("PATH", os.defpath), "GIT_CONFIG_NOSYSTEM": "1", "GIT_ATTR_NOSYSTEM": "1"}
@@ -108,7 +112,7 @@ def run(
     if done.returncode not in codes:
         if b"not a git repository (or any" in done.stderr:
             raise DirectoryError(f"{directory} is not in a git repository")
-        raise DirectoryError(f"{directory}: git says: {shown(b' '.join(done.stderr.split()))}")
+        raise DirectoryError(f"git failed in {directory}: {shown(b' '.join(done.stderr.split()))}")
     return done
 
 
@@ -118,14 +122,14 @@ def environment() -> dict[str, str]:
 
 
 def top_of(directory: Path) -> Path:
-    """Return the top of the working tree that holds `directory`."""
+    """Return the root of the working tree that contains `directory`."""
     if not os.path.isdir(directory):
         raise DirectoryError(f"{directory} is not a directory")
     return Path(_line(directory, "rev-parse", "--show-toplevel"))
 
 
 def directory_of(directory: Path) -> Path:
-    """Return where git keeps the config and hooks of the repository that holds `directory`."""
+    """Return the common git directory, with the config and hooks, of the repository that contains `directory`."""
     return (directory / _line(directory, "rev-parse", "--git-common-dir")).resolve()
 
 
@@ -141,7 +145,7 @@ def ignored_among(directory: Path, paths: list[bytes], scratch: bool = False) ->
     top_above = cache(lambda above: next((one + b"/" for one in parents(above + b"/") if is_top(one)), b""))
     for path in paths:
         top = top_above(path.rpartition(b"/")[0])
-        groups[top].append(b"./" + path[len(top) :] + b"\0")  # without "./", a leading colon has a meaning
+        groups[top].append(b"./" + path[len(top) :] + b"\0")  # without "./", a leading colon is pathspec magic
     ignored = []
     for top, rows in groups.items():
         command = "check-ignore", "-z", "--no-index", "--stdin"
@@ -152,9 +156,10 @@ def ignored_among(directory: Path, paths: list[bytes], scratch: bool = False) ->
 
 
 def checkout_of(directory: Path, *, travels: bool = True) -> Checkout:
-    """Return the place of `directory` in its repository, and the ignore rules from files outside `directory`.
+    """Return the position of `directory` in its repository, and the ignore rules from files outside it.
 
-    Set `travels` if the result is sent away. Then links in the working tree are skipped: one may lead to a secret.
+    Set `travels` if the result will be sent to a lender. Symlinks in the working tree are then skipped, since they
+    may point to secrets.
     """
     top, prefix = top_of(directory), _line(directory, "rev-parse", "--show-prefix")
     default = os.path.join(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"), "git/ignore")
@@ -162,7 +167,7 @@ def checkout_of(directory: Path, *, travels: bool = True) -> Checkout:
     parts = Path(prefix).parts
     inner = [top.joinpath(*parts[:depth], ".gitignore") for depth in range(len(parts))]
     outer = top / users, top / _line(top, "rev-parse", "--git-path", "info/exclude")
-    texts = [b"" if file.is_symlink() else _rules(file) for file in inner] or [b""]  # git follows no such link
+    texts = [b"" if file.is_symlink() else _rules(file) for file in inner] or [b""]  # as git does
     texts[0] = b"".join(_rules(file) for file in outer if not (travels and _has_link_in(top, file))) + texts[0]
     return Checkout(os.fsencode(prefix), tuple(texts))
 
@@ -180,13 +185,13 @@ def repository_paths(directory: Path, tell: Tell) -> list[bytes]:
 
 
 def known_in(directory: Path) -> Known:
-    """Return what git knows below `directory`, also in submodules."""
+    """List the tracked and untracked files under `directory`, including those in submodules."""
     known, waiting = Known(), [b""]
     while waiting:
         prefix = waiting.pop()
         options = "-z", "-v", "--stage", "--cached", "--others", "--exclude-standard"
         rows = names(run(directory / os.fsdecode(prefix), "ls-files", *options).stdout)
-        files = [row for row in rows if row[:5] == _TRACKED_FILE]  # nearly all, so they take a shorter way
+        files = [row for row in rows if row[:5] == _TRACKED_FILE]  # the common case, so it has a fast path
         start = files[0].index(b"\t") + 1 if files else 0
         known.tracked.update([prefix + row[start:] for row in files])
         for row in [row for row in rows if row[:5] != _TRACKED_FILE]:
@@ -199,7 +204,7 @@ def known_in(directory: Path) -> Known:
                 if row.startswith(UNWATCHED):
                     known.unwatched[path] = row.split(b" ", 3)[2]
             elif (place := directory / os.fsdecode(path)).is_symlink() or not (place / ".git").exists():
-                remedy = "`git submodule update --init --recursive` gets it"
+                remedy = "Run `git submodule update --init --recursive` to check it out"
                 known.foreign[path] = left_out("is a submodule that is not checked out", f". {remedy}")
             elif path + b"/" not in known.submodules:  # in a merge conflict it is listed up to three times
                 known.submodules.append(path + b"/")
@@ -211,7 +216,7 @@ def ignored_in(directory: Path) -> tuple[list[bytes], list[bytes]]:
     """Return the tracked files that an ignore rule matches, and the ignored files and whole directories."""
     top, prefix = top_of(directory), os.fsencode(_line(directory, "rev-parse", "--show-prefix"))
     options = "-z", "-t", "--cached", "--others", "--ignored", "--exclude-standard", "--directory"
-    rows = names(run(top, "ls-files", *options).stdout)  # run at the top: git fails in an ignored directory
+    rows = names(run(top, "ls-files", *options).stdout)  # run at the root: git fails in an ignored directory
     rows = [row[:2] + row[2 + len(prefix) :] for row in rows if row.startswith(prefix, 2)]
     others = [row[2:].rstrip(b"/") for row in rows if row.startswith(b"? ")]
     above = {b"", *(parent for path in others for parent in parents(path))}  # git lists some parents as well
@@ -224,40 +229,40 @@ def ignores_case(directory: Path) -> bool:
 
 
 def trusts_modes(directory: Path) -> bool:
-    """Return False if git ignores the modes on the disk, as on a Windows drive or a network share."""
+    """Return False if git ignores file modes on disk, as on a Windows drive or a network share."""
     return _line(directory, "config", "--bool", "--default", "true", "core.fileMode") == "true"
 
 
 def index_of(directory: Path) -> Path:
-    """Return the index of the working tree that holds `directory`."""
+    """Return the path of the index for the working tree that contains `directory`."""
     return path_in_git(directory, "index")
 
 
 def compares_ctimes(directory: Path) -> bool:
-    """Return True unless the user's settings make git overlook a file's new ctime or inode."""
+    """Return True unless the user's config makes git ignore changes to a file's ctime or inode."""
     pattern = r"^core\.(trustctime|checkstat)$"
     rows = names(run(directory, "config", "-z", "--get-regexp", pattern, codes=(0, 1)).stdout)
     return all(row.endswith((b"\ntrue", b"\ndefault")) for row in rows)
 
 
 def branch_of(directory: Path) -> str:
-    """Return the branch that is checked out, or an empty text."""
+    """Return the branch that is checked out, or ""."""
     return _line(directory, "branch", "--show-current")
 
 
 def commit_of(directory: Path, name: str) -> str:
-    """Return the id of the commit that `name` stands for, or an empty text."""
+    """Resolve `name` to a commit ID, or return "" if there is no such commit."""
     return run(directory, "rev-parse", "-q", "--verify", f"{name}^{{commit}}", codes=(0, 1)).stdout.decode().strip()
 
 
 def reaches(directory: Path, tips: Iterable[str], commit: str) -> bool:
-    """Return True if `commit` is one of `tips`, or an ancestor of one. A tip that is gone counts for nothing."""
+    """Return True if `commit` is one of `tips` or an ancestor of one. Missing tips are ignored."""
     without = "".join(f"^{tip}\n" for tip in tips).encode()
     return not run(directory, "rev-list", "-1", "--ignore-missing", commit, "--stdin", stdin=without).stdout
 
 
 def id_of(blob: Blob | None) -> bytes:
-    """Return the id under which git stores exactly these bytes, or nothing for no file."""
+    """Return the git object ID of exactly these bytes, or b"" for None."""
     if blob is None:
         return b""
     digest = sha1(b"blob %d\0" % blob.size, usedforsecurity=False)
@@ -267,17 +272,20 @@ def id_of(blob: Blob | None) -> bytes:
 
 
 def unwatched_in(directory: Path) -> list[bytes]:
-    """Return the tracked files whose edits git does not see: those marked skip-worktree or assume-unchanged.
+    """Return the tracked files whose edits git ignores: those marked skip-worktree or assume-unchanged.
 
-    A sparse checkout disregards the first mark while the file exists, so it misses only the file's deletion.
-    This reads only the index: a caller that has a `Known` uses that.
+    A sparse checkout disregards skip-worktree while the file exists, so it misses only the file's deletion. This
+    reads only the index. Callers that already have a `Known` should use that instead.
     """
     rows = names(run(directory, "ls-files", "-z", "-v").stdout)
     return [row[2:] for row in rows if row.startswith(UNWATCHED)]
 
 
 def filtered_among(top: Path, paths: Iterable[bytes], by: Container[bytes] | None = None) -> set[bytes]:
-    """Return the paths whose contents `git add` converts, beyond their line endings. `by` names the filters."""
+    """Return the paths whose contents `git add` converts, other than line endings.
+
+    `by` restricts it to these filters.
+    """
     options = "-z", "--stdin", "filter", "ident", "working-tree-encoding"
     asked = b"".join(path + b"\0" for path in paths)
     rows = names(run(top, "check-attr", *options, stdin=asked, limited=True, size=_INDEX).stdout)
@@ -286,13 +294,13 @@ def filtered_among(top: Path, paths: Iterable[bytes], by: Container[bytes] | Non
 
 
 def rules_in(text: bytes) -> bytes:
-    """Return the rules of an ignore file without its comments, each with the end of its line."""
+    """Return the rules in an ignore file, without comments and each ending in a newline."""
     lines = (line.removesuffix(b"\r") for line in text.removeprefix(BOM_UTF8).split(b"\n"))
     return b"".join(line + b"\n" for line in lines if line and not line.startswith(b"#"))
 
 
 def names(output: bytes) -> list[bytes]:
-    """Return the rows that git printed with `-z`."""
+    """Split the NUL-terminated output of a git command that was run with `-z`."""
     return output.split(b"\0")[:-1]
 
 
@@ -322,10 +330,10 @@ def _run_limited(
             raise OverLimit(f"{_PATIENCE * seconds} seconds") from None
         finally:
             if process.returncode is None:
-                with suppress(OSError):  # macOS refuses this if git has just ended
+                with suppress(OSError):  # macOS rejects this if git has just exited
                     os.killpg(process.pid, signal.SIGKILL)
     if process.returncode in (-signal.SIGKILL, -signal.SIGXCPU):
-        raise OverLimit(f"{seconds} seconds of processor time")
+        raise OverLimit(f"{seconds} seconds of CPU time")
     if process.returncode and _NO_MEMORY.search(errors):
         raise OverLimit(f"{memory // MIB:,} MiB of memory")
     if process.returncode == _NOT_FOUND and errors.startswith(b"sh: "):  # merge-file has this exit code too
@@ -334,9 +342,9 @@ def _run_limited(
 
 
 def _end_with_pipe(group: int, watched: int) -> None:
-    """End a process group when the other end of its pipe closes, as it does if this process gets a kill -9.
+    """Kill a process group when the other end of its pipe closes, as it does if this process receives SIGKILL.
 
-    Linux then sends SIGIO, which is fatal. On other systems, git runs on until its limit of time.
+    Linux then sends SIGIO, which is fatal. On other systems, git keeps running until its time limit.
     """
     with suppress(OSError):
         fcntl.fcntl(watched, fcntl.F_SETOWN, -group)

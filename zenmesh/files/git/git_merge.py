@@ -1,7 +1,7 @@
-"""Has git merge two sets of files in a scratch repository, with its built-in drivers and nobody's settings.
+"""Merge two sets of files with git in a scratch repository, using only its built-in drivers and no user config.
 
 `git merge-tree` needs no working tree. Before git 2.38 it cannot merge, so `git merge` runs in a scratch working tree
-without links. Both use the same algorithm.
+with symlinks disabled. Both use the same algorithm.
 """
 
 from __future__ import annotations
@@ -28,23 +28,23 @@ MAX_MERGE = 64 * MIB  # larger files are not merged line by line
 Files = Mapping[bytes, Blob]
 
 _KINDS = {b"100644": Kind.FILE, b"100755": Kind.PROGRAM, b"120000": Kind.LINK}
-_NO_MERGE_TREE = 129  # git's exit code for wrong arguments
+_NO_MERGE_TREE = 129  # git's exit code for a usage error
 _SETTINGS = "-c", "core.symlinks=false", "-c", "core.fileMode=false"
 _Object = tuple[bytes, bytes]  # a mode and an id
 
 
 @dataclass(frozen=True, slots=True)
 class Unmerged:
-    """The versions of a path in conflict, as git's index would have them. Each may come from a renamed file."""
+    """The versions of a conflicting path, as in git's index stages. Each may come from a renamed file."""
 
     base: Blob | None = None
     ours: Blob | None = None
     theirs: Blob | None = None
-    displaced: bool = False  # git has moved a version to another name, because two kinds of files need this path
+    displaced: bool = False  # git moved one version aside because two kinds of entry need this path
 
     @property
     def has_two_files(self) -> bool:
-        """Whether both sides have a regular file, so that git has tried to merge their lines."""
+        """Whether both sides have a regular file, in which case git attempted a line-based merge."""
         return not self.displaced and all(one and one.kind is not Kind.LINK for one in (self.ours, self.theirs))
 
 
@@ -57,9 +57,9 @@ class Merged:
 
 
 def merge_files(base: Files, ours: Files, theirs: Files, attributes: Files, label: str = "") -> Merged:
-    """Merge as `git merge` does. `attributes` has our `.gitattributes` files. Raises DirectoryError and OSError.
+    """Merge like `git merge`. `attributes` contains our `.gitattributes` files. Raises DirectoryError or OSError.
 
-    Lines in conflict get markers, in which `label` names their side. Without a label our lines win.
+    Conflicting lines get markers, with `label` as the name of their side. Without a label, our lines win.
     """
     with tempfile.TemporaryDirectory(prefix="zenmesh-") as directory:
         scratch = _Scratch(Path(directory), base, ours, theirs)
@@ -71,7 +71,7 @@ def merge_files(base: Files, ours: Files, theirs: Files, attributes: Files, labe
                     merged.writes[path] = scratch.relabelled(blob, label)
                 elif versions.has_two_files:
                     merged.writes[path] = scratch.with_our_lines(blob, versions)
-    if not is_clean and not merged.unmerged:  # git names no file if it cannot tell where a directory has gone
+    if not is_clean and not merged.unmerged:  # git reports no file if a directory rename is ambiguous
         merged.unmerged.update({path: Unmerged(ours=ours[path]) for path in _stranded(base, ours, theirs)})
         merged.unmerged.update({path: Unmerged(theirs=theirs[path]) for path in _stranded(base, theirs, ours)})
     return merged
@@ -89,7 +89,7 @@ class _Scratch:
 
     def __init__(self, place: Path, base: Files, ours: Files, theirs: Files) -> None:
         self._place, self._sides = place, (base, ours, theirs)
-        self._blobs: dict[bytes, Blob] = {}  # by their ids
+        self._blobs: dict[bytes, Blob] = {}  # by object ID
         self._ids: dict[int, bytes] = {}  # a blob that several sides share is read once
         with opened(place) as top, GitWriter(top, Checkout(ignores=(b"*\n",))) as writer:
             start = writer.add_commit(self._add_tree(writer, base), "base")
@@ -99,7 +99,7 @@ class _Scratch:
         self._size = 3 * max((blob.size for blob in self._blobs.values() if blob.size <= MAX_MERGE), default=0)
 
     def merge(self, attributes: Files) -> tuple[str, list[bytes], bool]:
-        """Return the merged tree, the unmerged rows of the index, and whether there is no conflict."""
+        """Return the merged tree, the unmerged index entries, and whether the merge is clean."""
         self._write(attributes)
         options = "--write-tree", "-z", "--no-messages"
         done = self._run("merge-tree", *options, self._ours, self._theirs, codes=(0, 1, _NO_MERGE_TREE))
@@ -112,7 +112,7 @@ class _Scratch:
         return "AUTO_MERGE", git.names(self._run("ls-files", "-z", "--unmerged").stdout), not done.returncode
 
     def read(self, tree: str, rows: list[bytes]) -> Merged:
-        """Return how the merged tree differs from ours, and the versions that these rows of the index name."""
+        """Return how the merged tree differs from ours, and the versions that these index entries refer to."""
         aside = re.compile(rf"~({self._our_label}|{self._theirs})(_\d+)?\Z".encode())
         stages = defaultdict[bytes, dict[int, _Object]](dict)
         for row in rows:
@@ -133,7 +133,10 @@ class _Scratch:
         return Merged({path: self._blob(one) for path, one in changed.items() if not aside.search(path)}, unmerged)
 
     def relabelled(self, blob: Blob, label: str) -> Blob:
-        """Return a file with names in its markers. Git has put commit ids there, which no file can contain."""
+        """Replace the commit IDs in a file's conflict markers with labels.
+
+        No file can contain those IDs by chance.
+        """
         if blob.size > 3 * MAX_MERGE or (closing := f"> {self._theirs}".encode()) not in (data := blob.read()):
             return blob
         *conflicts, rest = data.split(closing)
@@ -141,14 +144,14 @@ class _Scratch:
         return Blob.of(blob.kind, f"> {label}".encode(errors="replace").join([*named, rest]))
 
     def with_our_lines(self, blob: Blob, versions: Unmerged) -> Blob | None:
-        """Return the file `blob` with our side of each conflict. `merge-tree` can do that only from git 2.43 on."""
+        """Resolve each conflict in `blob` in favor of our side. `merge-tree` supports this only from git 2.43."""
         sides = {"ours": versions.ours, "base": versions.base, "theirs": versions.theirs}
         if versions.base is None or any(one and one.size > MAX_MERGE for one in sides.values()):
             return versions.ours
         for name, one in sides.items():
             (self._place / ".git" / name).write_bytes(one.read() if one else b"")
         files = (f".git/{name}" for name in sides)
-        done = self._run("merge-file", "--stdout", "--ours", *files, codes=(0, 255))  # it refuses binary files
+        done = self._run("merge-file", "--stdout", "--ours", *files, codes=(0, 255))  # it rejects binary files
         return versions.ours if done.returncode else Blob.of(blob.kind, done.stdout)
 
     def _add_tree(self, writer: GitWriter, files: Files) -> bytes:
@@ -157,7 +160,7 @@ class _Scratch:
 
     def _add(self, writer: GitWriter, blob: Blob) -> bytes:
         if id(blob) not in self._ids:
-            # Git gets only the hash of a large file. It can still find its rename, and takes it for a binary file.
+            # Give git only the hash of a large file. It can still detect a rename, and treats the file as binary.
             stored = blob if blob.size <= MAX_MERGE else Blob.of(blob.kind, b"\0" + blob.digest)
             self._ids[id(blob)] = name = writer.add(stored.size, stored.pieces())
             self._blobs[name.hex().encode()] = blob
@@ -168,14 +171,14 @@ class _Scratch:
         with opened(self._place) as top:
             for path, blob in files.items():
                 with (
-                    suppress(FileExistsError, NotADirectoryError),  # on a file system that ignores case
+                    suppress(FileExistsError, NotADirectoryError),  # on a case-insensitive file system
                     parent_of(top, path, made=[]) as (parent, name),
                     opened(name, parent, CREATE) as handle,
                 ):
                     write_pieces(handle, blob.pieces())
 
     def _load(self, objects: Iterable[_Object]) -> None:
-        """Read the blobs that git has made."""
+        """Read the blobs that git has created."""
         if names := list({name for mode, name in objects if mode in _KINDS} - self._blobs.keys()):
             output = io.BytesIO(self._run("cat-file", "--batch", stdin=b"\n".join([*names, b""])).stdout)
             for name in names:

@@ -1,4 +1,4 @@
-"""A snapshot of a repository's ignore rules. Git evaluates it in a scratch directory, so later edits do not count."""
+"""A snapshot of a repository's ignore rules. Git evaluates it in a scratch directory, unaffected by later edits."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from zenmesh.files.git import git
 
 @dataclass(frozen=True)
 class GitRules:
-    """Git's rules at one moment. `tracked` starts at the sent directory, the other paths at the repository's top."""
+    """Git's ignore rules at one point in time.
+
+    `tracked` is relative to the sent directory, and the other paths are relative to the repository root.
+    """
 
     prefix: str  # of the sent directory
     texts: tuple[tuple[str, str], ...]  # (directory, its rules); a directory is "" or ends with a slash
@@ -25,7 +28,7 @@ class GitRules:
 
     @staticmethod
     def of(checkout: Checkout, texts: Iterable[tuple[bytes, bytes]], tracked: Iterable[bytes] = ()) -> GitRules:
-        """Combine the outside rules in `checkout` with `texts`, the rules of inner directories. A later text wins."""
+        """Combine the external rules in `checkout` with `texts`, the rules of inner directories. Later texts win."""
         parts, joined = checkout.prefix.split(b"/"), defaultdict[bytes, bytes](bytes)
         for depth, text in enumerate(checkout.ignores):
             joined[b"".join(part + b"/" for part in parts[:depth])] += text

@@ -1,7 +1,7 @@
-"""Makes a new git repository without running git: packs, one commit and an index.
+"""Create a new git repository without running git, by writing packs, one commit and an index.
 
-`git add` would read every file again, compress it and write a file for each object, and it would run on a borrower's
-files outside of the sandbox. The formats are those of gitformat-pack(5) and gitformat-index(5), both in version 2.
+`git add` would reread and compress every file, write one file per object, and process a borrower's files outside the
+sandbox. The formats are version 2 of gitformat-pack(5) and gitformat-index(5).
 """
 
 from __future__ import annotations
@@ -21,22 +21,22 @@ from zenmesh.files.trees.disk import CREATE, opened, parent_of, write_pieces
 PACKS = b".git/objects/pack/"
 
 _MODES = {Kind.FILE: 0o100644, Kind.PROGRAM: 0o100755, Kind.LINK: 0o120000, Kind.DIRECTORY: 0o40000}
-_ROWS = {kind: b"%o %%s\0%%s" % mode for kind, mode in _MODES.items()}  # of a tree
+_ROWS = {kind: b"%o %%s\0%%s" % mode for kind, mode in _MODES.items()}  # tree entry templates
 _TYPES = {b"commit": 1, b"tree": 2, b"blob": 3}
-_BLOCK = 0xFFFF  # bytes of an uncompressed block of deflate at most
+_BLOCK = 0xFFFF  # maximum size of an uncompressed deflate block
 _INDEX_STAMP = struct.Struct(">10I")
 _WORD = 0xFFFFFFFF
-_FAR = 1 << 31  # offsets from here on need 64 bits
-_AUTHOR = "zenmesh <zenmesh@localhost> 946684800 +0000"  # a fixed time: the same files give the same commit
+_FAR = 1 << 31  # offsets from here need 64 bits
+_AUTHOR = "zenmesh <zenmesh@localhost> 946684800 +0000"  # a fixed time, so the same files give the same commit
 _FILES = {
     "HEAD": b"ref: refs/heads/main\n",
     "config": b"[core]\n\trepositoryformatversion = 0\n\tfilemode = true\n"
     b"[user]\n\tname = agent\n\temail = agent@localhost\n[gc]\n\tauto = 0\n",
-    # The commit has the bytes of the working tree, so git must not convert them.
+    # The commit contains the exact bytes of the working tree, so git must not convert them.
     "info/attributes": b"* -text -filter -ident -working-tree-encoding\n",
 }
 
-Blobs = Mapping[bytes, tuple[Kind, bytes]]  # the kind and object id of each path
+Blobs = Mapping[bytes, tuple[Kind, bytes]]  # the kind and object ID of each path
 
 
 class PackWriter:
@@ -61,7 +61,7 @@ class PackWriter:
                 self._finish()
 
     def add(self, size: int, pieces: Iterable[bytes], kind: bytes = b"blob") -> bytes:
-        """Add an object, and return its id."""
+        """Add an object and return its ID."""
         name, adler = sha1(b"%s %d\0" % (kind, size), usedforsecurity=False), 1
         head, rest = bytearray((_TYPES[kind] << 4 | size & 15,)), size >> 4
         while rest:
@@ -110,7 +110,7 @@ class PackWriter:
 
 
 class GitWriter(PackWriter):
-    """Makes `.git` in the open directory `top`. Use it in a `with` statement."""
+    """Creates `.git` in the open directory `top`. Use it in a `with` statement."""
 
     def __init__(self, top: int, checkout: Checkout) -> None:
         self._top = top
@@ -122,8 +122,9 @@ class GitWriter(PackWriter):
         super().__init__(top, "sent")
 
     def add_tree(self, blobs: Blobs) -> bytes:
-        """Add the trees that hold these blobs, and return the id of the top one."""
-        stack: list[tuple[bytes, list[bytes]]] = [(b"", [])]  # open directories with a final slash, and their rows
+        """Add the trees that contain these blobs, and return the ID of the root tree."""
+        # Open directories with a trailing slash, and their entries.
+        stack: list[tuple[bytes, list[bytes]]] = [(b"", [])]
 
         def close() -> bytes:
             directory, rows = stack.pop()
@@ -133,7 +134,7 @@ class GitWriter(PackWriter):
             return object_id
 
         last, rows = stack[0]
-        for path in sorted(blobs):  # whole paths sort as git sorts the rows of a tree
+        for path in sorted(blobs):  # full paths sort the way git sorts tree entries
             above, _, name = path.rpartition(b"/")
             if above != last:
                 while not path.startswith(stack[-1][0]):
@@ -148,15 +149,18 @@ class GitWriter(PackWriter):
         return close()
 
     def add_commit(self, tree: bytes, subject: str, parent: bytes = b"") -> bytes:
-        """Add a commit, and return its id."""
+        """Add a commit and return its ID."""
         above = f"parent {parent.hex()}\n" if parent else ""
         body = f"tree {tree.hex()}\n{above}author {_AUTHOR}\ncommitter {_AUTHOR}\n\n{subject}\n".encode()
         return self.add(len(body), [body], b"commit")
 
     def commit(self, blobs: Blobs, stamps: Mapping[bytes, bytes]) -> None:
-        """Make the first commit, and an index that finds the files unchanged. `stamps` come from `index_stamp`."""
+        """Create the first commit, and an index in which the files are unmodified.
+
+        `stamps` come from `index_stamp`.
+        """
         commit = self.add_commit(self.add_tree(blobs), "The files as they were sent").hex().encode() + b"\n"
-        for ref in ("refs/heads/main", "refs/zenmesh/base"):  # the second one tells the agent's commits apart
+        for ref in ("refs/heads/main", "refs/zenmesh/base"):  # the second marks where the agent's commits start
             self._create(ref, commit)
         rows = [struct.pack(">4sII", b"DIRC", 2, len(blobs))]
         for path in sorted(blobs):
@@ -169,7 +173,7 @@ class GitWriter(PackWriter):
 
 
 def index_stamp(kind: Kind, status: os.stat_result) -> bytes:
-    """Return what git's index remembers of a file, to see without reading it that it has not changed."""
+    """Return the stat data that git's index stores, to detect changes to a file without reading it."""
     times = (*divmod(status.st_ctime_ns, 10**9), *divmod(status.st_mtime_ns, 10**9))
     rest = status.st_dev, status.st_ino, _MODES[kind], status.st_uid, status.st_gid, status.st_size
     try:

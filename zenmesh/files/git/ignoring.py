@@ -1,7 +1,7 @@
-"""Git's ignore patterns without git: for a `.zenmeshignore`, and for rules that an agent or a borrower wrote.
+"""Match gitignore patterns without git, for `.zenmeshignore` and for rules that an agent or a borrower wrote.
 
-As one regular expression, a rule such as `*a*a*a*a*a*a*b` would backtrack for hours and hold the interpreter lock.
-`fnmatch` does not backtrack, so rules are matched with it, one part of a path at a time.
+Compiled to a single regular expression, a rule such as `*a*a*a*a*a*a*b` would backtrack for hours while holding the
+GIL. `fnmatch` does not backtrack, so rules are matched with it, one path component at a time.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from zenmesh.common.manifest import KIB, Checkout
 from zenmesh.files.trees.errors import DirectoryError
 from zenmesh.files.trees.paths import parents
 
-MAX_TEXT = 256 * KIB  # bytes of the rules that are in force at one place
+MAX_TEXT = 256 * KIB  # total bytes of the rules that apply to one directory
 MAX_RULE = 512  # bytes of one rule
 MAX_STEPS = 50_000_000  # comparisons for one directory tree
 
@@ -40,7 +40,7 @@ _CLASSES = {
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """One pattern."""
+    """One compiled ignore pattern."""
 
     parts: list[re.Pattern[str] | None]  # None stands for any number of directories
     anchored: bool
@@ -64,7 +64,7 @@ class Rule:
 
 
 class Ignores:
-    """The rules in force during a walk. Call `enter` for each directory before you ask about its contents."""
+    """The ignore rules that apply during a walk. Call `enter` for each directory before matching its contents."""
 
     def __init__(self, checkout: Checkout) -> None:
         self._prefix = checkout.prefix
@@ -91,7 +91,7 @@ class Ignores:
             self._spend(10 * len(text))
             self._rules.append(list(_parse(text)))
         edge = next(filter(self.submodules.__contains__, parents(path)), None) if self.submodules else None
-        first = 0 if edge is None else self._outer + edge.count(b"/") + 1  # the rules above a submodule end there
+        first = 0 if edge is None else self._outer + edge.count(b"/") + 1  # outer rules stop at a submodule
         for level in reversed(range(first, levels)):
             below = names[self._texts[level][0] :]
             for rule in reversed(self._rules[level]):
@@ -103,16 +103,16 @@ class Ignores:
     def _spend(self, steps: int) -> None:
         self._steps += steps
         if self._steps > MAX_STEPS:
-            raise DirectoryError("there are too many new files and .gitignore rules to compare them")
+            raise DirectoryError("there are too many new files and .gitignore rules to match them against each other")
 
 
 def rule_for(path: bytes) -> bytes:
-    """Return the line of a `.gitignore` that matches this path, and hardly any other."""
+    """Return a `.gitignore` line that matches this path, and almost no other."""
     return b"/" + re.sub(rb"[\r\n]", b"?", re.sub(rb"[][*?\\ ]", rb"\\\g<0>", path)) + b"\n"
 
 
 def rules_of(lines: Iterable[str]) -> Iterator[Rule]:
-    """Yield the rules among the lines of an ignore file."""
+    """Parse the lines of an ignore file into rules."""
     for raw in lines:
         line = raw.rstrip(" ")
         if line.endswith("\\") and raw.endswith(" "):
@@ -129,15 +129,15 @@ def rules_of(lines: Iterable[str]) -> Iterator[Rule]:
 
 
 def never_matches(pattern: str) -> str:
-    """Return why a pattern cannot mean what its author wants, or ""."""
+    """Return why a pattern is malformed, or ""."""
     if _TOKEN.sub("", pattern).endswith("\\"):
         return "it ends with a backslash"
     for token in _TOKEN.finditer(pattern):
         for member in _MEMBER.finditer(token[3] or ""):
             if member[1] not in (None, *_CLASSES):
-                return f"there is no class {member[0]}"
+                return f"unknown character class {member[0]}"
             if member[3] and member[3] < member[2]:
-                return f"the range {member[0]} runs backwards"
+                return f"the range {member[0]} is reversed"
     return ""
 
 

@@ -1,6 +1,7 @@
-"""Gives changed files the line endings that `git add` would store, by the project's own `.gitattributes`.
+"""Normalize the line endings of changed files as `git add` would, using the project's own `.gitattributes`.
 
-A file that is committed with other endings shows as modified in every checkout. No setting and no filter applies.
+A file committed with different line endings shows as modified in every checkout. Git config and filters are not
+applied.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from zenmesh.files.trees.blobs import Blob, Edit
 from zenmesh.files.trees.disk import opened
 from zenmesh.files.trees.paths import parents
 
-MAX_TEXT = 64 * MIB  # a larger file stays as it is
+MAX_TEXT = 64 * MIB  # larger files are left unchanged
 
 _BINARY = re.compile(rb"\0|\r(?!\n)")
 
@@ -55,7 +56,7 @@ def _without_returns(blob: Blob) -> Blob:
 
 
 def _pieces(blob: Blob) -> Iterator[bytes]:
-    """Yield a file in pieces that split no CRLF."""
+    """Yield a file in pieces, without splitting any CRLF."""
     held = b""
     for piece in blob.pieces():
         piece = held + piece

@@ -1,7 +1,7 @@
-"""Finds the files of a working tree that a command in git's config may load. It runs nothing.
+"""Find the working-tree files that a command in git's config may load, without running anything.
 
-A command loads the files that it names. A script among them loads those that it names, and the files of its language
-beside and below it: Python, for one, looks there first for each module.
+A command loads the files that it mentions. Any script among them also loads the files that it mentions, and the files
+in the same language in or below its directory. Python, for example, looks there first for every module.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ _MODULE = re.compile(r"\w+(?:\.\w+)*")
 
 @dataclass
 class Loaded:
-    """`kinds` has a directory and a suffix for each set of files that counts as a whole."""
+    """The files that a command may load. Each `(directory, suffix)` in `kinds` stands for all matching files."""
 
     files: set[Path] = field(default_factory=set)
     kinds: set[tuple[Path, str]] = field(default_factory=set)
 
 
 def loaded_by(command: str, directory: Path, top: Path, search_path: str) -> Loaded:
-    """Return what a command that starts in `directory` may load from the working tree `top`."""
+    """Return what a command that runs in `directory` may load from the working tree `top`."""
     loaded = Loaded()
     programs = (shutil.which(word, path=search_path) for word in _SHELL_WORD.findall(command))
     waiting = _named_in(command, [directory], top) | files_within(top, map(Path, filter(None, programs)))
@@ -57,7 +57,7 @@ def runs_installed_module(command: str, directory: Path) -> bool:
 
 
 def files_within(top: Path, places: Iterable[Path]) -> set[Path]:
-    """Return the files of the working tree among `places`, and those to which they link."""
+    """Return the `places` that are files in the working tree, and the files that they link to."""
     ways = os.path.abspath, os.path.realpath
     files = {Path(way(place)) for place in places if os.path.isfile(place) for way in ways}
     return {file for file in files if file.is_relative_to(top) and ".git" not in file.relative_to(top).parts}
@@ -85,7 +85,7 @@ def _text_of(file: Path) -> str:
 
 
 def _language_of(file: Path, text: str) -> str:
-    """Return the suffix that the language of a script has, or an empty text for other files."""
+    """Return the file extension for a script's language, or "" if the file is not a script."""
     if file.suffix.lower() in _SCRIPTS:
         return file.suffix
     first = text.partition("\n")[0]

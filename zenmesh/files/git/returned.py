@@ -1,4 +1,4 @@
-"""The edits that came back from a task, before any rule has judged them, and the hash that names a changed tree."""
+"""The unfiltered edits that a task returned, and the hash that identifies a changed tree."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from zenmesh.files.trees.store import Chunks, deleted, entries_of, root_of
 
 
 def edits_of(sent: SentTree, result: bytes | None, store: Chunks) -> dict[bytes, Edit]:
-    """Return all edits of a conversation up to `result`, not yet judged by any rule. Raises ManifestError."""
+    """Return all of a conversation's edits up to `result`, before any rule is applied. Raises ManifestError."""
     after = {} if result is None else _changed(sent.entries, result, store)
     edits = {}
     for path in sorted(after.keys() | sent.local.keys()):
@@ -37,7 +37,7 @@ def may_have_edits(sent: bytes, result: bytes, store: Chunks) -> bool:
 
 
 def tree_id(sent: bytes, edits: Mapping[bytes, Edit]) -> str:
-    """Return the hash of the files `sent` with these edits. Times, commits and the way of packing do not count."""
+    """Return the hash of the files `sent` with these edits applied, ignoring timestamps, commits and packing."""
     digest = sha256(sent)
     for path, edit in sorted(edits.items()):
         if (blob := edit.result) != edit.sent:
@@ -46,7 +46,7 @@ def tree_id(sent: bytes, edits: Mapping[bytes, Edit]) -> str:
 
 
 def differing(one: Mapping[bytes, Edit], other: Mapping[bytes, Edit]) -> list[bytes]:
-    """Return the paths at which two changes of the same files differ."""
+    """Return the paths at which two sets of edits to the same files differ."""
 
     def result(edits: Mapping[bytes, Edit], path: bytes) -> Blob | None:
         return edits[path].result if path in edits else either[path].sent
@@ -56,7 +56,7 @@ def differing(one: Mapping[bytes, Edit], other: Mapping[bytes, Edit]) -> list[by
 
 
 def _changed(before: Mapping[bytes, Entry], result: bytes, store: Chunks) -> dict[bytes, Entry | None]:
-    """Return the new entry of each path that the result touches, or None where it is gone."""
+    """Return the new entry for each path that the result touches, or None if it was deleted."""
     after: dict[bytes, Entry | None] = dict.fromkeys(map(os.fsencode, deleted(result, store)))
     replaced = set()
     for entry in entries_of(result, store):

@@ -1,6 +1,6 @@
-"""Decides which files are sent: only those that the user's rules allowed at the first turn and at every scan since.
+"""Decide which files are sent: only those that the user's rules allowed at the first turn and at every scan since.
 
-A conversation keeps the contents of each set of rules that it has seen, and only ever adds to them. So it does not
+A conversation stores every version of the rules that it has seen, and only ever adds to them. It therefore does not
 matter what an agent does to an ignore file, or how its change was applied.
 """
 
@@ -27,13 +27,13 @@ from zenmesh.files.trees.paths import IGNORE_FILE, parents
 
 
 class Refusal(StrEnum):
-    """The rule that keeps a path out. The value goes on with a sentence that begins with the path."""
+    """The rule that rejects a path. The value is a sentence fragment that follows the path."""
 
     EXCLUDED = f"is excluded by --exclude or {IGNORE_FILE}"
-    IGNORED = "is ignored by your git rules"
-    HELD = "was not sent in an earlier task"
-    WITHHELD = "may have a secret of yours"
-    NOT_CHECKED = "was not part of the check"
+    IGNORED = "is ignored by git"
+    HELD = "was not sent with an earlier task"
+    WITHHELD = "may contain a secret"
+    NOT_CHECKED = "was not covered by the check"
 
 
 MAX_IGNORE_BYTES = MIB
@@ -50,22 +50,22 @@ class IgnoreFile:
     below: str = ""  # the path from the sent directory down to its own
 
     def exclusion(self) -> Callable[[bytes], bool]:
-        """Return a function that says whether it excludes a path, which must begin with `below`."""
+        """Return a predicate for whether this file excludes a path, which must start with `below`."""
         matches, above, start = matcher(patterns_in(self.text)), os.fsencode(self.above), len(os.fsencode(self.below))
         return lambda path: matches(above + path[start:])
 
 
 @dataclass(frozen=True)
 class Rules:
-    """The rules for the files that one conversation may send. Paths and patterns start at the sent directory."""
+    """The rules for which files a conversation may send. Paths and patterns are relative to the sent directory."""
 
     exclude: tuple[str, ...] = ()
-    include: tuple[str, ...] = ()  # overrides `git`, `held` and `withheld`, and never an exclude
+    include: tuple[str, ...] = ()  # overrides `git`, `held` and `withheld`, but never an exclude
     ignore_files: tuple[str, ...] = ()  # each version of the sent directory's `.zenmeshignore`
     git: tuple[GitRules, ...] = ()  # each version of git's rules
     held: tuple[str, ...] = ()  # files and directories that are not sent, although no rule matches them now
     other_ignore_files: tuple[IgnoreFile, ...] = ()  # each version of the others; no `!` elsewhere overrides one
-    withheld: tuple[str, ...] = ()  # files whose present contents are private; each scan finds them anew
+    withheld: tuple[str, ...] = ()  # files whose current contents are private; recomputed by each scan
 
     @property
     def has_exclusions(self) -> bool:
@@ -73,13 +73,13 @@ class Rules:
 
     @property
     def lasting(self) -> Rules:
-        """The rules that hold for a path, whatever its contents are."""
+        """The rules that apply to a path regardless of its contents."""
         return replace(self, withheld=())
 
     def joined(self, other: Rules) -> Rules:
         """Return the combined rules: a file must pass both these and `other`."""
         return Rules(
-            (*(old for old in self.exclude if old not in other.exclude), *other.exclude),  # the last match decides
+            (*(old for old in self.exclude if old not in other.exclude), *other.exclude),  # the last match wins
             _union(self.include, other.include),
             _union(self.ignore_files, other.ignore_files),
             _union(self.git, other.git),
@@ -89,7 +89,7 @@ class Rules:
         )
 
     def refused(self, paths: Collection[bytes], passed: GitRules | None = None) -> dict[bytes, str]:
-        """Return the files that must not be sent, each with the reason. `passed` are git rules checked already."""
+        """Map each file that must not be sent to the reason. `passed` are git rules that were already checked."""
         found: dict[bytes, str] = dict.fromkeys(under(map(os.fsencode, self.withheld), paths), Refusal.WITHHELD)
         found |= dict.fromkeys(under(map(os.fsencode, self.held), paths), Refusal.HELD)
         for rules in self.git:
@@ -102,7 +102,7 @@ class Rules:
         return found
 
     def exclusion(self) -> Callable[[bytes], bool]:
-        """Return a function that says whether a path is excluded. A directory must have a final slash."""
+        """Return a predicate for whether a path is excluded. Directories must have a trailing slash."""
         own = ([*patterns_in(text), *self.exclude] for text in self.ignore_files or [""])
         tests = defaultdict(list, {b"": [matcher(patterns) for patterns in own if patterns]})
         for file in self.other_ignore_files:
@@ -118,15 +118,15 @@ class Rules:
 
 
 def matcher(patterns: Sequence[str]) -> Callable[[bytes], bool]:
-    """Return a function that says whether `patterns` match a path or one of its parents. Raises DirectoryError."""
+    """Return a predicate for whether `patterns` match a path or one of its parents. Raises DirectoryError."""
     if not patterns:
         return lambda path: False
     lines = [pattern[1:] if pattern.startswith("./") else pattern for pattern in patterns]  # from shell completion
     for line in lines:
         if not line.startswith("#") and (why := never_matches(line)):
-            raise DirectoryError(f"--exclude, --include or {IGNORE_FILE}: {line!r} matches nothing: {why}")
+            raise DirectoryError(f"invalid pattern {line!r} in --exclude, --include or {IGNORE_FILE}: {why}")
     rules = list(rules_of(lines))[::-1]
-    # Most names fit no rule's last part, and one expression finds that out.
+    # Most names match no rule's last component, and one combined expression rules them out quickly.
     endings = re.compile("|".join({last.pattern if (last := rule.parts[-1]) else "" for rule in rules}))
 
     def matches(path: bytes, is_directory: bool) -> bool:
@@ -142,14 +142,14 @@ def matcher(patterns: Sequence[str]) -> Callable[[bytes], bool]:
 
 
 def under(places: Iterable[bytes], paths: Iterable[bytes]) -> list[bytes]:
-    """Return the paths that are one of `places`, or lie in one."""
+    """Return the paths that are equal to or inside one of `places`."""
     known = set(places)
     is_inside = cache(lambda directory: not known.isdisjoint(parents(directory + b"/file")))
     return [path for path in paths if path in known or is_inside(path.rpartition(b"/")[0])] if known else []
 
 
 def outermost(paths: Collection[bytes], others: Iterable[bytes]) -> list[bytes]:
-    """Return `paths`, replacing files by their outermost directory that holds none of `others`."""
+    """Return `paths`, replacing each file with its outermost directory that contains none of `others`."""
     used = {parent for path in others for parent in parents(path)} if paths else set()
     return sorted({min((one for one in parents(path) if one not in used), default=path) for path in paths})
 
@@ -160,28 +160,31 @@ def ignore_file_of(directory: Path) -> str:
     try:
         if not stat.S_ISREG(mode := os.stat(path).st_mode):
             kind = "a directory" if stat.S_ISDIR(mode) else "a named pipe, a socket or a device"
-            raise DirectoryError(f"{name} is {kind}: make it a file, or remove it")
+            raise DirectoryError(f"{name} is {kind}: replace it with a regular file, or remove it")
         with open(path, "rb") as file:
             return certain_text(file.read(MAX_IGNORE_BYTES + 1), name, directory)
     except (FileNotFoundError, NotADirectoryError):
         if os.path.islink(path):
-            raise DirectoryError(f"{name} is a link that leads to no file: mend it, or remove it") from None
+            raise DirectoryError(f"{name} is a broken symlink: fix it or remove it") from None
         return ""
     except OSError as error:
-        raise DirectoryError(f"{name} cannot be read: {error.strerror}") from error
+        raise DirectoryError(f"cannot read {name}: {error.strerror}") from error
 
 
 def certain_text(data: bytes, name: str, directory: Path | None = None) -> str:
-    """Return the text of the `.zenmeshignore` called `name`. Raises DirectoryError if its meaning is in doubt."""
+    """Decode and validate the `.zenmeshignore` called `name`. Raises DirectoryError if it is ambiguous."""
     if len(data) > MAX_IGNORE_BYTES:
-        raise DirectoryError(f"{name} has over {MAX_IGNORE_BYTES // MIB} MiB: name directories, not each file")
+        raise DirectoryError(
+            f"{name} exceeds the size limit of {MAX_IGNORE_BYTES // MIB} MiB: list directories instead of individual"
+            " files"
+        )
     if flaw := flaw_in(text := decoded(data), directory):
         raise DirectoryError(f"{name} {flaw}")
     return text
 
 
 def decoded(data: bytes) -> str:
-    """Return the text of a `.zenmeshignore`, as any editor may have saved it."""
+    """Decode a `.zenmeshignore` from UTF-8, or from UTF-16 or UTF-32 with a byte order mark."""
     if data.startswith((BOM_UTF32_LE, BOM_UTF32_BE)):
         return data.decode("utf-32", "replace")
     wide = data.startswith((BOM_UTF16_LE, BOM_UTF16_BE))

@@ -1,4 +1,4 @@
-"""The files that a task was sent, and the versions that its sender had."""
+"""The files that were sent with a task, and the sender's own versions of them."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from zenmesh.files.trees.store import Chunks, Contents, Entries, entries_of, lis
 
 
 class SentTree:
-    """The files of a task. Raises ManifestError."""
+    """A view of the files that were sent with a task. Raises ManifestError."""
 
     def __init__(self, sent: bytes, store: Chunks) -> None:
         root = root_of(sent, store)
         self.checkout = root.checkout
         self.prefix = root.checkout.prefix if root.checkout else b""
-        self.entries = Entries(sent, store)  # as the agent got them
+        self.entries = Entries(sent, store)  # as the agent received them
         self.local = {entry.path: entry for entry in listed(root.local, store)}
         self.contents = Contents(store)
         self._root, self._store = sent, store
 
     def files(self) -> Iterator[Entry]:
-        """Yield the files and links that the agent got."""
+        """Yield the files and symlinks that the agent received."""
         return (entry for entry in entries_of(self._root, self._store) if entry.kind is not Kind.DIRECTORY)
 
     def base(self, path: bytes) -> Blob | None:
@@ -35,7 +35,7 @@ class SentTree:
         return Blob.stored(self.local.get(path) or self.entries.get(path), self.contents)
 
     def got(self, path: bytes) -> Blob | None:
-        """Return the file or link that the agent got at `path`."""
+        """Return the file or symlink that the agent received at `path`."""
         return Blob.stored(self.entries.get(path), self.contents)
 
     def base_paths(self) -> list[bytes]:
@@ -48,7 +48,7 @@ class SentTree:
         return None if blob is None or blob.kind is Kind.LINK else blob
 
     def links_from(self, path: bytes) -> list[bytes]:
-        """Return each link that the sender followed to open `path`, and last the file."""
+        """Return each symlink followed when opening `path` in the sender's files, and finally the file itself."""
         return links_from(
             path, lambda one: blob.read() if (blob := self.base(one)) and blob.kind is Kind.LINK else None
         )

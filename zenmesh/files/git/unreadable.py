@@ -1,7 +1,7 @@
-"""Says which files of a change a person cannot judge by their diff, and why.
+"""Identify the changed files that a reviewer cannot assess from their diff, and explain why.
 
-Only contents and names decide. Git's own test for binary files is not used, since one NUL in a comment passes it.
-Files are read piece by piece.
+Only contents and names are considered. Git's own test for binary files is not used, because a single NUL in a comment
+triggers it. Files are streamed rather than read whole.
 """
 
 from __future__ import annotations
@@ -19,19 +19,19 @@ from zenmesh.files.trees.blobs import Blob, Edit
 from zenmesh.files.trees.errors import Report
 from zenmesh.files.trees.paths import file_name
 
-MAX_LINES = 750_000  # of both versions of a file; git needs up to 230 bytes for each
-MAX_SEARCHED = 128 * MIB  # of all new text in a change
+MAX_LINES = 750_000  # in both versions of a file together; git needs up to 230 bytes per line
+MAX_SEARCHED = 128 * MIB  # total new text in a change
 _MAX_SUSPECTS = 50_000  # lines that are looked up in the old files
-_LONG = 4 * MAX_LINE  # so many bytes are a long line in any language
+_LONG = 4 * MAX_LINE  # this many bytes make a long line in any language
 _SAMPLE = 8000  # bytes at the start of a file, as in git
 
 IS_BINARY = "is binary, so its contents are not shown"
-TOO_MANY_LINES = f"has too many lines to compare (over {MAX_LINES:,}), so they are not shown"
-NOT_SEARCHED = "was not searched for hidden text, because the change is too large"
-ODD_NAME = "has invisible characters or many blanks in its name"
-INVISIBLE = "has characters that are invisible or move text, such as a NUL or a change of direction"
-LONG_LINE = f"has a line of over {MAX_LINE:,} characters"
-WIDE_GAP = f"has text behind {MAX_BLANKS} or more columns of blanks"
+TOO_MANY_LINES = f"has too many lines to compare (over {MAX_LINES:,}), so its changes are not shown"
+NOT_SEARCHED = "was not scanned for hidden text, because the change is too large"
+ODD_NAME = "has invisible characters or a long run of whitespace in its name"
+INVISIBLE = "contains characters that are invisible or reorder text, such as NUL or a bidirectional override"
+LONG_LINE = f"has a line longer than {MAX_LINE:,} characters"
+WIDE_GAP = f"has text after {MAX_BLANKS} or more columns of whitespace"
 KEYWORD = "has text in `$Id: … $`, which a checkout may replace"
 ATTRIBUTES = "changes how git shows or checks out files"
 
@@ -59,16 +59,16 @@ _HARMLESS_ATTRIBUTE = re.compile(rb"[-!]?(?:text|eol|crlf|merge|whitespace|expor
 
 
 class Form(Enum):
-    """How the change of one file is shown."""
+    """How the change to one file is displayed."""
 
     TEXT = auto()  # line by line
-    MEDIA = auto()  # a picture, sound or font: one line, without a warning
+    MEDIA = auto()  # an image, audio, video or font file: one line, without a warning
     BINARY = auto()
     LARGE = auto()  # text with too many lines
 
 
 def form_of(path: bytes, edit: Edit) -> Form:
-    """Return how an edit is shown. The new version decides, since that one lands."""
+    """Return how an edit is displayed. This depends on the new version, since that is the one applied."""
     if (blob := edit.result or edit.base) is None:
         return Form.TEXT
     start = next(iter(blob.pieces()), b"")[:_SAMPLE]
@@ -88,9 +88,9 @@ def line_count(blob: Blob) -> int:
 
 
 def unreadable(edits: Mapping[bytes, Edit]) -> dict[bytes, str]:
-    """Return the files that may hide something from a reader, each with the rest of a sentence that says why.
+    """Map each file that may hide something from a reviewer to a sentence fragment that gives the reason.
 
-    Lines and files that the change only keeps or moves do not count.
+    Lines and files that the change only keeps or moves are ignored.
     """
     found, texts, room = dict[bytes, str](), dict[bytes, Blob](), MAX_SEARCHED
     gone = [edit.base for edit in edits.values() if edit.base and not edit.result]
@@ -114,7 +114,7 @@ def unreadable(edits: Mapping[bytes, Edit]) -> dict[bytes, str]:
 
 
 def warnings_of(edits: Mapping[bytes, Edit]) -> list[str]:
-    """Return the result of `unreadable` as a limited number of sentences that are safe to print."""
+    """Format the result of `unreadable` as a bounded number of warnings that are safe to print."""
     told: list[str] = []
     with Report(told.append) as report:
         for path, why in unreadable(edits).items():
@@ -123,7 +123,7 @@ def warnings_of(edits: Mapping[bytes, Edit]) -> list[str]:
 
 
 def _with_new_faults(texts: Mapping[bytes, Blob], edits: Mapping[bytes, Edit], gone: list[Blob]) -> dict[bytes, str]:
-    """Return the texts with a faulty line that is neither in their old version nor in a deleted file."""
+    """Return the text files with a suspicious line that is neither in their old version nor in a deleted file."""
     found, suspects = dict[bytes, str](), dict[tuple[bytes, bytes], str]()
     for path, blob in texts.items():
         for line in _unusual_lines(blob):
@@ -153,7 +153,7 @@ def _fault(line: bytes, *, may_pad: bool) -> str:
 
 
 def _unusual_lines(blob: Blob | None) -> Iterator[bytes]:
-    """Yield the lines of a file, without the blocks in which none can have a fault."""
+    """Yield a file's lines, skipping blocks that cannot contain a suspicious one."""
     for block in _blocks(blob):
         plain = block.replace(b"\r\n", b"\n")
         if (
@@ -166,7 +166,7 @@ def _unusual_lines(blob: Blob | None) -> Iterator[bytes]:
 
 
 def _blocks(blob: Blob | None) -> Iterator[bytes]:
-    """Yield a file in blocks of whole lines. A hash stands for the middle of a very long line."""
+    """Yield a file in blocks of whole lines. The middle of a very long line is replaced by a hash."""
     rest = b""
     for number, piece in enumerate(blob.pieces() if blob else ()):
         block, end, rest = (rest + (piece if number else piece.removeprefix(BOM_UTF8))).rpartition(b"\n")

@@ -1,4 +1,4 @@
-"""Reads versions of files from a person's own repository, as git stores them. All raise DirectoryError."""
+"""Read file versions from a user's repository, as git stores them. All functions may raise DirectoryError."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _KINDS = {mode.encode(): kind for kind, mode in MODES.items()}
 
 
 def versions_in(place: Path, tree: str, paths: Collection[bytes]) -> dict[bytes, Blob]:
-    """Return those of `paths` that a commit or a tree has. Their contents are read on demand."""
+    """Return the `paths` that exist in a commit or tree, as blobs that are read on demand."""
 
     def blob(kind: Kind, size: bytes, name: bytes) -> Blob:
         return Blob(kind, int(size), cache(lambda: [git.run(place, "cat-file", "blob", name.decode()).stdout]))
@@ -53,6 +53,6 @@ def with_lost_lines(place: Path, commits: Sequence[str], last: str) -> set[bytes
 
 
 def pathspecs(paths: Collection[bytes]) -> list[list[str]]:
-    """Return paths as git's arguments, in groups that fit on a command line."""
+    """Convert paths to literal git pathspecs, in groups that fit on a command line."""
     names = [f":(literal){os.fsdecode(path)}" for path in paths]
     return [names[at : at + PATHS_A_CALL] for at in range(0, len(names), PATHS_A_CALL)]

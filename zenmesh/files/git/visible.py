@@ -1,7 +1,7 @@
-"""Turns a patch into text for people, in which nothing is hidden. The terminal, chat, editors, MCP and page use it.
+"""Render a patch for display so that nothing is hidden. Used by the terminal, chat, editors, MCP and web UI.
 
-A character that has no shape, or that moves other text, is spelled out, as in ‹U+202E›. The joiners and marks that
-emoji and right-to-left text need stay as they are.
+Characters that are invisible or reorder text are escaped, as in ‹U+202E›. The joiners and marks that emoji and
+right-to-left text need are left unchanged.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-MAX_LINE = 5000  # characters; the middle of a longer line is cut
+MAX_LINE = 5000  # characters; the middle of a longer line is omitted
 MAX_BLANKS = 120  # columns; a longer run of blanks could push text out of the window
 BINARY = "binary contents"
 
-_END = 1000  # characters that stay at the end of a line that is cut
+_END = 1000  # characters kept at the end of a shortened line
 _TAB = 8
 # Control characters, line separators, and Unicode's "default ignorable" code points.
 _SHAPELESS = re.compile(
@@ -29,7 +29,7 @@ _KEYCAP = "\ufe0f\u20e3"
 _DIRECTION_MARKS = ("\u200e", "\u200f", "\u061c")
 _RIGHT_TO_LEFT = re.compile(r"[\u05d0-\u05ea\u0620-\u08ff\ufb1d-\ufdff\ufe70-\ufefc]")
 _SPACES = r"\xa0\u1680\u2000-\u200a\u202f\u205f\u3000"
-# A special space beside ASCII looks like the end of a word, but a shell reads on. A surrogate is an invalid byte.
+# A Unicode space next to ASCII looks like a word break, but is not one to a shell. A surrogate is an invalid byte.
 _MISLEADING = re.compile(rf"(?<![^\0-\x7f])[{_SPACES}]|[{_SPACES}](?![^\0-\x7f])|[\udc80-\udcff]")
 _BLANKS = re.compile(rf"[ \t{_SPACES}]{{{MAX_BLANKS // _TAB},}}")
 
@@ -42,7 +42,7 @@ _MODES = {"mode 100755": " (executable)", "mode 120000": " (symbolic link)"}
 
 @dataclass(frozen=True, slots=True)
 class FileDiff:
-    """One file of a patch. `header` and `lines` are visible text; the paths are exact."""
+    """One file in a patch. `header` and `lines` are escaped for display, while the paths are exact."""
 
     path: bytes
     old_path: bytes  # differs after a rename
@@ -55,7 +55,7 @@ class FileDiff:
 
     @property
     def counts(self) -> tuple[int, int]:
-        """The added and the removed lines."""
+        """The numbers of added and removed lines."""
         return sum(line[:1] == "+" for line in self.lines), sum(line[:1] == "-" for line in self.lines)
 
     @property
@@ -64,7 +64,7 @@ class FileDiff:
 
 
 def visible(line: str) -> str:
-    """Return one line so that a reader sees all of it, or sees what was cut."""
+    """Escape a line so that the reader sees all of it, or sees where something was omitted."""
     if len(line) > MAX_LINE:
         start = MAX_LINE - _END
         return f"{visible(line[:start])}‹{len(line) - MAX_LINE:,} more characters›{visible(line[-_END:])}"
@@ -74,12 +74,12 @@ def visible(line: str) -> str:
 
 
 def visible_lines(lines: Sequence[str], crlf: bool) -> list[str]:
-    """Return the lines of a file. With `crlf`, a final CR is not shown, unless it changes what a backslash means."""
+    """Escape a file's lines. With `crlf`, a final CR is hidden, unless it changes the meaning of a backslash."""
     return [visible(line.removesuffix("\r") if crlf and not line.endswith("\\\r") else line) for line in lines]
 
 
 def has_shapeless(line: str) -> bool:
-    """Return True if a line has a character that cannot be seen, and that no ordinary text needs there."""
+    """Return True if a line contains an invisible character that ordinary text would not need in that position."""
     return not all(map(_is_ordinary, _SHAPELESS.finditer(line)))
 
 
@@ -89,12 +89,12 @@ def has_wide_gap(line: str) -> bool:
 
 
 def decoded(data: bytes) -> str:
-    """Decode text for `visible`, which spells out the bytes that are not UTF-8."""
+    """Decode text for `visible`, which escapes any bytes that are not valid UTF-8."""
     return data.decode(errors="surrogateescape")
 
 
 def files_of(patch: bytes) -> Iterator[FileDiff]:
-    """Yield the files of a patch, or of its beginning. Any bytes are accepted: a lender may have sent them."""
+    """Yield the files in a patch, which may be truncated. Any input is accepted, since it may come from a lender."""
     header: list[bytes] = []
     lines: list[str] = []
     for row in io.BytesIO(patch):
@@ -111,7 +111,7 @@ def files_of(patch: bytes) -> Iterator[FileDiff]:
 
 
 def readable(patch: bytes) -> str:
-    """Return a patch as text for people. `git apply` does not take it."""
+    """Render a patch for display. The result is not valid input for `git apply`."""
     return "".join(file.text for file in files_of(patch))
 
 
@@ -149,7 +149,7 @@ def _is_wide(blanks: str) -> bool:
 
 def _is_ordinary(run: re.Match[str]) -> bool:
     line, start = run.string, run.start()
-    if run[0] in _DIRECTION_MARKS:  # such a mark moves no more than a letter of its direction does
+    if run[0] in _DIRECTION_MARKS:  # such a mark reorders no more than a letter of the same direction would
         return _RIGHT_TO_LEFT.search(line, max(0, start - 20), start + 20) is not None
     return run[0] in _JOINERS and (not line[start - 1 : start].isascii() or line.startswith(_KEYCAP, start))
 

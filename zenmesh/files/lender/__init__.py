@@ -1,1 +1,1 @@
-"""The lender's side: writes a task's directory, and packs what the agent changed there."""
+"""The lender's side: write a task's directory, and pack the agent's changes to it."""

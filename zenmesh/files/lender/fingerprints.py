@@ -1,7 +1,7 @@
-"""Fingerprints of the files that stay at a lender, such as `node_modules`. They show whether anybody changed them.
+"""Fingerprint the files that remain on a lender, such as `node_modules`, to detect whether they were changed.
 
-A fingerprint survives `cp -a` and a rename. It leaves out what tools write whenever they run: a cache makes a tool
-faster, and no check passes because of a report. No link is followed.
+A fingerprint is unaffected by `cp -a` or a rename. It omits files that tools write on every run, because a cache only
+makes a tool faster and a report cannot make a check pass. Symlinks are not followed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from zenmesh.files.trees.disk import READ, Found, opened, parent_of, walk
 NO_FILES = sha256().digest()  # the fingerprint of a directory without files
 
 
-# `uv run` and `pip install -e .` write these again with the same contents, so their times do not count.
+# `uv run` and `pip install -e .` rewrite these with the same contents, so their timestamps are ignored.
 _REWRITTEN = matching("*.pth */__editable__* */bin/*")
 _MAX_READ = 64 * KIB
 
@@ -38,7 +38,7 @@ def fingerprints(directory: Path, paths: Iterable[bytes]) -> dict[bytes, bytes]:
 
 
 def _of_directory(directory: Found) -> bytes:
-    """Return the fingerprint of a directory, or nothing if it is tagged as a cache, as Cargo's `target` is."""
+    """Return a directory's fingerprint, or b"" if it is tagged as a cache, like Cargo's `target`."""
     digest = sha256()
     with opened(directory.name, directory.parent) as inner:
         names = os.listdir(inner)

@@ -1,6 +1,6 @@
-"""The lender's side of the git data: it goes to `.git/zenmesh` as plain files, and comes back from there.
+"""The lender's side of the git data, which is written to `.git/zenmesh` as plain files and read back from there.
 
-Only a program in the sandbox opens the repository (`mesh.agents.run.git_program`).
+Only a program inside the sandbox opens the repository (see `mesh.agents.run.git_program`).
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ _SETTINGS = ("HEAD", "config", "info/attributes", _EXCLUDE)
 
 
 def receive_git(sent: bytes, changes: bytes | None, store: Chunks, directory: Path) -> bool:
-    """Write the git data of a task, with the commits of its last checkpoint. Raises DirectoryError.
+    """Write a task's git data, including the commits from its last checkpoint. Raises DirectoryError.
 
-    Return whether there is something to restore from it.
+    Return whether there is anything to restore from it.
     """
     with explained("the repository's history"):
         data = GitData(sent, store)
@@ -48,30 +48,34 @@ def receive_git(sent: bytes, changes: bytes | None, store: Chunks, directory: Pa
 
 
 class LentRepository:
-    """Remembers how a task's `.git` began, so that the step `update` can take it to a later turn in place.
+    """Records the initial state of a task's `.git`, so that the `update` step can advance it to a later turn in
+    place.
 
-    That step makes `.git` what it is in a new tree, but keeps the objects and the index. So nothing that the agent
-    has set there counts. Create this before any program has run in `directory`. `made` is as in `Baseline`.
-    Methods raise DirectoryError.
+    That step resets `.git` to what it would be in a fresh tree, but keeps the objects and the index, so no setting
+    that the agent made there survives. Create this before any program has run in `directory`. `made` is as in
+    `Baseline`. Methods raise DirectoryError.
     """
 
     def __init__(self, directory: Path, sent: bytes, store: Chunks, made: Iterable[bytes]) -> None:
         self._directory, self._store = directory, store
         self.stale: dict[bytes, Kind] = {}  # the new kind of each path that differs from `_commit`
         with explained("the task's repository"):
-            self._packs = _packs_in(GitData(sent, store).entries)  # of the history
-            self._commit = self._read_id("refs/heads/main")  # the only one of a new tree
+            self._packs = _packs_in(GitData(sent, store).entries)  # the history's packs
+            self._commit = self._read_id("refs/heads/main")  # the only commit in a fresh tree
             self._settings = {name: self._read(name) for name in _SETTINGS}
         rules, added = self._settings[_EXCLUDE].splitlines(keepends=True), set(map(rule_for, made))
         self._settings[_EXCLUDE] = b"".join(rule for rule in rules if rule not in added)
 
     def receive(self, sent: bytes, made: Iterable[bytes]) -> None:
-        """Replace the git data by that of `sent`, without the packs that git has. Add the orders for `update`."""
+        """Replace the git data with that of `sent`, skipping packs that git has.
+
+        Write the instructions for `update`.
+        """
         with explained("the repository's history"), opened(self._directory) as top:
             data = GitData(sent, self._store)
             record, packs = data.sent(), _packs_in(data.entries)
             settings = self._settings | {_EXCLUDE: b"".join([self._settings[_EXCLUDE], *sorted(map(rule_for, made))])}
-            stale = {} if record and record.history else self.stale  # the history takes the place of the commit
+            stale = {} if record and record.history else self.stale  # the history replaces the commit
             orders = {
                 "settings": {name: text.decode("latin-1") for name, text in settings.items()},
                 "dropped": sorted(self._packs - packs),
@@ -87,14 +91,14 @@ class LentRepository:
             self._packs = packs
 
     def note_update(self) -> None:
-        """Learn the commit that the step `update` has made of the files."""
+        """Record the commit that the `update` step created from the files."""
         with explained("the task's repository"):
             if (commit := self._read_id("zenmesh/commit")) != self._commit:
                 self._commit, self.stale = commit, {}
 
     def _read_id(self, name: str) -> str:
         if not re.fullmatch(rb"[0-9a-f]{40}\n", text := self._read(name)):
-            raise ManifestError(f"its {name} is damaged")
+            raise ManifestError(f".git/{name} is corrupt")
         return text.decode().strip()
 
     def _read(self, name: str) -> bytes:
@@ -107,7 +111,7 @@ def _packs_in(entries: Mapping[str, Entry]) -> set[str]:
 
 
 def _is_held(entry: Entry, top: int) -> bool:
-    """Return True if `entry` is a pack or its index, and git has it. `git gc` removes them."""
+    """Return True if `entry` is a pack or pack index that git still has. `git gc` removes them."""
     with suppress(FileNotFoundError), parent_of(top, PACKS + entry.path) as (parent, name):
         return entry.path.startswith(b"pack-") and os.lstat(name, dir_fd=parent).st_size == entry.size
     return False
@@ -121,7 +125,7 @@ def _write(parent: int, entries: Iterable[Entry], store: Chunks) -> None:
 
 
 def has_in_git(directory: Path, name: bytes) -> bool:
-    """Return True if the `.git` of a task has this directory. No link is followed."""
+    """Return True if a task's `.git` contains this directory. Symlinks are not followed."""
     with suppress(OSError), opened(directory) as top, parent_of(top, b".git/" + name + b"/"):
         return True
     return False
@@ -142,9 +146,9 @@ def stamp_of_refs(directory: Path) -> int | None:
 
 
 def pack_work(top: int, store: Chunks, tell: Tell, caps: Caps) -> tuple[Listing, set[bytes]]:
-    """Store the agent's commits. Also return the new files that it committed although a rule ignores them.
+    """Store the agent's commits. Also return the new files that it committed even though they are ignored.
 
-    A failure is reported but not raised, since the changed files matter more.
+    Failures are reported but not raised, because the changed files matter more.
     """
     try:
         with parent_of(top, _DATA + WORK.encode()) as (parent, name):
@@ -152,7 +156,7 @@ def pack_work(top: int, store: Chunks, tell: Tell, caps: Caps) -> tuple[Listing,
             writer = ListingWriter(store)
             for file in sorted({one.file for commit in work.commits for one in commit.changes if one.file}):
                 if not (FILE_NAME.fullmatch(file) and _is_work(file)) or file == WORK:
-                    raise ManifestError("its list of commits is damaged")
+                    raise ManifestError("the commit list is corrupt")
                 with opened(file.encode(), parent, READ) as handle:
                     size = _size_of_file(handle)
                     caps.check(writer.entries + 1, writer.size + size)
@@ -169,7 +173,7 @@ def pack_work(top: int, store: Chunks, tell: Tell, caps: Caps) -> tuple[Listing,
 
 
 def is_worktree(directory: int) -> bool:
-    """Return True if `git worktree add` made this directory. Its work travels as commits."""
+    """Return True if `git worktree add` created this directory. Its changes are returned as commits."""
     with suppress(OSError), opened(b".git", directory, READ) as handle:
         text = os.read(handle, 8192)
         return text.startswith(b"gitdir: ") and b"/.git/worktrees/" in text
@@ -183,12 +187,12 @@ def _is_work(name: str) -> bool:
 def _read(parent: int, name: bytes) -> bytes:
     with opened(name, parent, READ) as handle:
         if (size := _size_of_file(handle)) > MAX_RECORD:
-            raise ManifestError("its list of commits is too long")
+            raise ManifestError("the commit list is too long")
         return b"".join(read_pieces(handle, size))
 
 
 def _size_of_file(handle: int) -> int:
     status = os.fstat(handle)
     if not stat.S_ISREG(status.st_mode):
-        raise ManifestError("its list of commits is damaged")
+        raise ManifestError("the commit list is corrupt")
     return status.st_size

@@ -1,9 +1,9 @@
-"""Records the files written for a task on a repository, and finds those that the agent left untouched.
+"""Record the files written for a repository task, and find those that the agent left untouched.
 
-The agent is not trusted. A file is untouched only if its inode, its ctime and its contents are the same. No agent can
-set a ctime, and a new mode, owner, extended attribute or hard link changes it. Contents can change without it in two
-ways: through `mmap` on some file systems, such as tmpfs, and by the ioctls that exchange the blocks of two files.
-Unless the caller rules out both, the contents are read again.
+The agent is not trusted. A file is untouched only if its inode, ctime and contents are unchanged. An agent cannot set
+a ctime, and changing the mode, owner, extended attributes or hard links updates it. Contents can change without
+updating it in two ways: through `mmap` on some file systems, such as tmpfs, and through the ioctls that exchange
+blocks between two files. Unless the caller rules out both, the contents are read again.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ from zenmesh.files.trees.disk import CREATE, READ, Found, opened, read_pieces, s
 from zenmesh.files.trees.errors import explained
 from zenmesh.files.trees.paths import parents
 
-_TICK_MS = 25  # the longest wait for the clock of a file system
+_TICK_MS = 25  # maximum wait for the file system's clock to advance
 _BLOCK = 4096  # the assumed disk overhead of each entry, in bytes
 
 
 class Item(msgspec.Struct, array_like=True, gc=False):
-    """An entry as it was written."""
+    """A manifest entry, with its state when it was written to disk."""
 
     entry: Entry
-    digest: bytes = b""  # git's id of a file or link; the SHA-1 of a file in `.git`
+    digest: bytes = b""  # the git object ID of a file or symlink, or the SHA-1 of a file in `.git`
     stamp: int = 0
     index_stamp: bytes = b""
     untouched: bool = False  # a directory is untouched only if all its contents are
@@ -45,14 +45,14 @@ class Item(msgspec.Struct, array_like=True, gc=False):
 
 
 class Inventory(msgspec.Struct):
-    """The items of one tree, by the page of the manifest that they come from."""
+    """The items in one tree, grouped by manifest page."""
 
     pages: dict[bytes, list[Item]] = {}
     packs: dict[bytes, list[Item]] = {}  # the pack with the blobs of each page, and its index
 
     @property
     def size(self) -> int:
-        """About how many bytes the tree takes on the disk."""
+        """The approximate disk usage of the tree, in bytes."""
         return sum(
             size_on_disk(len(items), sum([item.entry.size for item in items])) for items in self.pages.values()
         )
@@ -62,7 +62,7 @@ class Inventory(msgspec.Struct):
         return [item for group in (*self.pages.values(), *self.packs.values()) for item in group if item.index_stamp]
 
     def save(self, file: Path) -> None:
-        """Write the inventory to a file. In memory it takes about 450 bytes for each item. Raises OSError."""
+        """Write the inventory to a file, since it uses about 450 bytes of memory per item. Raises OSError."""
         file.write_bytes(msgspec.msgpack.encode(self))
 
     @staticmethod
@@ -72,12 +72,15 @@ class Inventory(msgspec.Struct):
 
 
 def size_on_disk(entries: int, size: int) -> int:
-    """Estimate the bytes that a repository takes with its git packs, if its files have `size` bytes."""
+    """Estimate the disk usage of a repository and its git packs, given the total `size` of its files."""
     return 2 * size + _BLOCK * entries
 
 
 def await_tick(directory: Path) -> bool:
-    """Wait until any change gets a later ctime than all that was written. Return False if the clock is too coarse."""
+    """Wait until any new change would have a later ctime than all earlier writes.
+
+    Return False if that takes too long.
+    """
     with opened(directory) as top:
         os.utime(top)
         latest = os.fstat(top).st_ctime_ns
@@ -90,7 +93,7 @@ def await_tick(directory: Path) -> bool:
 
 
 def notes_mapped_writes(directory: Path) -> bool:
-    """Return True if a write through `mmap` changes the ctime of a file in `directory`. No agent may reach it."""
+    """Return True if writing through `mmap` updates a file's ctime in `directory`, which agents must not reach."""
     with (
         suppress(OSError),
         opened(directory) as top,
@@ -99,7 +102,7 @@ def notes_mapped_writes(directory: Path) -> bool:
         os.unlink(b"probe", dir_fd=top)
         os.write(file, b"a")
         with mmap.mmap(file, 1) as mapped:
-            letter = mapped[0]  # tmpfs maps a page for writing when it is read, and never hears of the write
+            letter = mapped[0]  # tmpfs maps a page writable on a read, and then never notices the write
             before = os.fstat(file).st_ctime_ns
             if await_tick(directory):
                 mapped[0] = letter + 1
@@ -108,9 +111,9 @@ def notes_mapped_writes(directory: Path) -> bool:
 
 
 def prune(directory: Path, inventory: Inventory, discard: Callable[[Path], None], by_ctime: bool = False) -> None:
-    """Mark the untouched items, and discard other files. No agent may reach `directory`. Raises DirectoryError.
+    """Mark the untouched items, and discard all other files. Raises DirectoryError.
 
-    With `by_ctime` no file is read.
+    Agents must not have access to `directory`. With `by_ctime`, no file contents are read.
     """
     items = {item.entry.path: item for item in inventory.written()}
     for item in items.values():

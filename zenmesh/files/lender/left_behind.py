@@ -1,4 +1,4 @@
-"""Tells the borrower of the new files that stay at the lender because git ignores them."""
+"""Tell the borrower about new files that remain on the lender because git ignores them."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from zenmesh.files.trees.disk import parent_of, walk
 from zenmesh.files.trees.errors import NAMED, DirectoryError
 from zenmesh.files.trees.store import Chunks, Entries
 
-_IN_SUMMARY = 8  # names
+_IN_SUMMARY = 8  # maximum number of names listed
 _MAX_SEARCH = 100_000  # ignored files that are compared with the deleted ones
 _FEW = 100  # match moved files by name only up to this many files; in `node_modules`, names repeat by chance
 
 
 def summary(paths: Sequence[bytes]) -> str:
-    """Return one sentence about the outermost ignored paths. A name such as `__pycache__` is given once.
+    """Summarize the outermost ignored paths in one message. A name such as `__pycache__` is listed only once.
 
-    Reports come last, so that they do not take the place of the agent's own files.
+    Tool reports come last, so that they do not crowd out the agent's own files.
     """
     outermost = whole_directories(paths)
     caches = set(outermost).difference(paths)
@@ -36,14 +36,14 @@ def summary(paths: Sequence[bytes]) -> str:
 
 
 def without_caches(sentence: str) -> str:
-    """Return a `summary` without the caches that older lenders name in each turn, or nothing if it has only those."""
+    """Remove from a `summary` the caches that older lenders list in every turn. Return "" if nothing else remains."""
     gaps = gaps_in("log", Code.IGNORED_FILES, sentence)
     if not gaps or (found := MORE_NAMES.fullmatch(gaps[0])) is None:
         return sentence
     names = found[1].split(", ")
     if len(own := [name for name in names if not is_cache(name.encode(errors="replace"))]) == len(names):
         return sentence
-    is_cut = bool(found[2]) and len(names) == _IN_SUMMARY  # else the others only repeat these names
+    is_cut = bool(found[2]) and len(names) == _IN_SUMMARY  # otherwise the rest only repeat these names
     return _sentence(", ".join([*own, *["…"] * is_cut])) if own or is_cut else ""
 
 
@@ -52,7 +52,9 @@ def _sentence(names: str) -> str:
 
 
 def whole_directories(paths: Sequence[bytes]) -> list[bytes]:
-    """Return ignored paths, with a directory in place of its entries if a `.gitignore` among them matches all."""
+    """Return the ignored paths, collapsing a directory's entries into it if its own `.gitignore` ignores
+    everything.
+    """
     whole = {os.path.dirname(path) for path in paths if path.endswith(b"/.gitignore")}
     return list(dict.fromkeys(above if (above := os.path.dirname(path)) in whole else path for path in paths))
 
@@ -60,12 +62,12 @@ def whole_directories(paths: Sequence[bytes]) -> list[bytes]:
 def moved_into(
     ignored: Sequence[bytes], gone: Sequence[bytes], top: int, sent: bytes, store: Chunks
 ) -> list[tuple[bytes, bytes]]:
-    """Return the deleted files that seem to be among the ignored ones now, each with its new path.
+    """Return the deleted files that appear to have moved into ignored paths, each with its new path.
 
-    A move keeps the size and the time of a file. A file that was also edited mostly keeps its name.
+    A move preserves a file's size and modification time. A file that was also edited usually keeps its name.
     """
     by_stamp, by_name = {}, {}
-    with suppress(DirectoryError, ManifestError):  # after a move, this node may lack the tree that was sent
+    with suppress(DirectoryError, ManifestError):  # after a migration, this node may not have the sent tree
         entries = Entries(sent, store) if sent and gone else {}
         for entry in filter(None, map(entries.get, gone)):
             if entry.kind in FILES and entry.size:

@@ -1,7 +1,7 @@
-"""The lender's side: put a task's files in place, and pack what the agent changed.
+"""The lender's side: write a task's files to disk, and pack what the agent changed.
 
-A change is a directory with the new and changed entries, and the deleted paths. It may hold a file that was only
-touched; the borrower compares contents.
+A change is a directory that contains the new and modified entries, plus the deleted paths. It may include files that
+were only touched, so the borrower compares contents.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ _CHANGED = 0  # a stamp that no file has
 
 
 class Baseline(msgspec.Struct):
-    """The contents of a task's directory before the agent began."""
+    """The state of a task's directory before the agent started."""
 
     stamps: dict[bytes, int] = {}
     checkout: Checkout | None = None  # set for a repository
-    root: bytes = b""  # of that repository
-    made: set[bytes] = set()  # paths that count as ignored, whatever the rules say
+    root: bytes = b""  # the repository's root hash
+    made: set[bytes] = set()  # paths that count as ignored, regardless of the rules
 
     def dump(self, directory: Path) -> bytes:
         """Serialize the baseline for a checkpoint. The agent must have stopped. Raises DirectoryError."""
@@ -54,9 +54,9 @@ class Baseline(msgspec.Struct):
         try:
             saved = msgspec.msgpack.decode(data, type=Baseline)
         except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
-            raise DirectoryError("the checkpoint's list of the task's files is damaged") from error
+            raise DirectoryError("the checkpoint's list of task files is corrupt") from error
         if any(len(path) > MAX_PATH for path in saved.stamps):
-            raise DirectoryError("the checkpoint's list of the task's files has a path that is too long")
+            raise DirectoryError("the checkpoint's list of task files contains a path that is too long")
         now = saved._stamps_in(directory)
         stamps = {path: now.get(path, _CHANGED) if same else _CHANGED for path, same in saved.stamps.items()}
         return Baseline(stamps, saved.checkout, saved.root, saved.made)
@@ -119,12 +119,13 @@ def pack_changes(
     expected: Container[bytes] = (),
     untouched: Untouched | None = None,
 ) -> bytes:
-    """Store what is new, changed or deleted since `baseline`, and return the root. Raises DirectoryError.
+    """Store everything that was added, modified or deleted since `baseline`, and return the root. Raises
+    DirectoryError.
 
-    The change of a repository has its commits. It has no `.git`, no worktree, and no new files that the repository
-    ignores, unless the agent committed them. `ignored` gets the outermost paths of the ignored ones. They are also
-    named, except for caches and the `expected` ones, which are not the agent's work. What was just found
-    `untouched` is not walked again.
+    For a repository, the change includes the agent's commits. It omits `.git`, worktrees, and new files that the
+    repository ignores, unless the agent committed them. `ignored` is called with each outermost ignored path. These
+    paths are also reported, except for caches and the `expected` ones, which are not the agent's work. Paths that
+    were just found to be `untouched` are not walked again.
     """
     packer, unreadable = Packer(store, caps), set[bytes]()
     unseen = dict(untouched.others if untouched else baseline.stamps)

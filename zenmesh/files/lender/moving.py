@@ -1,6 +1,6 @@
-"""Moves files between two directories of a lender. Agents have written both, and none works on them now.
+"""Move files between two directories on a lender. Agents have written to both, but are not running in them now.
 
-No step follows a link.
+Symlinks are never followed.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from zenmesh.files.trees.disk import names_in, opened, parent_of, remove
 
 
 def move_out(source: Path, paths: Iterable[bytes], target: Path) -> None:
-    """Move these paths of `source` to the same paths in a new `target`. One that cannot be moved stays."""
+    """Move these paths from `source` to the same paths in a new `target`, skipping any that cannot be moved."""
     target.mkdir(mode=0o700, parents=True, exist_ok=True)
     with opened(source) as old, opened(target) as new:
         for path in paths:
@@ -27,9 +27,9 @@ def move_out(source: Path, paths: Iterable[bytes], target: Path) -> None:
 
 
 def move_into(source: Path, target: Path, *, replace: bool) -> None:
-    """Move all of `source` into `target`, and join directories that both have. Raises OSError and DirectoryError.
+    """Move everything in `source` into `target`, merging directories. Raises OSError or DirectoryError.
 
-    Of any other name that both have, the one in `target` stays, unless `replace` is set.
+    For any other name that exists in both, the one in `target` is kept unless `replace` is set.
     """
 
     def join(old: int, new: int, place: Path, depth: int) -> None:
@@ -39,7 +39,7 @@ def move_into(source: Path, target: Path, *, replace: bool) -> None:
                 with _unlocked(name, old) as inner_old, _unlocked(name, new) as inner_new:
                     join(inner_old, inner_new, place / os.fsdecode(name), depth + 1)
             elif kinds[1] is None or replace:
-                remove(place / os.fsdecode(name))  # safe by path: no parent is a link
+                remove(place / os.fsdecode(name))  # safe by path: no parent is a symlink
                 _rename(name, old, new)
 
     with opened(source) as old, opened(target) as new:
@@ -54,7 +54,7 @@ def _is_directory(name: bytes, parent: int) -> bool | None:
 
 
 def _unlocked(name: bytes, parent: int) -> AbstractContextManager[int]:
-    """Open a directory, and give its owner all rights on it."""
+    """Open a directory, after granting its owner full permissions."""
     mode = os.lstat(name, dir_fd=parent).st_mode
     if mode & stat.S_IRWXU != stat.S_IRWXU:
         os.chmod(name, stat.S_IMODE(mode) | stat.S_IRWXU, dir_fd=parent)
@@ -62,7 +62,10 @@ def _unlocked(name: bytes, parent: int) -> AbstractContextManager[int]:
 
 
 def _rename(name: bytes, old: int, new: int) -> None:
-    """Move `name` from `old` to `new`. Unlock a read-only directory (as Go makes) meanwhile, to update its `..`."""
+    """Move `name` from `old` to `new`.
+
+    A read-only directory, as Go creates, is briefly unlocked to update its `..`.
+    """
     mode = os.lstat(name, dir_fd=old).st_mode
     if locked := stat.S_ISDIR(mode) and not mode & stat.S_IWUSR:
         os.chmod(name, stat.S_IMODE(mode) | stat.S_IWUSR, dir_fd=old)

@@ -1,8 +1,8 @@
-"""Writes a task's files as a new git repository, and takes what it can from the tree of an earlier task.
+"""Write a task's files as a new git repository, reusing what is possible from an earlier task's tree.
 
-No tree is repaired in place. The new one starts empty. A file or a whole directory moves into it only if it is
-untouched (`inventory.py`) and the new manifest has an identical entry. All else is written from the chunk store.
-Each page of the manifest has a git pack of its own, so `.git` never holds an object of an earlier task.
+Trees are never repaired in place. The new tree starts empty, and a file or directory is moved into it only if it is
+untouched (see `inventory.py`) and the new manifest has an identical entry. Everything else is written from the chunk
+store. Each manifest page has its own git pack, so `.git` never contains objects left over from an earlier task.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from zenmesh.files.trees.paths import in_git, parents
 from zenmesh.files.trees.store import WRONG_SIZE, Caps, Chunks
 from zenmesh.files.trees.unpacking import contents_in_order, write_tree
 
-Packs = dict[bytes, tuple[list[Item], list[bytes]]]  # of each page: its pack and index, and the id of each entry
+Packs = dict[bytes, tuple[list[Item], list[bytes]]]  # per page: its pack and index, and each entry's object ID
 PackJob = Callable[[dict[bytes, list[Entry]]], Packs]
 
 
@@ -49,14 +49,14 @@ class UsedTree(NamedTuple):
 
 
 class RepositoryWriter:
-    """Fills the empty directory `top`. Raises ManifestError and OSError.
+    """Writes a repository into the empty directory `top`. Raises ManifestError or OSError.
 
-    `packer` runs `write_packs_in` in another process. For a new tree, this one writes the files meanwhile.
+    `packer` runs `write_packs_in` in another process. For a fresh tree, this process writes the files concurrently.
     """
 
     def __init__(self, top: int, store: Chunks, used: UsedTree | None = None, packer: PackJob | None = None) -> None:
         self._top = top
-        self._packer = None if used else packer  # `_compare` needs the ids from the packs
+        self._packer = None if used else packer  # `_compare` needs the IDs from the packs
         self._store = store
         self._source = os.fsencode(used.directory) + b"/" if used else b""
         self._old = used.inventory if used else Inventory()
@@ -64,7 +64,7 @@ class RepositoryWriter:
         self._items: dict[bytes, Item] = {}  # in the order of the manifest
 
     def write(self, root: bytes, checkout: Checkout, caps: Caps) -> Inventory:
-        """Write the files of `root`, with one commit that has them all."""
+        """Write the files of `root`, and a single commit that contains them all."""
         common, extra, _ = read_root(self._store.get(root)).listings
         caps.check(common.entries + extra.entries, common.size + extra.size)
         items = list(heapq.merge(self._read(common), self._read(extra), key=lambda item: order(item.entry)))
@@ -84,7 +84,7 @@ class RepositoryWriter:
                 packs = in_background(partial(self._packer, missing))
                 try:
                     self._write_files()
-                finally:  # it must not write while a failure is cleaned up
+                finally:  # the packer must not be writing during cleanup after a failure
                     self._place_packs(packs())
             files = [item for item in items if item.digest]
             blobs = {item.entry.path: (item.entry.kind, item.digest) for item in files}
@@ -98,7 +98,7 @@ class RepositoryWriter:
             if part is None:
                 part = [Item(entry) for entry in read_page(self._store.get(page))]
                 if path := next(filter(in_git, (item.entry.path for item in part)), None):
-                    raise ManifestError(f"a repository travels without {shown(path)}")
+                    raise ManifestError(f"a repository must not contain {shown(path)}")
             self._new.pages[page] = part
             items += part
             size += sum([item.entry.size for item in part])
@@ -141,7 +141,7 @@ class RepositoryWriter:
                 self._items[path].untouched = False
 
     def _outermost(self) -> Iterator[Entry]:
-        """Yield the entries, except those in a directory that moves as a whole."""
+        """Yield the entries, except those inside a directory that is moved as a whole."""
         moving = b"/"
         for path, item in self._items.items():
             if not path.startswith(moving):

@@ -1,4 +1,4 @@
-"""Learns from the count of an agent's disk which files it has left alone, so that packing need not walk them."""
+"""Use the walk that measures an agent's disk usage to find its untouched files, so that packing can skip them."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from zenmesh.files.trees.disk import stamp
 
 
 class Untouched:
-    """The sent paths that still have their `stamps`. A directory counts if nothing in it is new or changed.
+    """The sent paths whose `stamps` are unchanged. A directory counts only if nothing in it is new or changed.
 
-    A path counts only once `see` has got it, so a walk that ends early hides no change. `prefix` leads from the top
-    of that walk to the task's directory.
+    A path counts only after it was passed to `see`, so a walk that ends early cannot hide a change. `prefix` is the
+    path from the top of that walk to the task's directory.
     """
 
     def __init__(self, stamps: Mapping[bytes, int], prefix: bytes = b"") -> None:
@@ -24,7 +24,7 @@ class Untouched:
         return path in self._stamps and path not in self.others
 
     def see(self, path: bytes, status: os.stat_result) -> None:
-        """Take one path of a walk in which each directory follows its contents."""
+        """Process one path from a walk that visits each directory after its contents."""
         if path.startswith(self._prefix):
             path = path[len(self._prefix) :]
             if self.others.get(path) == stamp(status) and path not in self._with_changes:

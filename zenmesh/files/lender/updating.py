@@ -1,11 +1,11 @@
-"""Brings a task's directory from the end of one turn to the start of the next, in place.
+"""Update a task's directory in place, from the end of one turn to the start of the next.
 
-Only paths that the agent changed, or that the two manifests list differently, are looked at. A file that is right
-already keeps its inode and its time. Any other gets the present time, as if a person had saved it there.
-`.git` is not touched here: the caller learns whether it must follow (`git_lending.LentRepository`).
+Only paths that the agent changed, or that differ between the two manifests, are examined. A file that is already
+correct keeps its inode and modification time. Any other file gets the current time, as if someone had just saved it.
+`.git` is not modified here: the caller is told whether it must be updated too (see `git_lending.LentRepository`).
 
-The agent's process is paused, but it is not trusted to stay so. Every step is one name relative to an open directory,
-and follows no link.
+The agent's process is paused, but is not trusted to remain so. Every operation uses a single name relative to an open
+directory, and never follows a symlink.
 """
 
 from __future__ import annotations
@@ -56,19 +56,19 @@ Item = TypeVar("Item")
 
 
 class Difference(NamedTuple):
-    """How the files of a turn differ from those that were sent for the turn before."""
+    """How a turn's files differ from those sent for the previous turn."""
 
-    kinds: dict[bytes, Kind]  # the new kind of each path with other contents
-    in_git: bool = False  # the repository must follow: it needs another base, other refs or other work
-    in_head: bool = False  # the borrower is on another commit or branch
+    kinds: dict[bytes, Kind]  # the new kind of each path whose contents differ
+    in_git: bool = False  # the repository must be updated too: its base, refs or commits differ
+    in_head: bool = False  # the borrower is on a different commit or branch
 
 
 def update(
     directory: Path, store: Chunks, baseline: Baseline, old: bytes | None, changes: bytes, new: bytes | None
 ) -> Difference:
-    """Change `directory` from the files `old` with the agent's `changes` to `new`, and update `baseline`.
+    """Update `directory` from the files `old` plus the agent's `changes` to the files `new`, and update `baseline`.
 
-    Raises DirectoryError if that cannot be done in place. Then the directory is of no more use to an agent.
+    Raises DirectoryError if this cannot be done in place, after which the directory must not be given to an agent.
     """
     with explained("the task's directory"), opened(directory) as top, remembering():
         before, after = _root(old, store), _root(new, store)
@@ -79,7 +79,7 @@ def update(
         paths = came.keys() | (entry.path for entry in edited)
         if baseline.checkout is not None and old and new:
             if any(map(in_git, paths)):
-                raise ManifestError("a repository travels without .git")
+                raise ManifestError("a repository must not contain .git")
             difference = _with_repository(difference, directory, store, old, changes, new)
             baseline.root = new
         listed = Entries(new, store) if new else {}
@@ -98,7 +98,7 @@ def update(
 
 
 def changed_files(old: Collection[bytes], new: Collection[bytes], store: Chunks) -> Iterator[bytes]:
-    """Yield the files of the pages `new` that may differ from those of `old`, which the store may have dropped."""
+    """Yield the files in the pages `new` that may differ from those in `old`, which the store may have dropped."""
     before, shared = dict[bytes, Entry](), set(old).intersection(new)
     for page in set(old) - shared:
         with suppress(ZenmeshError, OSError):
@@ -134,9 +134,9 @@ def _only_in(one: Root, other: Root, store: Chunks) -> Iterator[Entry]:
 
 
 def _differing(before: Root, after: Root, store: Chunks) -> Iterator[tuple[Entry, bool]]:
-    """Yield the new entry of each path that differs, and whether more differs than its mode.
+    """Yield the new entry for each path that differs, and whether it differs in more than its mode.
 
-    Contents are compared, since small files share a chunk: an edit of one changes the entries of all.
+    Contents are compared because small files share a chunk, so editing one changes the entries of all of them.
     """
     readers = contents_in_order(store), contents_in_order(store)
     gone = ((order(entry), 0, entry) for entry in _only_in(before, after, store))
@@ -165,12 +165,12 @@ def _blob(entry: Entry, contents: Contents) -> Blob:
 def _with_repository(
     difference: Difference, directory: Path, store: Chunks, old: bytes, changes: bytes, new: bytes
 ) -> Difference:
-    """Add how the repository of `new` differs from the agent's. Raises ManifestError if only a new one will do."""
+    """Add how the repository of `new` differs from the agent's. Raises ManifestError if it must be recreated."""
     before, after = BaseTree(old, store), BaseTree(new, store)
     if before.record is None or after.record is None or not has_in_git(directory, b"zenmesh"):
         raise ManifestError("its git data is missing")
     if before.tree.checkout != after.tree.checkout:
-        raise ManifestError("the borrower's repository has other submodules or ignore rules by now")
+        raise ManifestError("the submodules or ignore rules of the borrower's repository have changed")
     work = before.latest(changes).work()
     if work is not None and work.problem:
         raise ManifestError("the agent's commits could not be read")
@@ -184,15 +184,15 @@ def _with_repository(
     if _root(old, store).rules != _root(new, store).rules and any(
         before.base(path) or (before.own(path) and not after.sent(path)) for path in filterfalse(after.base, paths)
     ):
-        raise ManifestError("new rules may have withdrawn a file, which would stay among git's objects")
+        raise ManifestError("the new ignore rules may exclude a file that would remain in git's object store")
     if (work or Work()).worktrees:
-        raise ManifestError("the agent may be in one of its worktrees, which have to be made anew")
+        raise ManifestError("the agent may be inside one of its worktrees, which must be recreated")
     in_head = (before.record.head, before.record.branch) != (after.record.head, after.record.branch)
     return difference._replace(in_git=True, in_head=in_head)
 
 
 def _remove(top: int, path: bytes) -> None:
-    """Remove a path. A directory stays if it holds ignored files."""
+    """Remove a path. A directory is kept if it contains ignored files."""
     try:
         with parent_of(top, path) as (parent, name):
             _unlink(parent, name)

@@ -1,1 +1,1 @@
-"""A lender's own project, on which others ask for changes. Its owner has the role of a borrower."""
+"""A lender's own project, to which other swarms request changes. Its owner takes the role of a borrower."""

@@ -15,7 +15,7 @@ _KINDS = {mode.encode(): kind for kind, mode in MODES.items()}
 
 
 class CommitFiles:
-    """Reads contents only on demand. A submodule counts as a file that holds its commit. Raises DirectoryError."""
+    """A commit's files, read on demand. A submodule appears as a file with its commit ID. Raises DirectoryError."""
 
     def __init__(self, repository: OwnRepository, commit: str) -> None:
         self._repository = repository

@@ -1,7 +1,7 @@
-"""Packs one commit of the lender's own project in the same form as a repository that a borrower sends.
+"""Pack one commit of the lender's own project, in the same format as a repository that a borrower sends.
 
-The files come from git's objects, so no filter runs, and the lender's working tree, history and settings stay out.
-Sections that are unchanged since the last packed commit are not read again.
+The files come from git's object store, so no filters run, and the lender's working tree, history and config are not
+included. Sections that are unchanged since the last packed commit are not read again.
 """
 
 from __future__ import annotations
@@ -69,16 +69,16 @@ class CommitPacker:
         self._top, self._store, self._hidden = top, store, tuple(hidden)
         self._sections: dict[bytes, tuple[Listing, list[bytes]]] = {}  # each with its chunks
         self._last: tuple[tuple[str, str], bytes, list[bytes]] = ("", ""), b"", []  # commits, a root and its chunks
-        self.withheld: list[bytes] = []  # the paths that the last root lacks
+        self.withheld: list[bytes] = []  # the paths omitted from the last root
 
     def pack(self, branch: str) -> bytes:
-        """Return the root of the commit that `branch` has now. Raises DirectoryError."""
+        """Pack the current tip of `branch`, and return its root hash. Raises DirectoryError."""
         repository = OwnRepository(self._top)
         tip = repository.tip(branch or repository.default_branch())
         return self.pack_commit(tip, tip)
 
     def pack_commit(self, commit: str, base: str) -> bytes:
-        """Return the root of `commit`. The ignore files of the commit `base` count too. Raises DirectoryError."""
+        """Pack `commit` and return its root hash. The ignore files in `base` also apply. Raises DirectoryError."""
         repository, (last, root, chunks) = OwnRepository(self._top), self._last
         if (commit, base) == last and self._has(chunks):
             return root
@@ -120,7 +120,7 @@ def rows_of(repository: OwnRepository, commit: str, hidden: Iterable[Path] = ())
 def _select(
     repository: OwnRepository, commit: str, base: str, hidden: Iterable[Path]
 ) -> tuple[list[Row], list[bytes], set[bytes]]:
-    """Return what `rows_of` does, and the files that the ignore files of `commit` or `base` exclude."""
+    """Like `rows_of`, but also return the files that the ignore files in `commit` or `base` exclude."""
     files, withheld = dict[bytes, Row](), list[bytes]()
     for line in git.names(repository.run("ls-tree", "-r", "-l", "-z", "--full-tree", commit)):
         about, _, path = line.partition(b"\t")
@@ -128,14 +128,14 @@ def _select(
         if mode == _SUBMODULE:
             withheld.append(path)
         elif not size.isdigit():
-            raise DirectoryError(f"{repository.top} lacks the contents of {shown(path)}")
+            raise DirectoryError(f"the contents of {shown(path)} are missing from the repository {repository.top}")
         elif not in_git(path):
             files[path] = Row(path, _KINDS.get(mode, Kind.FILE), name, int(size))
     top = os.path.realpath(repository.top)
     withheld += under((os.fsencode(os.path.relpath(os.path.realpath(path), top)) for path in hidden), files)
     excluded = {path for one in {commit, base} for path in filter(exclusion_in(repository, one), files)}
     if FILE.encode() in excluded:
-        raise DirectoryError(f"{IGNORE_FILE} leaves out {FILE}, so no check would run: add the line !{FILE}")
+        raise DirectoryError(f"{IGNORE_FILE} excludes {FILE}, so no check would run: add the line !{FILE}")
     for path in {*withheld, *excluded}:
         files.pop(path, None)
     _check_settings(repository, commit, files)
@@ -146,16 +146,18 @@ def _select(
 
 
 def _check_settings(repository: OwnRepository, commit: str, files: dict[bytes, Row]) -> None:
-    """Raise DirectoryError if the project has settings that an agent's copy would lack."""
+    """Raise DirectoryError if the project has settings that would be missing from an agent's copy."""
     if (row := files.get(FILE.encode())) is not None and row.kind is not Kind.LINK:
         return
-    if file_of(repository, commit, FILE):  # it raises for a directory, and for a link that leads to no file
+    if file_of(repository, commit, FILE):  # raises for a directory or a broken symlink
         target = repository.run("cat-file", "--batch-check", "--follow-symlinks", stdin=f"{commit}:{FILE}\n".encode())
         if target.split()[0] not in {one.id for one in files.values()}:
-            raise DirectoryError(f"{FILE} leads to a file that agents do not get, so no check would run")
+            raise DirectoryError(f"{FILE} is a symlink to a file that agents do not receive, so no check would run")
     for name in misnamed(os.fsdecode(path) for path in files if b"/" not in path) if row is None else ():
         if b"[steps." not in file_of(repository, commit, name):  # a plan may have any name
-            raise DirectoryError(f"{name!r} is not read, so no check would run: rename it to {FILE}, and commit that")
+            raise DirectoryError(
+                f"{name!r} is ignored, so no check would run: rename it to {FILE} and commit the change"
+            )
 
 
 def file_of(repository: OwnRepository, commit: str, path: str) -> bytes:
@@ -165,7 +167,9 @@ def file_of(repository: OwnRepository, commit: str, path: str) -> bytes:
     if head.split()[1:2] == [b"blob"]:
         return rest[:-1]
     if not head.endswith(b" missing"):
-        raise DirectoryError(f"{path} in {repository.top} is no file, or a link that leads to none of the commit")
+        raise DirectoryError(
+            f"{path} in {repository.top} is not a regular file or a symlink to a file in the same commit"
+        )
     return b""
 
 
@@ -177,13 +181,13 @@ def packed_file(root: bytes, store: Chunks, name: str) -> bytes:
 
 
 def exclusion_in(repository: OwnRepository, commit: str) -> Callable[[bytes], bool]:
-    """Return a test for the paths that the ignore files of `commit` keep from agents. Raises DirectoryError."""
+    """Return a predicate for the paths that the ignore files in `commit` hide from agents. Raises DirectoryError."""
     rules = rules_in(repository, commit)
     return rules.exclusion() if rules.has_exclusions else lambda path: False
 
 
 def rules_in(repository: OwnRepository, tree: str) -> Rules:
-    """Return the rules of each `.zenmeshignore` in a commit or tree. Raises DirectoryError if one is in doubt."""
+    """Return the rules from each `.zenmeshignore` in a commit or tree. Raises DirectoryError if one is ambiguous."""
     found = Rules()
     rows = git.names(repository.run("ls-tree", "-r", "-t", "-z", "--full-tree", tree))
     named = (row.partition(b"\t")[::2] for row in rows if b"zen" in (lower := row.lower()) or b"mesh" in lower)
@@ -197,7 +201,7 @@ def rules_in(repository: OwnRepository, tree: str) -> Rules:
         if is_slip:
             raise DirectoryError(f"{where} {MISNAMED}")
         if b"\n" in path:  # `file_of` cannot ask for it
-            raise DirectoryError(f"{where} cannot be read: its path has a line break")
+            raise DirectoryError(f"cannot read {where}: its path contains a newline")
         text = certain_text(file_of(repository, tree, os.fsdecode(path)), where)
         found = found.joined(Rules(other_ignore_files=(IgnoreFile(text, below=directory + slash),)))
         is_excluded = found.exclusion()

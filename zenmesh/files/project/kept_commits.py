@@ -1,6 +1,6 @@
-"""Chooses the agent's commits for the branch of a proposal, so that they bring nothing in unnoticed.
+"""Select the agent's commits for a proposal's branch, so that they cannot introduce anything unreviewed.
 
-Their files pass the `Gate`. A message keeps its words, but no line of it works as a trailer or as a patch.
+Their files must pass the `Gate`. Messages keep their text, but no line in them can act as a trailer or a patch.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from zenmesh.files.git.line_endings import normalized
 from zenmesh.files.trees.blobs import Blob, Edit
 from zenmesh.files.trees.errors import Tell
 
-MAX_KEPT = 100  # commits; a reader cannot check more
+MAX_KEPT = 100  # more commits than this cannot reasonably be reviewed
 MAX_MESSAGES = 256 * KIB  # characters of all their messages
 
 Files = Mapping[bytes, Blob | None]
@@ -26,7 +26,7 @@ Files = Mapping[bytes, Blob | None]
 
 @dataclass(frozen=True, slots=True)
 class KeptCommit:
-    """One commit of the agent. `edits` start from its first parent."""
+    """One of the agent's commits. `edits` are relative to its first parent."""
 
     id: str
     parents: tuple[str, ...]  # BASE, or commits before it
@@ -37,7 +37,7 @@ class KeptCommit:
 def kept_commits(
     data: GitData, edits: Mapping[bytes, Edit], sent: Callable[[bytes], Blob | None], tell: Tell, strict: bool = False
 ) -> list[KeptCommit]:
-    """Return the commits on the way to `edits`, parents first. `sent` reads other files. Raises DirectoryError."""
+    """Return the commits that lead to `edits`, parents first. `sent` reads other files. Raises DirectoryError."""
 
     def final(path: bytes) -> Blob | None:
         return edits[path].result if path in edits else sent(path)
@@ -46,7 +46,7 @@ def kept_commits(
     try:
         commits = _commits(data, edits, final, gate)
     except ManifestError as error:
-        tell(f"the agent's commits become one, without their messages: {error}")
+        tell(f"the agent's commits are squashed into one, without their messages: {error}")
         return []
     gate.tell(tell)
     return commits
@@ -55,18 +55,18 @@ def kept_commits(
 def _commits(
     data: GitData, edits: Mapping[bytes, Edit], final: Callable[[bytes], Blob | None], gate: Gate
 ) -> list[KeptCommit]:
-    """Return the commits as far as they pass `gate`. Raises ManifestError."""
+    """Return the commits, filtered through `gate`. Raises ManifestError."""
     work = data.work() or Work()
     if work.problem:
         raise ManifestError(shown(work.problem.encode(errors="replace")))
     line = work.leading_to(work.commit_of(work.head))
     if len(line) > MAX_KEPT or sum(len(commit.message) for commit in line) > MAX_MESSAGES:
-        raise ManifestError("they are too many, or their messages are too long")
+        raise ManifestError("there are too many commits, or their messages are too long")
     kept, dropped, names = list[KeptCommit](), gate.dropped, {BASE: BASE}
     files: dict[str, Files] = {BASE: {path: edit.base for path, edit in edits.items()}}
     for commit in line:
         if commit.id in names or not names.keys() >= set(commit.parents):
-            raise ManifestError("they do not start from the base")
+            raise ManifestError("they are not based on the task's starting commit")
         parents = tuple(dict.fromkeys(names[parent] for parent in commit.parents)) or (BASE,)
         before, changes = files[parents[0]], dict[bytes, Edit]()
         dropped.update(name.encode("latin-1") for name, _ in commit.submodules)

@@ -10,7 +10,7 @@ from zenmesh.common.manifest import MIB, shown
 from zenmesh.files.git import git
 from zenmesh.files.trees.errors import DirectoryError
 
-FETCH_BYTES = 256 * MIB  # the limits of a fetch leave room for a file of this size
+FETCH_BYTES = 256 * MIB  # a fetch's resource limits allow for a file of this size
 
 
 class OwnRepository:
@@ -19,7 +19,7 @@ class OwnRepository:
     def __init__(self, top: Path) -> None:
         inner = top / ".git"
         if not os.path.lexists(inner) and not os.path.isfile(top / "HEAD"):
-            what = "is not the top of a git repository" if os.path.isdir(top) else "does not exist"
+            what = "is not the root of a git repository" if os.path.isdir(top) else "does not exist"
             raise DirectoryError(f"{top} {what}")
         self.top = top
         self.variables = {
@@ -29,7 +29,7 @@ class OwnRepository:
         }
 
     def run(self, *arguments: str, stdin: bytes = b"", may_fail: bool = False) -> bytes:
-        """Return what git printed."""
+        """Run git and return its output."""
         codes = (0, 1, 128) if may_fail else (0,)
         return git.run(self.top, *arguments, stdin=stdin, codes=codes, variables=self.variables).stdout
 
@@ -38,7 +38,7 @@ class OwnRepository:
         git.run(self.top, "cat-file", "--batch", stdin=b"\n".join([*ids, b""]), variables=self.variables, stdout=file)
 
     def commit_of(self, name: str) -> str:
-        """Return the id of the commit that `name` stands for, or an empty text."""
+        """Resolve `name` to a commit ID, or return "" if there is no such commit."""
         return self.run("rev-parse", "-q", "--verify", f"{name}^{{commit}}", may_fail=True).decode().strip()
 
     def is_ancestor(self, commit: str, other: str) -> bool:
@@ -46,28 +46,28 @@ class OwnRepository:
         return not self.run("rev-list", "-1", commit, f"^{other}", "--")
 
     def merge_base(self, one: str, other: str) -> str:
-        """Return the newest commit that both have, or an empty text."""
+        """Return the merge base of two commits, or "" if there is none."""
         return self.run("merge-base", one, other, may_fail=True).decode().strip()
 
     def tree_of(self, commit: str) -> str:
-        """Return the id of a commit's tree."""
+        """Return the ID of a commit's tree."""
         return self.run("rev-parse", f"{commit}^{{tree}}").decode().strip()
 
     def tip(self, branch: str) -> str:
-        """Return the commit of a local branch, or else of a remote one such as origin/main, or of a full ref."""
+        """Return the tip of a local branch, a remote branch such as origin/main, or a full ref."""
         for ref in [branch] if branch.startswith("refs/") else [f"refs/heads/{branch}", f"refs/remotes/{branch}"]:
             if found := self.run("show-ref", "--verify", "--hash", ref, may_fail=True):
                 return found.decode().strip()
         raise DirectoryError(f"{self.top} has no branch {shown(os.fsencode(branch))}")
 
     def fetch(self, branch: str, ref: str) -> None:
-        """Fetch the remote's version of `branch` into `ref`. No other ref moves, not even origin/main.
+        """Fetch the remote's version of `branch` into `ref`, without updating any other ref, not even origin/main.
 
-        `git push --force-with-lease` trusts that one to be what the owner has seen.
+        `git push --force-with-lease` assumes that the owner has seen whatever that ref points to.
         """
         remote, source = self._upstream(branch)
         only = "--refmap=", "--no-tags", "--no-prune", "--no-write-fetch-head", "--no-recurse-submodules"
-        variables = self.variables | {"SSH_ASKPASS_REQUIRE": "force", "SSH_ASKPASS": "false"}  # ssh asks nobody
+        variables = self.variables | {"SSH_ASKPASS_REQUIRE": "force", "SSH_ASKPASS": "false"}  # never prompt
         arguments = "fetch", "--quiet", *only, "--", remote, f"+{source}:{ref}"
         git.run(self.top, *arguments, variables=variables, limited=True, size=FETCH_BYTES)
 
@@ -83,14 +83,14 @@ class OwnRepository:
             return remote, f"refs/heads/{name}"
         if "origin" in remotes:
             return "origin", f"refs/heads/{branch}"
-        raise DirectoryError(f"{self.top} has no remote for the branch {shown(os.fsencode(branch))}")
+        raise DirectoryError(f"{self.top} has no remote for branch {shown(os.fsencode(branch))}")
 
     def default_branch(self) -> str:
-        """Return the main branch. The one that is checked out may hold private work, so it is the last choice."""
+        """Return the default branch. The checked-out branch is the last resort, since it may contain private work."""
         remote = self.run("symbolic-ref", "-q", "refs/remotes/origin/HEAD", may_fail=True).strip()
         current = self.run("symbolic-ref", "-q", "HEAD", may_fail=True).strip()
         names = remote.removeprefix(b"refs/remotes/origin/"), b"main", b"master", current.removeprefix(b"refs/heads/")
         for name in map(os.fsdecode, filter(None, names)):
             if self.commit_of(f"refs/heads/{name}"):
                 return name
-        raise DirectoryError(f"{self.top} has no main branch with a commit: name one with --base")
+        raise DirectoryError(f"{self.top} has no default branch with any commits: specify a branch with --base")

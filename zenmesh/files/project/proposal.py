@@ -1,7 +1,7 @@
-"""A change that an agent proposes for the lender's own project: the diff to review, and the branch if accepted.
+"""A change that an agent proposes to the lender's own project: the diff to review, and the branch if it is accepted.
 
-The branch has the agent's commits (`kept_commits.py`), then one with what it left uncommitted. Its last tree is the
-base with exactly the diff.
+The branch contains the agent's commits (see `kept_commits.py`), followed by one for any uncommitted changes. Its
+final tree is exactly the base plus the diff.
 """
 
 from __future__ import annotations
@@ -41,9 +41,9 @@ MARK = "Zenmesh-Review"  # the trailer of a branch's last commit
 class Proposal:
     """The changes `result` to the packed commit `base`. Raises DirectoryError.
 
-    `tell` gets the agent's work that is left out. If a check has passed, `checked` names its tree, and `tell` also
-    gets what that check has not seen. Without `with_commits`, the branch has a single commit.
-    `strict` is as for `Gate`.
+    `tell` is called with a warning for any of the agent's work that is omitted. If a check passed, `checked` is the
+    ID of its tree, and `tell` also reports what the check did not cover. Without `with_commits`, the branch has a
+    single commit. `strict` is as for `Gate`.
     """
 
     def __init__(
@@ -66,7 +66,9 @@ class Proposal:
                 tell_unchecked(patch, "the change", {}, lambda warning: tell(without_label(warning)))
             patch.edits = {path: edit for path, edit in patch.edits.items() if edit.base != edit.result}
             if converted := some(list(map(shown, converted_by_checkout(patch.edits, sent)))):
-                tell(f"a checkout converts {converted}, as .gitattributes says: the diff has what git stores")
+                tell(
+                    f".gitattributes converts {converted} on checkout: the diff shows the contents as git stores them"
+                )
             self.commits: list[KeptCommit] = []
             if with_commits:
                 data = GitData(result, store)
@@ -75,7 +77,7 @@ class Proposal:
 
     @classmethod
     def of_review(cls, review: Mapping[str, Any], store: Chunks, tell: Tell) -> Proposal | None:
-        """Return the change of a `zenmesh.results.Review`, or None if its files are no longer kept."""
+        """Return the proposal for a `zenmesh.results.Review`, or None if its files are no longer stored."""
         if not (review["base"] and review["files"]):
             return None
         roots = bytes.fromhex(review["base"]), bytes.fromhex(review["files"])
@@ -91,12 +93,12 @@ class Proposal:
         return self._patch.edits
 
     def lines(self) -> tuple[int, int]:
-        """Return how many lines it adds and removes."""
+        """Return the numbers of added and removed lines."""
         with explained():
             return self._patch.lines()
 
     def unreadable(self) -> list[str]:
-        """Return a sentence for each file that the owner cannot judge by its diff."""
+        """Return a warning for each file that the owner cannot assess from its diff."""
         with explained():
             return warnings_of(self._patch.edits)
 
@@ -107,7 +109,7 @@ class Proposal:
             return describe(steps, self._patch.renames)
 
     def diff(self, limit: int | None = None) -> bytes:
-        """Return the patch as `git apply` takes it, or its first `limit` bytes."""
+        """Return the patch for `git apply`, truncated to `limit` bytes if specified."""
         with explained():
             return self._patch.diff(limit) if self._patch.edits else b""
 
@@ -128,14 +130,15 @@ class Proposal:
         inert: bool = False,
         mask: Callable[[str], str] = str,
     ) -> tuple[str, str]:
-        """Make the branch `name` in the repository at `top`. Return its name and its commit.
+        """Create the branch `name` in the repository at `top`, and return its name and commit.
 
-        If a branch has the commit of `review` already, that one is returned. So a retry after a crash makes no second
-        branch. With `inert`, no message makes a forge act or has the request. `mask` hides secrets in messages.
+        If a branch already contains the commit for `review`, that branch is returned, so retrying after a crash is
+        idempotent. With `inert`, commit messages neither trigger forge actions nor contain the request. `mask` hides
+        secrets in messages.
         """
         repository, mark = OwnRepository(top), f"{MARK}: {review}"
         if not repository.commit_of(self.commit):
-            raise DirectoryError(f"{top} no longer has the commit {self.commit[:12]}, which the agent started from")
+            raise DirectoryError(f"{top} no longer contains commit {self.commit[:12]}, which the agent started from")
         author = {"GIT_AUTHOR_NAME": asker, "GIT_AUTHOR_EMAIL": f"{asker}@zenmesh.invalid"}
         with explained(top), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
             writer = CommitWriter(top, b"", Path(scratch), exact=True, variables=repository.variables | author)
@@ -146,12 +149,14 @@ class Proposal:
             message = "" if inert else _message(mask(request))
             written = (lambda text: made_inert(mask(text))) if inert else mask
             commit = self._write_commits(writer, tree, message, f"Requested-by: {asker}", mark, written)
-            check_name(top, name, "name another one with --branch", may_exist=False, variables=repository.variables)
+            check_name(
+                top, name, "choose a different name with --branch", may_exist=False, variables=repository.variables
+            )
             try:
                 options = "--no-deref", "-m", f"zenmesh: accepted from {asker}"
                 writer.ask("update-ref", *options, f"refs/heads/{name}", commit, "")
             except DirectoryError:
-                if made := self._made(repository, tree, mark):  # a git process from before a crash has just made it
+                if made := self._made(repository, tree, mark):  # a git process from before a crash just created it
                     return made
                 raise
         return name, commit
@@ -177,19 +182,25 @@ class Proposal:
         return writer.commit(final, [tip], f"{written(message)}\n\n{trailer}\n{mark}")
 
     def _check_tree(self, repository: OwnRepository, tree: str) -> None:
-        """Raise DirectoryError if the change would replace what the agent never had, or an ignore rule."""
+        """Raise DirectoryError if the change would replace a file that the agent never received, or an ignore
+        rule.
+        """
         options = "-r", "-z", "--name-status", "--no-renames", "--ignore-submodules=none"
         rows = git.names(repository.run("diff-tree", *options, self.commit, tree))
         had = {path for path, edit in self._patch.edits.items() if edit.base is not None}
         if lost := [
             shown(path) for how, path in zip(rows[::2], rows[1::2], strict=True) if how != b"A" and path not in had
         ]:
-            raise DirectoryError(f"the change would replace {some(lost)}, which its diff does not show: send it back")
+            raise DirectoryError(
+                f"the change would replace {some(lost)}, which its diff does not show: send it back for revision"
+            )
         if rules_in(repository, tree) != rules_in(repository, self.commit):
-            raise DirectoryError("the change would alter a file that a .zenmeshignore links to: send it back")
+            raise DirectoryError(
+                "the change would modify a file that a .zenmeshignore links to: send it back for revision"
+            )
 
     def _made(self, repository: OwnRepository, tree: str, mark: str) -> tuple[str, str] | None:
-        """Return a branch that has the commit of this change, and that commit."""
+        """Return an existing branch that contains this change's commit, and that commit."""
         options = "--no-show-signature", "--branches", "--basic-regexp", f"--grep=^{mark}$", "--format=%H %S %T"
         for row in repository.run("log", *options, f"^{self.commit}", "--").decode(errors="replace").splitlines():
             commit, branch, its_tree = row.split(" ")
@@ -199,21 +210,21 @@ class Proposal:
 
 
 def _tell_other_work(data: GitData, tell: Tell) -> None:
-    """Name the agent's other branches, worktrees and stashes."""
-    with suppress(ManifestError):  # `kept_commits` says what is wrong
+    """Warn about the agent's other branches, worktrees and stashes."""
+    with suppress(ManifestError):  # `kept_commits` reports the error
         work = data.work() or Work()
         names = [shown(name.encode()) for name in other_work(work)] + ["its stash"] * bool(work.stashes)
         if names:
             tell(
                 Coded(
                     Code.LEFT_OUT,
-                    f"the agent left work outside of its working tree, which is left out: {some(names)}",
+                    f"the agent left work outside its working tree, which is not included: {some(names)}",
                 )
             )
 
 
 def _message(request: str) -> str:
-    """Build the commit message. The request is quoted, so that git takes none of its lines as a trailer."""
+    """Build the commit message. The request is quoted, so that git cannot parse any of its lines as a trailer."""
     text = plain_message(request.encode(errors="replace"))
     subject = subject_of(text)
     body = [] if subject == text else ["", *(f"> {line}".rstrip() for line in text.splitlines())]

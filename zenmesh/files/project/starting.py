@@ -1,11 +1,11 @@
-"""Finds the commit that a task starts from, if it needs changes that the project's owner has accepted.
+"""Find the starting commit for a task that depends on changes which the project's owner has accepted.
 
-    the base as it is now ---- a merge ---- a merge        the start
+    the current base --------- a merge ---- a merge        the start
     the first accepted change -/           /
     the second accepted change -----------/
 
-A change that the base has already is skipped, whether the owner has merged, rebased or squashed it. The merges are
-commits without a branch in her repository, and the same inputs always give the same commit.
+A change that is already in the base is skipped, whether the owner merged, rebased or squashed it. The merges are
+commits in the owner's repository that belong to no branch, and the same inputs always produce the same commit.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ from zenmesh.files.project.proposal import MARK
 from zenmesh.files.trees.blobs import Edits
 from zenmesh.files.trees.errors import Unusable, explained, some
 
-_SEARCHED = 20  # commits of the base that are tried as the squashed change
-_PATHS = 100  # of a change, by which these commits are chosen
+_SEARCHED = 20  # maximum number of base commits tested for being the squashed change
+_PATHS = 100  # maximum number of a change's paths used to select those commits
 
 
 class AcceptedChange(NamedTuple):
-    """The commits after `start`, up to `commit`. An empty `start` stands for the parent of `commit`."""
+    """The commits after `start`, up to `commit`. An empty `start` means the parent of `commit`."""
 
     review: str
     branch: str
@@ -50,9 +50,9 @@ class AcceptedChange(NamedTuple):
 
 
 def lacking(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChange]) -> list[AcceptedChange]:
-    """Return the changes that the base at `tip` lacks. Raises Unusable if the owner has deleted one of them."""
+    """Return the changes that are missing from the base at `tip`. Raises Unusable if the owner has deleted one."""
     covered, found = [tip], list[AcceptedChange]()
-    for change in reversed(changes):  # a squash of the newest change also has those below it
+    for change in reversed(changes):  # a squash of the newest change also includes the earlier ones
         exists = repository.commit_of(change.commit)
         if exists and any(repository.is_ancestor(change.commit, other) for other in covered):
             continue
@@ -62,14 +62,14 @@ def lacking(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChang
             found.append(change)
         else:
             raise Unusable(
-                f"it needs {change.label}, but the owner has deleted that branch, and her base lacks the change. "
-                "Ask for the change again, or run this task without it"
+                f"it needs {change.label}, but the owner has deleted that branch without merging it into the"
+                " base. Request the change again, or run this task without it"
             )
     return found[::-1]
 
 
 def merged(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChange]) -> str:
-    """Return a commit that has `tip` and the `changes`. Raises Unusable on a conflict, and DirectoryError."""
+    """Return a commit that merges `tip` and the `changes`. Raises Unusable on a conflict, or DirectoryError."""
     current = tip
     for change in changes:
         is_below = repository.commit_of(change.below) == current
@@ -78,7 +78,7 @@ def merged(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChange
 
 
 def has_moved(repository: OwnRepository, tip: str, start: str) -> bool:
-    """Return True if the base at `tip` has something that the commit `start` lacks."""
+    """Return True if the base at `tip` has changes that are not in the commit `start`."""
     if tip == start or repository.is_ancestor(tip, start):
         return False
     return repository.tree_of(tip) != repository.tree_of(start)
@@ -92,7 +92,7 @@ def _is_marked(repository: OwnRepository, change: AcceptedChange, *revisions: st
 
 
 def squash_of(repository: OwnRepository, change: AcceptedChange, tip: str) -> str:
-    """Return the first commit of the base that has all edits of the change, or an empty text."""
+    """Return the first commit in the base that contains all of the change's edits, or ""."""
     edits = _edits_of(repository, change)
     paths = [f":(literal){os.fsdecode(path)}" for path in list(edits.edits)[:_PATHS]]
     touching = repository.run("rev-list", "--reverse", tip, f"^{change.below}", "--", *paths).decode().split()
@@ -101,19 +101,19 @@ def squash_of(repository: OwnRepository, change: AcceptedChange, tip: str) -> st
 
 
 def _merge(repository: OwnRepository, tip: str, ours: str, change: AcceptedChange) -> str:
-    """Merge only the edits of `change` into `ours`, so that nothing returns that the base has dropped."""
+    """Merge only the edits of `change` into `ours`, so that nothing that the base has dropped is reintroduced."""
     edits, files = _edits_of(repository, change), CommitFiles(repository, ours)
     base, is_private = CommitFiles(repository, change.below), exclusion_in(repository, tip)
     merge = Merge(edits, files, fork=Fork(base, lambda: base.edits_to(files), _refusals))
-    # Her later edits of a private file must not follow it to another name.
+    # The owner's later edits to a private file must not follow it to a new name.
     moved = [
         path for path in edits.renames.values() if is_private(path) and files.get(path) != edits.edits[path].base
     ]
     if merge.conflicts or moved:
         names = some([shown(path) for path in sorted({*merge.conflicts, *moved} & edits.edits.keys())])
         raise Unusable(
-            f"it needs {change.label}, which is in conflict with the base or with another accepted change"
-            f"{f', in {names}' if names else ''}. Run this task again when the owner has merged them"
+            f"it needs {change.label}, which conflicts with the base or with another accepted"
+            f" change{f' in {names}' if names else ''}. Run this task again once the owner has merged them"
         )
     with explained(repository.top), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         variables = repository.variables | _signature(repository, ours, change.commit)
@@ -134,7 +134,7 @@ def _edits_of(repository: OwnRepository, change: AcceptedChange) -> Edits:
 
 
 def _signature(repository: OwnRepository, *parents: str) -> dict[str, str]:
-    """Return git's variables for an author and a committer that depend only on `parents`."""
+    """Return git environment variables for an author and committer that depend only on `parents`."""
     rows = repository.run("rev-list", "--no-walk", "--timestamp", *parents, "--").splitlines()
     parts = {
         "NAME": "zenmesh",

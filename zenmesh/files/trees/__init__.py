@@ -1,1 +1,1 @@
-"""Directories as manifests and chunks: reading them from the disk, storing them, and writing them back."""
+"""Directories as manifests and chunks: read them from disk, store them, and write them back."""

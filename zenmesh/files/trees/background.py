@@ -1,4 +1,4 @@
-"""Waits for another process in a thread, such as git or the node, while the caller goes on with its own work."""
+"""Wait for another process, such as git or the node, in a thread while the caller continues."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ Value = TypeVar("Value")
 
 
 def in_background(work: Callable[[], Value]) -> Callable[[], Value]:
-    """Start `work`. Return a function that waits for it, and returns or raises what it did.
+    """Start `work` in a thread. Return a function that waits for it, and returns its result or raises its error.
 
-    Unlike the thread of an executor, this one does not keep the process from ending after Ctrl-C.
+    Unlike an executor's threads, this one does not prevent the process from exiting after Ctrl-C.
     """
     values, errors = list[Value](), list[BaseException]()
 

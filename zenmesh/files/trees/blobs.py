@@ -1,4 +1,4 @@
-"""Versions of files, wherever their bytes are: in the store, on the disk or in memory."""
+"""File versions, whether their contents are in the store, on disk or in memory."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from zenmesh.files.trees.store import Contents
 
 @dataclass(frozen=True, eq=False)
 class Blob:
-    """One version of a file or link, wherever its bytes are."""
+    """One version of a file or symlink, with contents that are read on demand."""
 
     kind: Kind
     size: int
     pieces: Callable[[], Iterable[bytes]]
-    mode: int | None = None  # of the user's own file
+    mode: int | None = None  # the permissions of the user's own file
 
     @staticmethod
     def of(kind: Kind, data: bytes, mode: int | None = None) -> Blob:
@@ -26,7 +26,7 @@ class Blob:
 
     @staticmethod
     def stored(entry: Entry | None, contents: Contents) -> Blob | None:
-        """Return the blob of an entry, or None if it is no file or link."""
+        """Return the blob for an entry, or None if it is not a file or symlink."""
         if entry is None or entry.kind in (Kind.DIRECTORY, Kind.DELETED):
             return None
         if entry.kind is Kind.LINK:
@@ -57,13 +57,13 @@ class Blob:
 class Edit:
     """The versions of one path. None means that there is no file."""
 
-    base: Blob | None  # in the sender's directory, when she sent it
+    base: Blob | None  # the version in the sender's directory at the time of sending
     sent: Blob | None  # differs from `base` where an earlier turn was not applied
     result: Blob | None
 
 
 class Edits:
-    """A change of many paths."""
+    """A set of edits, keyed by path."""
 
     def __init__(self, edits: dict[bytes, Edit], renames: Mapping[bytes, bytes] | None = None) -> None:
         self.edits = edits
@@ -71,5 +71,5 @@ class Edits:
 
     @property
     def renames(self) -> Mapping[bytes, bytes]:
-        """Return the old path of each renamed file, by its new path."""
+        """A mapping from each renamed file's new path to its old path."""
         return self._renames

@@ -1,4 +1,4 @@
-"""Knows the caches and reports that tools write whenever they run, by their names."""
+"""Recognize by name the caches and reports that tools write on every run."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from fnmatch import translate
 
 
 def matching(patterns: str) -> re.Pattern[bytes]:
-    """Return the expression for any of these shell patterns."""
+    """Compile space-separated glob patterns into one regular expression that matches any of them."""
     return re.compile("|".join(map(translate, patterns.split())).encode())
 
 
@@ -17,17 +17,17 @@ _CACHE = matching(
     " *.tsbuildinfo"
     " *.dist-info *.egg-info .lock .package-lock.json .yarn-integrity .yarn-state.yml .modules.yaml .pnpm-*-state*"
 )
-_REPORT = matching(  # not inside of a directory of packages, where `coverage` is a package
+_REPORT = matching(  # not applied within package directories, where `coverage` is a package
     ".coverage .coverage.* coverage coverage.xml coverage.out htmlcov .nyc_output lcov.info junit.xml test-results"
     " playwright-report"
 )
 
 
 def is_cache(path: bytes) -> bool:
-    """Return True if the name shows that `path` is a tool's cache, or lies in one."""
+    """Return True if `path` is named like a tool's cache, or is inside one."""
     return any(map(_CACHE.match, path.split(b"/")))
 
 
 def is_disposable(path: bytes) -> bool:
-    """Return True if the name shows that `path` is a tool's cache or report, or lies in a cache."""
+    """Return True if `path` is named like a tool's cache or report, or is inside a cache."""
     return is_cache(path) or bool(_REPORT.match(os.path.basename(path)))

@@ -1,7 +1,7 @@
-"""Walks and removes directories that somebody else controls.
+"""Safely walk and remove directories that an untrusted party controls.
 
-Every step is one name relative to an open directory, and no step follows a link. So the owner of the files cannot
-lead us elsewhere, even by replacing them while we work. No depth overflows the stack.
+Every operation uses a single name relative to an open directory, and never follows a symlink. The owner of the files
+therefore cannot redirect an operation, even by replacing files concurrently. Deep nesting cannot overflow the stack.
 """
 
 from __future__ import annotations
@@ -21,26 +21,26 @@ from zenmesh.files.trees.errors import explained
 READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
 DIRECTORY = READ | os.O_DIRECTORY
 CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
-UNREADABLE = "may not be read"
+UNREADABLE = "is not readable"
 REPLACED = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO, errno.EINVAL)  # the file changed after listing
-_LONGEST = 2 * MAX_PATH  # a path stops growing here, or the paths of a very deep tree would fill the memory
-_FEW = 32  # names; reading them costs less than a switch to a thread
+_LONGEST = 2 * MAX_PATH  # paths stop growing at this length, so that a very deep tree cannot exhaust memory
+_FEW = 32  # reading this many names is cheaper than switching to a thread
 
-Skip = Callable[[bytes, os.stat_result], bool]  # gets a path and its status
+Skip = Callable[[bytes, os.stat_result], bool]  # called with a path and its stat result
 See = Callable[[bytes, os.stat_result], None]
 
 
 @dataclass(slots=True)
 class Found:
-    """One name in a walk. Its descriptors are valid until the walk goes on."""
+    """One entry found by a walk. Its descriptors are valid only until the walk advances."""
 
     path: bytes
     parent: int
     name: bytes
     status: os.stat_result
     inner: int | None = None  # the descriptor of a directory that can be read
-    problem: str = ""  # why it cannot travel
-    enter: bool = True  # clear this to pass over the contents of a directory
+    problem: str = ""  # why it cannot be sent
+    enter: bool = True  # set this to False to skip a directory's contents
 
     @property
     def is_directory(self) -> bool:
@@ -49,7 +49,7 @@ class Found:
 
 @contextmanager
 def opened(path: Path | bytes, parent: int | None = None, flags: int = DIRECTORY, mode: int = 0o666) -> Iterator[int]:
-    """Hold a descriptor, by default of a directory. The last part of `path` must be no link."""
+    """Open a descriptor, by default for a directory. The last component of `path` must not be a symlink."""
     handle = os.open(path, flags, mode, dir_fd=parent)
     try:
         yield handle
@@ -76,16 +76,16 @@ def parent_of(top: int, path: bytes, made: list[bytes] | None = None) -> Iterato
 
 
 def names_in(handle: int) -> list[bytes]:
-    """Return the names in a directory, the last one first."""
+    """Return the names in a directory, in reverse sorted order."""
     names = os.listdir(handle)
     return sorted(os.fsencode("/".join(names)).split(b"/"), reverse=True) if names else []
 
 
 def walk(top: int, prefix: bytes = b"", skip: Skip | None = None, without: Container[bytes] = ()) -> Iterator[Found]:
-    """Yield everything below `top` in the order of a manifest, with `prefix` before each path.
+    """Yield everything under `top` in manifest order, with `prefix` prepended to each path.
 
-    `skip` chooses files and links that are not yielded. That takes half the time of passing over them afterwards.
-    The paths in `without` are not even looked at, nor is anything below them.
+    `skip` selects files and symlinks not to yield, which takes half the time of filtering them afterwards. Paths in
+    `without`, and everything under them, are not examined at all.
     """
     stack = [(names_in(top), os.dup(top), prefix)]
     try:
@@ -123,11 +123,11 @@ def walk(top: int, prefix: bytes = b"", skip: Skip | None = None, without: Conta
 
 
 def _entered(found: Found) -> Found:
-    """Open a directory, or note why it cannot travel. The caller closes `inner`."""
+    """Open a directory, or record why it cannot be sent. The caller closes `inner`."""
     if len(found.path) > MAX_PATH:
-        found.problem = f"has a path of over {MAX_PATH} bytes"
+        found.problem = f"has a path longer than {MAX_PATH} bytes"
     elif found.path.count(b"/") >= MAX_DEPTH - 1:
-        found.problem = f"lies more than {MAX_DEPTH} directories deep"
+        found.problem = f"is nested more than {MAX_DEPTH} directories deep"
     elif not os.access(found.name, os.R_OK | os.X_OK, dir_fd=found.parent, effective_ids=True, follow_symlinks=False):
         found.problem = UNREADABLE
     else:
@@ -161,7 +161,7 @@ def write_pieces(handle: int, pieces: Iterable[bytes]) -> None:
 
 
 def remove(path: Path) -> None:
-    """Remove whatever is at `path`, at any depth and with any modes. Raises DirectoryError."""
+    """Remove whatever is at `path`, regardless of depth or permissions. Raises DirectoryError."""
     with explained(path), suppress(FileNotFoundError):
         if stat.S_ISDIR(os.lstat(path).st_mode):
             empty(path)
@@ -171,7 +171,7 @@ def remove(path: Path) -> None:
 
 
 def empty(directory: Path) -> None:
-    """Remove everything in `directory`, which must be no link. Raises DirectoryError."""
+    """Remove everything in `directory`, which must not be a symlink. Raises DirectoryError."""
     with explained(directory):
         for parent, _, name, status in _bottom_up(directory, unlock=True):
             with suppress(FileNotFoundError):
@@ -179,11 +179,13 @@ def empty(directory: Path) -> None:
 
 
 def disk_usage(directory: Path, see: See | None = None) -> int:
-    """Return the bytes that the contents of `directory` take on the disk, at least 512 for each name.
+    """Return the disk usage of the contents of `directory` in bytes, counting at least 512 per entry.
 
-    A directory that its owner may not read is made readable, or it could hide any amount. Raises DirectoryError,
-    also if a directory moves while it is counted: count again later. `see` gets each path, a directory after its
-    contents. A path that is far too long to travel may lack some of its parts.
+    Directories that their owner cannot read are made readable, since they could otherwise hide any amount of data.
+    `see` is called with each path, and with a directory after its contents. A path that is far too long to send may
+    be missing some components.
+
+    Raises DirectoryError, including when a directory is moved during the count. In that case, retry later.
     """
     total, linked = 0, set[int]()
     with explained(directory):
@@ -197,7 +199,10 @@ def disk_usage(directory: Path, see: See | None = None) -> int:
 
 
 def is_small(directories: Iterable[Path]) -> bool:
-    """Return True if the directories surely hold less than 1 MiB. It looks at a few names only, so it is quick."""
+    """Return True if the directories definitely contain less than 1 MiB.
+
+    This is fast: it examines only a few names.
+    """
     with suppress(OSError):
         found = chain.from_iterable(_top_down(None, os.fspath(directory)) for directory in directories)
         blocks = [status.st_blocks or 1 for status in islice(found, _FEW)]
@@ -206,7 +211,7 @@ def is_small(directories: Iterable[Path]) -> bool:
 
 
 def _top_down(parent: int | None, name: str) -> Iterator[os.stat_result]:
-    """Yield the status of all that is in a directory. It reads no further than it is asked to."""
+    """Lazily yield the stat result of everything under a directory."""
     here = os.open(name, DIRECTORY, dir_fd=parent)
     try:
         with os.scandir(here) as entries:
@@ -219,10 +224,10 @@ def _top_down(parent: int | None, name: str) -> Iterator[os.stat_result]:
 
 
 def _bottom_up(top: Path, *, unlock: bool) -> Iterator[tuple[int, bytes, bytes, os.stat_result]]:
-    """Yield every name with its open parent and that one's path, a directory after its contents.
+    """Yield every name with its parent's descriptor and path, visiting each directory after its contents.
 
-    `unlock` makes directories writable.
-    Two descriptors suffice at any depth, because the walk goes up through `..` and verifies that it is the parent.
+    `unlock` makes directories writable. Two descriptors suffice at any depth, because the walk ascends through `..`
+    and verifies that it reached the parent.
     """
     rights = 0o700 if unlock else 0o500
     here = _enter(None, os.fsencode(top), os.lstat(top), rights)
@@ -236,7 +241,7 @@ def _bottom_up(top: Path, *, unlock: bool) -> Iterator[tuple[int, bytes, bytes, 
                 left, here = here, os.open(b"..", DIRECTORY, dir_fd=here)
                 os.close(left)
                 if not os.path.samestat(os.fstat(here), parent):
-                    raise OSError(errno.EBUSY, "it was moved meanwhile", name)
+                    raise OSError(errno.EBUSY, "it was moved during the operation", name)
                 yield here, above, name, status
                 continue
             name = names.pop()
@@ -259,6 +264,6 @@ def _bottom_up(top: Path, *, unlock: bool) -> Iterator[tuple[int, bytes, bytes, 
 
 def _enter(parent: int | None, name: bytes, status: os.stat_result, rights: int) -> int:
     if stat.S_ISDIR(status.st_mode) and status.st_mode & rights != rights:
-        with suppress(NotImplementedError, ValueError):  # Python raises these if it has become a link
+        with suppress(NotImplementedError, ValueError):  # raised if it has become a symlink
             os.chmod(name, status.st_mode & 0o777 | rights, dir_fd=parent, follow_symlinks=False)
     return os.open(name, DIRECTORY, dir_fd=parent)

@@ -1,4 +1,4 @@
-"""The errors of file transfers, and the reports of paths that were left out."""
+"""File transfer errors, and reporting of skipped paths."""
 
 from __future__ import annotations
 
@@ -14,27 +14,30 @@ from zenmesh.common.manifest import ManifestError, shown
 from zenmesh.common.old_sentences import frozen
 from zenmesh.errors import ZenmeshError
 
-Tell = Callable[[str], None]  # gets one sentence, which is safe to print
-NAMED = 20  # paths that are named for one cause; the others are counted
+Tell = Callable[[str], None]  # called with one message that is safe to print
+NAMED = 20  # maximum number of paths listed per cause; the rest are counted
 
 
 class DirectoryError(ZenmeshError):
-    """A directory cannot be read, cannot be written, or holds what must not travel. The message is for people."""
+    """A directory cannot be read or written, or contains something that must not be sent."""
 
 
 class Unusable(DirectoryError):
-    """No task can start from an accepted change until the owner acts. The borrower may read the message."""
+    """No task can start from an accepted change until the owner acts. The message is safe to show the borrower."""
 
 
 class Conflict(DirectoryError):
-    """A change does not fit the files as they are now. Nothing was written."""
+    """A change conflicts with your current files, so nothing was written.
+
+    `paths` lists the conflicting files. To write conflict markers instead, repeat the call with `conflicts=True`.
+    """
 
     _general_code = Code.CONFLICT
 
     def __init__(self, causes: Mapping[bytes, str], verb: str = "applied") -> None:
         self.paths = [os.fsdecode(path) for path in causes]
         named = [f"{shown(path)} ({why})" for path, why in causes.items()]
-        super().__init__(f"nothing was {verb}, because of a conflict in {some(named)}")
+        super().__init__(f"nothing was {verb} because of a conflict in {some(named)}")
 
 
 class Report:
@@ -55,27 +58,30 @@ class Report:
     def __exit__(self, *_error: object) -> None:
         for what, count in self._counts.items():
             if count > NAMED:
-                self._tell(prefixed(f"each of {count - NAMED:,} more ", what))
+                self._tell(prefixed(f"each of {count - NAMED:,} more paths ", what))
 
 
 def left_out(what: str, advice: str = "") -> Coded:
-    """Say that something was not sent or not taken. A borrower finds such a line in a lender's log by its end."""
+    """Report that something was not sent or applied.
+
+    Borrowers recognize such lines in a lender's log by the suffix.
+    """
     return Coded(Code.LEFT_OUT, frozen("log", Code.LEFT_OUT, what) + advice)
 
 
 def some(names: list[str]) -> str:
-    """Return the first names, and the number of the others."""
+    """Join the first few names, followed by a count of the rest."""
     return ", ".join(names[:NAMED]) + (f" and {len(names) - NAMED:,} more" if len(names) > NAMED else "")
 
 
 @contextmanager
 def explained(place: Path | str = "the task's files") -> Iterator[None]:
-    """Turn errors of the disk and of manifests into a DirectoryError about `place`."""
+    """Convert I/O and manifest errors into a DirectoryError that mentions `place`."""
     name = shown(os.fsencode(place))
     try:
         yield
     except ManifestError as error:
-        raise DirectoryError(f"{name} cannot be copied: {error}") from error
+        raise DirectoryError(f"cannot copy {name}: {error}") from error
     except OSError as error:
         inner = error.filename2 or error.filename
         if isinstance(inner, bytes):

@@ -1,4 +1,4 @@
-"""Caches reads within one operation, so that its steps share pages of manifests and git's short answers."""
+"""Cache reads within one operation, so that its steps share manifest pages and short git outputs."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def is_remembering() -> bool:
 
 
 def remembered(key: Hashable, read: Callable[[], Value]) -> Value:
-    """Return what `read` returns. Inside `remembering`, it is called once for each key."""
+    """Return the result of `read`. Inside `remembering`, it is called only once per key."""
     if (memo := _MEMO.get()) is None:
         return read()
     if key not in memo:

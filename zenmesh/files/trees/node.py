@@ -1,4 +1,4 @@
-"""The chunk store of a node, as a client reaches it. Only chunks that the node lacks are sent."""
+"""A client's view of a node's chunk store. Only chunks that the node does not have are uploaded."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from zenmesh.common.manifest import HASH_SIZE, hashes_of
 from zenmesh.files.trees.background import in_background
 
 MISSING, PUT, GET = "files/missing", "files/put", "files/get"
-AHEAD = {MISSING: "files/missing-ahead", PUT: "files/put-ahead"}  # the same, for chunks that may never get a task
+AHEAD = {MISSING: "files/missing-ahead", PUT: "files/put-ahead"}  # variants for chunks that no task may ever use
 TOGETHER = 16  # chunks are buffered up to this number, then one request finds the missing ones
-_QUESTION = 1024 * HASH_SIZE  # bytes of names in one call
+_QUESTION = 1024 * HASH_SIZE  # bytes of hashes per request
 
-Progress = Callable[[int, int], None]  # the bytes done, and the bytes in all
+Progress = Callable[[int, int], None]  # called with the transferred and total byte counts
 
 
 class NodeChunks:
@@ -25,7 +25,7 @@ class NodeChunks:
         self._progress = progress
         self._done = self._total = 0
         self._waiting: dict[bytes, bytes] = {}
-        self._sending: Callable[[], list[int]] = list  # waits for the chunks on their way, and returns their sizes
+        self._sending: Callable[[], list[int]] = list  # waits for the in-flight chunks and returns their sizes
 
     def expect(self, total: Callable[[], int]) -> None:
         """Start reporting progress. `total` returns the number of bytes; it is called only if there is a callback."""
@@ -41,7 +41,7 @@ class NodeChunks:
         return name
 
     def settle(self) -> None:
-        """Return once the node holds everything durably."""
+        """Wait until the node has durably stored all chunks."""
         self._send(self._next_batch())
         self._call(MISSING, b"")
         self._count(self._total)
@@ -57,7 +57,7 @@ class NodeChunks:
         return {name for question in questions for name in hashes_of(self._call(MISSING, question))}
 
     def _next_batch(self) -> dict[bytes, bytes]:
-        """Wait until the last batch is sent, and take the waiting chunks."""
+        """Wait until the previous batch is sent, then remove and return the queued chunks."""
         sending, self._sending = self._sending, list
         batch, self._waiting = self._waiting, {}
         for size in sending():
@@ -73,5 +73,5 @@ class NodeChunks:
 
     def _count(self, size: int) -> None:
         if self._progress is not None and self._total:
-            self._done = min(self._total, self._done + size)  # the manifest is no part of the total
+            self._done = min(self._total, self._done + size)  # the total excludes the manifest
             self._progress(self._done, self._total)

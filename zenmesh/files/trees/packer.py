@@ -1,4 +1,4 @@
-"""Turns entries and their contents into chunks, pages and a root."""
+"""Pack entries and their contents into chunks, pages and a root."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ from zenmesh.common.manifest import (
 from zenmesh.files.trees.errors import explained
 from zenmesh.files.trees.store import Caps, Chunks
 
-_ROW = 24  # bytes that the numbers of an entry count for in a page
-_PENDING = 4096  # the most entries that may wait for a shared chunk to end
+_ROW = 24  # the size that an entry's numeric fields count for in a page
+_PENDING = 4096  # maximum number of entries waiting for a shared chunk to end
 
 
 class ListingWriter:
-    """Writes one listing. Entries come in order."""
+    """Writes one listing. Entries must be added in sorted order."""
 
     def __init__(self, store: Chunks) -> None:
         self._store = store
@@ -44,7 +44,7 @@ class ListingWriter:
         self.entries = self.size = 0
 
     def add(self, entry: Entry, pieces: Iterable[bytes] | None = None) -> None:
-        """Add an entry. `pieces` are the contents of a file that the store does not hold yet."""
+        """Add an entry. `pieces` are the file's contents, if they are not in the store yet."""
         small = b""
         if pieces is not None:
             size, names, small = self._cut(entry.path, pieces)
@@ -85,7 +85,7 @@ class ListingWriter:
         for piece in pieces:
             size, rest = size + len(piece), rest + piece
             if size > MAX_FILE:
-                raise ManifestError(f"{shown(path)} has over {MAX_FILE // GIB} GiB, the most a file may have")
+                raise ManifestError(f"{shown(path)} exceeds the file size limit of {MAX_FILE // GIB} GiB")
             if whole := len(rest) - len(rest) % CHUNK:
                 names += [self._store.put(rest[at : at + CHUNK]) for at in range(0, whole, CHUNK)]
                 rest = rest[whole:]
@@ -112,7 +112,7 @@ class ListingWriter:
 
 
 class Packer:
-    """Writes one directory. Entries come in order; deletions may come at the end."""
+    """Writes the manifest of one directory. Entries must be added in sorted order, but deletions may come last."""
 
     def __init__(self, store: Chunks, caps: Caps | None = None) -> None:
         self._store = store
@@ -126,7 +126,7 @@ class Packer:
         (self._extra if entry.is_extra else self._common).add(entry, pieces)
 
     def end_section(self) -> Listing:
-        """End the current section, and return it. Deletions and links that lead out belong to no section."""
+        """End the current section and return it. Deletions and escaping symlinks belong to no section."""
         return self._common.end_section()
 
     def add_section(self, section: Listing) -> None:
@@ -135,13 +135,13 @@ class Packer:
         self._caps.check(self._common.entries + self._extra.entries, self._common.size)
 
     def finish(self, **more: object) -> bytes:
-        """Return the root once all is durable. `more` are further fields of `Root`."""
+        """Store everything durably, and return the root hash. `more` contains additional `Root` fields."""
         common = self._common.finish()
         plain = Root(VERSION, common.entries, common.size, common.pages)
         root = replace(plain, extra=self._extra.finish(), **more)
         chunk = encode(astuple(root)[:4] if root == plain else root)
         if len(chunk) > CHUNK:
-            raise ManifestError("its list of files is too long")
+            raise ManifestError("the manifest is too large")
         name = self._store.put(chunk)
         self._store.settle()
         return name

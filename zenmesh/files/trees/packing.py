@@ -20,7 +20,7 @@ _LATEST = (1 << 63) - 1
 
 
 class Reader:
-    """Hands what a walk below `top` finds to a packer, and reports what cannot travel."""
+    """Passes the entries from a walk under `top` to a packer, and reports those that cannot be sent."""
 
     def __init__(self, top: Path, packer: Packer, report: Report) -> None:
         self._top = os.fsencode(os.path.realpath(top))
@@ -57,7 +57,7 @@ class Reader:
         try:
             status = os.fstat(handle)
             if status.st_size > MAX_FILE:
-                self._leave_out(found.path, f"has over {MAX_FILE // GIB} GiB")
+                self._leave_out(found.path, f"is larger than {MAX_FILE // GIB} GiB")
             elif stat.S_ISREG(status.st_mode):
                 entry = entry_of(found.path, kind_of_file(status.st_mode), status, status.st_size)
                 self._add(entry, read_pieces(handle, status.st_size))
@@ -72,7 +72,7 @@ class Reader:
 
 
 class RelocatingReader(Reader):
-    """Makes an absolute link into the directory relative, so that it works in the copy too."""
+    """Converts absolute symlinks that point into the directory to relative ones, so that they work in the copy."""
 
     def _add(self, entry: Entry, pieces: Iterable[bytes] | None = None) -> None:
         absolute = entry.content and entry.target.startswith(b"/")
@@ -84,7 +84,7 @@ class _Version1Reader(Reader):
 
     def _add(self, entry: Entry, pieces: Iterable[bytes] | None = None) -> None:
         if entry.is_extra:
-            self._leave_out(entry.path, f"{LEADS_OUT}: put a copy in its place, or remove it")
+            self._leave_out(entry.path, f"{LEADS_OUT}: replace it with a copy, or remove it")
         else:
             self._packer.add(replace(entry, mode=None, mtime_ns=None, target=b""), pieces)
 
@@ -107,10 +107,10 @@ def snapshot(
     caps: Caps | None = None,
     without: Callable[[bytes], bool] = lambda path: False,
 ) -> bytes:
-    """Store a directory with its modes, times and links as they are, and return the root. Raises DirectoryError.
+    """Store a directory with its exact modes, timestamps and symlinks, and return the root. Raises DirectoryError.
 
-    A mapping gives a directory with these names in it: files or directories. Those that do not exist are left out.
-    `without` chooses paths of a single directory to leave out.
+    If `source` is a mapping, the stored directory contains those files or directories under the given names, skipping
+    any that do not exist. If it is a single directory, `without` selects paths to skip.
     """
     packer = Packer(store, caps)
     with Report(tell) as report, explained(source if isinstance(source, Path) else "the agent's files"):
@@ -124,9 +124,10 @@ def snapshot(
 
 
 def pack(directory: Path, store: Chunks, skip: Tell | None = None) -> bytes:
-    """Store a directory in version 1, where equal contents give equal roots: no modes, times or outward links.
+    """Store a directory in format version 1, in which equal contents give equal roots.
 
-    What cannot travel raises DirectoryError. With `skip` it is left out and named instead.
+    That format has no modes, timestamps or escaping symlinks. Anything that cannot be sent raises DirectoryError, or
+    is skipped and reported to `skip` if that is given.
     """
     packer = Packer(store)
     with Report(skip or (lambda _: None)) as report, explained(directory):

@@ -1,4 +1,4 @@
-"""Checks that paths and links are safe in a user's directory."""
+"""Check that paths and symlinks are safe to create in a user's directory."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from itertools import islice
 from zenmesh.common.manifest import Entry, stays_inside
 
 IGNORE_FILE = ".zenmeshignore"
-STAGING = ".zenmesh-apply"  # a directory at the top, while an apply runs
-MAX_LINKS = 40  # in a row, as the kernel follows them
-LEADS_OUT = "is a link that leads out of the directory"
+STAGING = ".zenmesh-apply"  # a top-level directory that exists during an apply
+MAX_LINKS = 40  # the kernel's limit for a chain of symlinks
+LEADS_OUT = "is a symlink that points outside the directory"
 
 _INVISIBLE = re.compile(rb"\xe2\x80[\x8c-\x8f\xaa-\xae]|\xe2\x81[\xaa-\xaf]|\xef\xbb\xbf")  # HFS+ ignores these
 _HEAD = re.compile(rb"ref:|refs/|[0-9a-fA-F]{40}")
@@ -20,7 +20,7 @@ _GIT = re.compile(rb"(?:\A|[/\\])(?:\.git|git~1)[. ]*(?:[/\\:]|\Z)", re.IGNORECA
 
 
 def in_git(path: bytes) -> bool:
-    """Return True if a part of `path` means `.git` on some file system."""
+    """Return True if any component of `path` is equivalent to `.git` on some file system."""
     visible = path if path.isascii() else _INVISIBLE.sub(b"", path)
     return visible.lower().find(b"git") >= 0 and _GIT.search(visible) is not None  # the search alone is slow
 
@@ -36,7 +36,7 @@ def is_git_head(path: bytes, pieces: Iterable[bytes]) -> bool:
 
 
 def file_name(path: bytes) -> str:
-    """Return the last part of `path` as a file system that ignores case compares it."""
+    """Return the last component of `path`, normalized as a case-insensitive file system would compare it."""
     return _INVISIBLE.sub(b"", path.rpartition(b"/")[2]).decode(errors="replace").casefold()
 
 
@@ -47,7 +47,7 @@ def parents(path: bytes) -> Iterator[bytes]:
 
 
 def links_from(path: bytes, target_of: Callable[[bytes], bytes | None]) -> list[bytes]:
-    """Return each link that is followed to open `path`, and last the file. `target_of` reads any link."""
+    """Return each symlink followed when opening `path`, and finally the file itself. `target_of` reads a symlink."""
     links, waiting = list[bytes](), path.split(b"/")[::-1]
     here = b"/" if path.startswith(b"/") else b""
     while waiting and len(links) <= MAX_LINKS:
@@ -62,7 +62,9 @@ def links_from(path: bytes, target_of: Callable[[bytes], bytes | None]) -> list[
 
 
 def safe_target(link: Entry, prefix: bytes = b"") -> bytes:
-    """Return a target for `link` that stays inside, the exact one if possible. Empty if there is none."""
+    """Return a target for `link` that stays inside the directory, preferably the exact one, or b"" if there is
+    none.
+    """
     return (
         link.target if link.target and stays_inside(prefix + link.path, plain_target(link.target)) else link.content
     )
@@ -92,7 +94,7 @@ def inner_target(top: bytes, path: bytes, target: bytes) -> bytes:
 
 
 def plain_target(target: bytes) -> bytes:
-    """Return a relative target without its empty parts and single dots."""
+    """Normalize a relative target by removing empty and `.` components."""
     if target.startswith(b"/"):
         return target
     return b"/".join(part for part in target.split(b"/") if part not in (b"", b".")) or b"."

@@ -1,4 +1,4 @@
-"""Reads manifests and contents from a chunk store. Their author is not trusted."""
+"""Read manifests and file contents from a chunk store, without trusting their author."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ from zenmesh.common.manifest import (
 from zenmesh.files.trees.errors import explained
 from zenmesh.files.trees.memo import remembered
 
-WRONG_SIZE = "the directory does not have the size that it claims"
+WRONG_SIZE = "the directory's size does not match its manifest"
 
 
 class Chunks(Protocol):
-    """A chunk store: the node's own, or a connection to it. Its errors pass through this package."""
+    """A chunk store: the node's own, or a connection to it. Its errors propagate unchanged through this package."""
 
     def put(self, chunk: bytes) -> bytes: ...
     def settle(self) -> None: ...
@@ -52,20 +52,22 @@ class Caps:
 
     def check(self, entries: int, size: int) -> None:
         if entries > self.entries or entries > MAX_ENTRIES:
-            raise ManifestError(f"it has {entries} entries; at most {min(self.entries, MAX_ENTRIES)} are allowed")
+            raise ManifestError(
+                f"it contains {entries} entries, which exceeds the limit of {min(self.entries, MAX_ENTRIES)}"
+            )
         if size > self.size or size > MAX_SIZE:
-            raise ManifestError(f"it has {size} bytes; at most {min(self.size, MAX_SIZE)} are allowed")
+            raise ManifestError(f"it is {size} bytes, which exceeds the limit of {min(self.size, MAX_SIZE)}")
 
 
 class Contents:
-    """Reads files. It remembers the latest chunks, because small files share them."""
+    """Reads file contents from a store, caching recent chunks because small files share them."""
 
     def __init__(self, store: Chunks) -> None:
         self._get = lru_cache(maxsize=4)(store.get)
 
     @property
     def loads(self) -> int:
-        """Return how often a chunk was read from the store."""
+        """The number of chunk reads from the store so far."""
         return self._get.cache_info().misses
 
     def of(self, entry: Entry) -> Iterator[bytes]:
@@ -73,7 +75,7 @@ class Contents:
         for name, offset, length in entry.chunks():
             piece = self._get(name)[offset : offset + length]
             if len(piece) != length:
-                raise ManifestError(f"{shown(entry.path)} is shorter than it claims")
+                raise ManifestError(f"{shown(entry.path)} is shorter than its manifest entry specifies")
             yield piece
 
 
@@ -100,7 +102,7 @@ def listed(listing: Listing, store: Chunks) -> Iterator[Entry]:
 
 
 def entries_of(root: bytes, store: Chunks, caps: Caps | None = None) -> Iterator[Entry]:
-    """Yield the files, directories and links of `root`, in order and checked. Raises ManifestError."""
+    """Yield the validated files, directories and symlinks of `root`, in order. Raises ManifestError."""
     common, extra, _ = root_of(root, store).listings
     (caps or Caps()).check(common.entries + extra.entries, common.size + extra.size)
     entries = heapq.merge(listed(common, store), listed(extra, store), key=order)
@@ -133,7 +135,7 @@ class Entries(Mapping[bytes, Entry]):
         return self._count
 
     def page_for(self, path: bytes) -> bytes:
-        """Return the name of the page that has `path`, or would have it. It is empty if there is no page."""
+        """Return the hash of the page that contains or would contain `path`, or b"" if there are no pages."""
         after = bisect_right(self._names, order(Entry(path, Kind.FILE)), lo=1, key=self._start)
         return self._names[after - 1] if self._names else b""
 
@@ -142,7 +144,7 @@ class Entries(Mapping[bytes, Entry]):
         return (entry for entry in self.all_below(directory) if entry.kind is not Kind.DIRECTORY)
 
     def all_below(self, directory: bytes) -> Iterator[Entry]:
-        """As `below`, with the directories."""
+        """Like `below`, but including directories."""
         prefix = directory + b"/" if directory else b""
         start = position(prefix)
         first = bisect_right(self._names, start, lo=1, key=self._start) - 1 if self._names else 0
@@ -159,7 +161,7 @@ class Entries(Mapping[bytes, Entry]):
     def _page(self, name: bytes) -> tuple[Entry, ...]:
         if name not in self._pages:
             if not (entries := page_of(name, self._store)):
-                raise ManifestError("a page of its list of files is empty")
+                raise ManifestError("a page of the manifest is empty")
             self._pages[name] = entries
             self._read.update((entry.path, entry) for entry in entries)
         return self._pages[name]
@@ -173,7 +175,7 @@ def deleted(root: bytes, store: Chunks) -> list[str]:
 
 
 def size_of(root: bytes, store: Chunks) -> int:
-    """Return the bytes of all files in `root`. Raises DirectoryError."""
+    """Return the total size of the files and git data in `root`, in bytes. Raises DirectoryError."""
     with explained():
         top = root_of(root, store)
         return top.size + top.git.size
@@ -184,5 +186,5 @@ def read_file(root: bytes, store: Chunks) -> Iterator[bytes]:
     with explained():
         entries = list(entries_of(root, store, Caps(entries=1)))
         if not entries or entries[0].kind not in FILES:
-            raise ManifestError("it is not a single file")
+            raise ManifestError("expected exactly one file")
         yield from Contents(store).of(entries[0])

@@ -1,7 +1,7 @@
-"""Writes directories from a chunk store to the disk.
+"""Write directories from a chunk store to disk.
 
-The target is empty, every name is created exclusively in an open directory, and no link is followed. So no manifest
-can write outside. After a failure nothing is left.
+The target is empty, every name is created exclusively within an open directory, and symlinks are never followed, so
+no manifest can write outside the target. After a failure, everything written is removed.
 """
 
 from __future__ import annotations
@@ -25,21 +25,21 @@ _SPARE_LOADS = 4096  # chunk reads that are allowed in addition to those that th
 
 
 def restore(root: bytes, store: Chunks, directory: Path, caps: Caps | None = None) -> None:
-    """Write `root` exactly, with any link, to a new or empty directory of an agent. Raises DirectoryError."""
+    """Write `root` exactly, with all symlinks, to an agent's new or empty directory. Raises DirectoryError."""
     with filling(directory) as top:
         write_tree(top, entries_of(root, store, caps), contents_in_order(store))
 
 
 def unpack(root: bytes, store: Chunks, directory: Path, caps: Caps | None = None, tell: Tell | None = None) -> None:
-    """Write `root` to a new or empty directory of a person. Raises DirectoryError.
+    """Write `root` to a user's new or empty directory. Raises DirectoryError.
 
-    Links that lead out are left out, the umask applies, and a `.git` gets a warning. Of two names that are one
-    on this disk, the second gets a number.
+    Symlinks that point outside it are skipped, the umask applies, and a `.git` causes a warning. If the file system
+    treats two names as equal, a number is appended to the second.
     """
     real = Path(os.path.realpath(directory))
     with Report(tell or (lambda _: None)) as report, filling(real) as top:
         if in_git(os.fsencode(real)):
-            report(os.fsencode(real), "lies in a .git: git may run what the agent wrote there")
+            report(os.fsencode(real), "is inside a .git directory: git may execute what the agent wrote there")
         write_tree(
             top,
             _for_a_person(entries_of(root, store, caps), Contents(store), report),
@@ -53,12 +53,12 @@ def check_out(path: Path) -> None:
     """Raise DirectoryError unless `path` is new or an empty directory. Also call it before a long task starts."""
     with explained(path):
         if path.exists() and os.listdir(path):
-            raise DirectoryError(f"{path} is not empty: name a new directory, or empty it")
+            raise DirectoryError(f"{path} is not empty: specify a new or empty directory")
 
 
 @contextmanager
 def filling(directory: Path) -> Iterator[int]:
-    """Open a new or empty directory, and put it back as it was if the block fails."""
+    """Open a new or empty directory, and restore its original state if the block fails."""
     with explained(directory):
         made = not os.path.lexists(directory)
         if made:
@@ -97,9 +97,10 @@ def write_tree(
     moved: Callable[[Entry, int, bytes], bool] = lambda entry, parent, name: False,
     named: Callable[[Entry, int, bytes], bytes] = lambda entry, parent, name: name,
 ) -> None:
-    """Create checked entries below `top`. `exact` modes ignore the umask. `written` gets each finished entry.
+    """Create validated entries under `top`. With `exact`, modes ignore the umask.
 
-    `moved` may put an entry in its place from elsewhere, and then returns True. `named` may change its last name.
+    `written` is called with each finished entry. `moved` may move an entry into place from elsewhere, and returns
+    True if it did. `named` may change an entry's last component.
     """
     stack: list[tuple[int, Entry]] = []
 
@@ -147,13 +148,13 @@ def write_tree(
 
 
 def _free_name(report: Report, numbers: Iterator[int], entry: Entry, parent: int, name: bytes) -> bytes:
-    """Return `name`, with a number if the disk takes it for an earlier one that has another spelling."""
+    """Return `name`, with a number appended if the file system treats it as equal to an existing name."""
     free = name
     with suppress(FileNotFoundError):
         while os.lstat(free, dir_fd=parent):
             free = b"%s (%d)" % (name, next(numbers))
     if free != name:
-        report(entry.path, "is taken for another name on this disk: written with a number after its name")
+        report(entry.path, "collides with another name on this file system, so a number was appended to its name")
     return free
 
 
