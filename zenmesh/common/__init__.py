@@ -1,4 +1,4 @@
-"""The words and formats that the node and its clients share. Nothing here knows a client.
+"""Constants, messages and formats shared by the node and its clients. Nothing here depends on client code.
 
-This package is internal. docs/reference/stability.md says which names keep working.
+This package is internal. docs/reference/stability.md lists the stable names.
 """

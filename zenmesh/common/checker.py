@@ -1,3 +1,3 @@
-"""The type of the built-in pool that runs a borrower's own checks. Clients and the node both name it."""
+"""The agent type of the built-in pool that runs a borrower's local checks. Used by both clients and the node."""
 
 CHECKER = "zenmesh-check"

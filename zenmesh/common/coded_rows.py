@@ -1,4 +1,4 @@
-"""Writes codes into the rows of the API, and reads them back. The rows of older nodes have only the sentences."""
+"""Write and read the error and warning codes in API results. Results from older nodes contain only the messages."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def warnings_in(row: Mapping[str, Any], task: str = "") -> list[Coded]:
 
 
 def field_code(row: Mapping[str, Any], field: str, place: str = "") -> str:
-    """Return the code beside a sentence of a row, or "". `place` names another part of the table."""
+    """Return the code for a message field of a row, or "". `place` selects a different section of `SENTENCES`."""
     if f"{field}_code" in row:
         return row[f"{field}_code"] or ""
     return recognise(place or field, row.get(field) or "")

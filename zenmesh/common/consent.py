@@ -1,3 +1,3 @@
-"""Tells the questions of the user's own node from those of an agent. A yes to one of them grants a right."""
+"""Distinguish consent prompts from the user's own node, which grant a permission, from an agent's questions."""
 
-CONSENT = "allow-"  # begins the id of such a question
+CONSENT = "allow-"  # the ID prefix of a consent prompt

@@ -1,4 +1,4 @@
-"""The user's directories, as the XDG Base Directory Specification names them."""
+"""The user's directories, as defined by the XDG Base Directory Specification."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def data_directory() -> Path:
-    """Return the directory for programs that zenmesh has fetched. `install.sh` uses the same one."""
+    """Return the directory for programs that zenmesh downloads. `install.sh` uses the same one."""
     return _base("XDG_DATA_HOME", ".local/share") / "zenmesh"
 
 
@@ -16,7 +16,7 @@ def config_directory() -> Path:
 
 
 def settings_file() -> Path:
-    """Return the path of the user's own settings, which hold for all his nodes."""
+    """Return the path of the user's settings file, which applies to all of that user's nodes."""
     return config_directory() / "zenmesh" / "settings.toml"
 
 

@@ -1,4 +1,4 @@
-"""The first words of a draft's prompt. They tell nothing of the work, so a lender's record keeps them for good."""
+"""The opening phrases of drafting prompts. They reveal nothing about the work, so lenders record them permanently."""
 
 from __future__ import annotations
 
@@ -7,5 +7,5 @@ PULL_REQUEST = "Write a pull request for the diff"
 
 
 def job_of(prompt: str) -> str:
-    """Return those words if `prompt` asks for a draft, or an empty text."""
+    """Return the opening phrase if `prompt` requests a draft, and "" otherwise."""
     return next(filter(prompt.startswith, (COMMIT, PULL_REQUEST)), "")

@@ -1,4 +1,4 @@
-"""The command line of a child process that runs one of zenmesh's modules."""
+"""Build the command line for a child process that runs a zenmesh module."""
 
 import sys
 from pathlib import Path
@@ -9,9 +9,9 @@ LAUNCHER = str(Path(__file__).parents[2] / "zenmesh_launcher.py")
 
 
 def command(module: str, *arguments: str) -> list[str]:
-    """Return the command that runs `module` of this installation, whatever the directory and $PYTHONPATH hold.
+    """Return the command that runs `module` from this installation, regardless of working directory and $PYTHONPATH.
 
-    Raises FilesChanged in a node whose files are no longer those that it started from.
+    Raises FilesChanged in a node whose source files have changed since it started.
     """
     if own_files.look():
         raise own_files.FilesChanged

@@ -1,18 +1,20 @@
-"""The manifest of a directory: the format of files in a chunk store and between nodes.
+"""Directory manifests: the format in which files are kept in a chunk store and sent between nodes.
 
-Everything is a chunk of up to 1 MiB, named by its SHA-256. One chunk, the root, names the pages of the manifest; the
-pages name the chunks with the contents. So 32 bytes name a whole directory, and two directories share equal chunks.
+Everything is a chunk of up to 1 MiB, addressed by its SHA-256. One chunk, the root, lists the manifest's pages, and
+the pages list the content chunks. A 32-byte hash therefore identifies a whole directory, and directories share equal
+chunks.
 
-    root = [version, entries, bytes, hashes of pages]           deterministic CBOR, as the pages
-    page = [[path, kind, size, offset, content], …]             a part of the entries, in the order of their paths
+    root = [version, entries, bytes, hashes of pages]           deterministic CBOR, like the pages
+    page = [[path, kind, size, offset, content], …]             a run of entries, sorted by path
 
-`content` is the target of a symbolic link, or the hashes of a file's chunks, concatenated. Small files share
-a chunk, and each begins at its `offset`. Paths are bytes, like names on disk, with `/` as separator.
+`content` is a symlink's target, or the concatenated hashes of a file's chunks. Small files share a chunk, and each
+starts at its `offset`. Paths are bytes, like file names on disk, with `/` as the separator.
 
-Version 2 only appends fields, so one root serves old and new nodes. Entries gain a mode, a time and the exact target
-of a link. Entries that version 1 would refuse (deletions, links that lead out) have pages of their own, `Root.extra`.
+Version 2 only appends fields, so the same root works for old and new nodes. Entries gain a mode, a modification time
+and the exact symlink target. Entries that version 1 would reject (deletions, and symlinks that point outside the
+directory) are stored in separate pages, `Root.extra`.
 
-This module is pure. Clients read manifests too, so it lives here; `wire.manifest` is the node's view of it.
+This module is pure. It lives here because clients also read manifests. The node imports it through `wire.manifest`.
 """
 
 from __future__ import annotations
@@ -31,18 +33,18 @@ from msgspec import Meta
 from zenmesh.common.structs import prepare
 
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
-CHUNK = 1 * MIB  # bytes of content in one chunk at most
+CHUNK = 1 * MIB  # maximum bytes of content per chunk
 HASH_SIZE = 32
 SMALL = 256 * KIB  # files below this size share chunks
-MAX_FILE = 16 * GIB  # bytes of one file: its hashes must fit into a page
-MAX_DEPTH = 200  # directories within each other
-MAX_ENTRIES = 1_000_000  # of one directory
-MAX_SIZE = 64 * GIB  # bytes of all its files
-MAX_PATH = 4096  # bytes of a path, and of the target of a link
+MAX_FILE = 16 * GIB  # bytes per file, limited because its hashes must fit in one page
+MAX_DEPTH = 200  # levels of nested directories
+MAX_ENTRIES = 1_000_000  # entries per manifest
+MAX_SIZE = 64 * GIB  # total bytes per manifest
+MAX_PATH = 4096  # bytes per path or symlink target
 VERSION = 1  # in `Root.version`: the oldest version that can read the root
 
-# Where a shared chunk or a page ends depends on the paths in it, so that one new file moves few of the later ends.
-_PAGE = 128 * KIB  # bytes of entries after which a page ends at the latest
+# The boundaries of shared chunks and pages are derived from the paths, so adding a file shifts few later ones.
+_PAGE = 128 * KIB  # a page always ends once its entries reach this many bytes
 _PAGE_ENDS = 1024  # on average, one path in this many ends a page
 _SHARED_ENDS = 512 * KIB  # a shared chunk ends after about this many bytes
 
@@ -55,7 +57,7 @@ StructT = TypeVar("StructT", bound=msgspec.Struct)
 
 
 class ManifestError(ValueError):
-    """A root or a page breaks the rules of this format."""
+    """A root or a page violates the manifest format."""
 
 
 class Kind(IntEnum):
@@ -63,9 +65,9 @@ class Kind(IntEnum):
 
     DIRECTORY = 0
     FILE = 1
-    PROGRAM = 2  # a file that can be executed
+    PROGRAM = 2  # an executable file
     LINK = 3
-    DELETED = 4  # in a change: this path is gone
+    DELETED = 4  # in a set of changes: this path was deleted
 
 
 FILES = (Kind.FILE, Kind.PROGRAM)
@@ -76,16 +78,16 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     path: bytes
     kind: Kind
-    size: Natural = 0  # bytes of a file
-    offset: Natural = 0  # of its first byte in its first chunk
-    content: bytes = b""  # of a link: its target as `stays_inside` accepts it, or empty if it leads out
+    size: Natural = 0  # file size in bytes
+    offset: Natural = 0  # position of the file's first byte in its first chunk
+    content: bytes = b""  # for a symlink: its target if `stays_inside` accepts it, or empty if it points outside
     mode: Annotated[int, Meta(ge=0, le=0o777)] | None = None
     mtime_ns: Natural | None = None
-    target: bytes = b""  # the exact target of a link, if that is not `content`
+    target: bytes = b""  # a symlink's exact target, if it differs from `content`
 
     @property
     def is_extra(self) -> bool:
-        """Whether version 1 would refuse this entry."""
+        """Whether version 1 would reject this entry."""
         return self.kind is Kind.DELETED or (self.kind is Kind.LINK and not self.content)
 
     def chunks(self) -> Iterator[tuple[bytes, int, int]]:
@@ -104,7 +106,7 @@ class Page(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Listing(msgspec.Struct, frozen=True, array_like=True):
-    """A sorted list of entries, by the hashes of its pages."""
+    """A sorted list of entries, stored as the hashes of its pages."""
 
     entries: Natural = 0
     size: Natural = 0  # bytes of all files
@@ -114,20 +116,20 @@ class Listing(msgspec.Struct, frozen=True, array_like=True):
 class Checkout(msgspec.Struct, frozen=True, array_like=True):
     """The position of a directory in its git repository."""
 
-    prefix: bytes = b""  # from the top of the repository: empty, or with a final slash
-    ignores: tuple[bytes, ...] = ()  # outside ignore rules, for each level from the top down to this directory
+    prefix: bytes = b""  # path from the repository root: empty, or ending in a slash
+    ignores: tuple[bytes, ...] = ()  # external ignore rules, one per level from the repository root to here
     submodules: tuple[bytes, ...] = ()  # subdirectories in which `ignores` do not apply
-    submodule_ignores: tuple[bytes, ...] = ()  # the outside ignore rules of each submodule
+    submodule_ignores: tuple[bytes, ...] = ()  # the external ignore rules of each submodule
 
 
 class Root(msgspec.Struct, frozen=True, array_like=True):
-    """The first chunk of a directory: its size, and the hashes of the pages."""
+    """The root chunk of a manifest: the directory's size and the hashes of its pages."""
 
     version: Natural
     entries: Natural
     size: Natural  # bytes of all files
     pages: bytes
-    extra: Listing = Listing()  # deletions, and links that lead out
+    extra: Listing = Listing()  # deletions, and symlinks that point outside the directory
     local: Listing = Listing()  # the sender's own versions, where the tree has unapplied changes
     origin: bytes = b""  # distinguishes equal trees that come from different directories
     checkout: Checkout | None = None
@@ -160,7 +162,7 @@ def _decode(chunk: bytes, kind: type[StructT]) -> StructT:
             raise ManifestError("not deterministic CBOR")
         return msgspec.convert(value, kind, builtin_types=(bytes,))
     except (cbor2.CBORError, msgspec.ValidationError) as error:
-        raise ManifestError(f"not a {kind.__name__}: {error}") from error
+        raise ManifestError(f"invalid {kind.__name__}: {error}") from error
 
 
 def _refuse_tag(*_arguments: object) -> NoReturn:
@@ -172,13 +174,15 @@ def hashes_of(joined: bytes) -> list[bytes]:
 
 
 def read_root(chunk: bytes) -> Root:
-    """The root in `chunk`; raises ManifestError."""
+    """Decode and validate a root chunk. Raises ManifestError."""
     root = _decode(chunk, Root)
     if root.version != VERSION:
-        raise ManifestError(f"a directory of format {root.version}; this version reads {VERSION}: update it")
+        raise ManifestError(
+            f"unsupported manifest version {root.version} (this release reads version {VERSION}): upgrade zenmesh"
+        )
     for listing in root.all_listings:
         if len(listing.pages) % HASH_SIZE or len(listing.pages) // HASH_SIZE > listing.entries:
-            raise ManifestError("not the root of a directory")
+            raise ManifestError("invalid manifest root")
         check_size(listing.entries, listing.size)
     if root.checkout is not None:
         check_path(root.checkout.prefix + b"file")
@@ -188,11 +192,11 @@ def read_root(chunk: bytes) -> Root:
 
 
 def check_size(entries: int, size: int) -> None:
-    """Raise ManifestError for a directory that is too large to travel."""
+    """Raise ManifestError if a directory is too large to send."""
     if entries > MAX_ENTRIES:
-        raise ManifestError(f"it has {entries} entries; at most {MAX_ENTRIES} are allowed")
+        raise ManifestError(f"it contains {entries} entries, which exceeds the limit of {MAX_ENTRIES}")
     if size > MAX_SIZE:
-        raise ManifestError(f"it has {size / GIB:.1f} GiB; at most {MAX_SIZE // GIB} GiB are allowed")
+        raise ManifestError(f"it is {size / GIB:.1f} GiB, which exceeds the limit of {MAX_SIZE // GIB} GiB")
 
 
 def read_page(chunk: bytes) -> tuple[Entry, ...]:
@@ -204,21 +208,21 @@ def read_page(chunk: bytes) -> tuple[Entry, ...]:
 
 
 def start_of_page(chunk: bytes) -> bytes:
-    """Return the `order` of a page's first entry, for a search. The rest is not read. Raises ManifestError."""
+    """Return the sort key of a page's first entry without decoding the rest, for searching. Raises ManifestError."""
     if (heads := _BEFORE_FIRST_PATH.match(chunk)) is None:
-        raise ManifestError("a page of its list of files is empty or damaged")
+        raise ManifestError("a page of the manifest is empty or corrupt")
     size = int.from_bytes(heads[1][1:]) or heads[1][0] - 0x40
     return order(Entry(chunk[heads.end() : heads.end() + size], Kind.FILE))
 
 
 def chunks_of_page(chunk: bytes) -> list[bytes]:
-    """The hashes of all contents that a page names; raises ManifestError."""
+    """Return the hashes of all content chunks that a page refers to. Raises ManifestError."""
     files = (entry for entry in read_page(chunk) if entry.kind in FILES)
     return [name for entry in files for name in hashes_of(entry.content)]
 
 
 def in_order(entries: Iterable[Entry]) -> Iterator[Entry]:
-    """Yield the entries of a whole directory. Raises ManifestError unless each comes once, after its parent."""
+    """Yield a directory's entries. Raises ManifestError unless they are sorted, unique and follow their parents."""
     last: list[bytes] = []
     parents = 0  # this many parts of `last` are directories
     for entry in entries:
@@ -242,14 +246,14 @@ def order(entry: Entry) -> bytes:
 
 
 def check_path(path: bytes) -> None:
-    """Raise ManifestError unless `path` names something inside a directory."""
+    """Raise ManifestError unless `path` is a valid relative path that stays inside the directory."""
     parts = path.split(b"/")
     if 0 in path or not _NO_NAMES.isdisjoint(parts) or len(parts) > MAX_DEPTH or len(path) > MAX_PATH:
-        raise ManifestError(f"{shown(path)} is not a path inside a directory")
+        raise ManifestError(f"{shown(path)} is not a valid path inside the directory")
 
 
 def _check(entry: Entry) -> None:
-    """Raise ManifestError for an entry that could do harm, or that has two encodings."""
+    """Raise ManifestError for an entry that is unsafe or not canonically encoded."""
     check_path(entry.path)
     size, offset, content, target = entry.size, entry.offset, entry.content, entry.target
     if entry.kind in FILES:
@@ -257,18 +261,20 @@ def _check(entry: Entry) -> None:
         sound = sound and len(content) == -(-(offset + size) // CHUNK) * HASH_SIZE
     elif entry.kind is Kind.LINK:
         if (content or not target) and not stays_inside(entry.path, content):
-            raise ManifestError(f"the link {shown(entry.path)} leads to {shown(content)}, outside the directory")
+            raise ManifestError(
+                f"the symlink {shown(entry.path)} points to {shown(content)}, which is outside the directory"
+            )
         sound = not (size or offset or 0 in target) and max(len(content), len(target)) <= MAX_PATH
     else:
         sound = not (size or offset or content or target)
     if not sound:
-        raise ManifestError(f"{shown(entry.path)} does not have the contents that it claims")
+        raise ManifestError(f"the manifest entry for {shown(entry.path)} is inconsistent")
 
 
 def stays_inside(path: bytes, target: bytes) -> bool:
-    """Whether a link at `path` with this target cannot lead out of the directory, whatever other links there are.
+    """Return True if a symlink at `path` with this target cannot escape the directory, regardless of other symlinks.
 
-    The target may have `..` only at its start, and at most once for each directory above the link.
+    The target may contain `..` only at its start, and at most once for each directory above the symlink.
     """
     if target in (b".", b"") or b"\0" in target:
         return target == b"."
@@ -289,7 +295,7 @@ def ends_shared_chunk(path: bytes, size: int) -> bool:
 
 
 def ends_page(path: bytes, size: int) -> bool:
-    """Return True if a page ends after this entry, when it has `size` bytes."""
+    """Return True if a page that has reached `size` bytes ends after this entry."""
     return size >= _PAGE or _draw(path) * _PAGE_ENDS < 1 << 32
 
 

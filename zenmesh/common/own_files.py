@@ -1,7 +1,7 @@
-"""Keeps a node on one version when `git pull` or pip replaces zenmesh's files under it.
+"""Prevent a node from mixing versions when `git pull` or pip replaces zenmesh's files while it is running.
 
-A node loads some modules late, and starts child processes from its files. After `watch`, a module whose file has
-changed is refused, and so is every new child. Other processes never call `watch`, and nothing is refused to them.
+A node imports some modules lazily and starts child processes from its own files. After `watch`, importing a changed
+module fails, and so does starting any new child. Other processes never call `watch` and are unaffected.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ RESTART = "zenmesh's files have changed since the node started: restart the node
 
 
 class FilesChanged(Unavailable):
-    """The node would need a file of another version."""
+    """The node would have to load a file from a different version of zenmesh."""
 
     def __init__(self) -> None:
         super().__init__(RESTART)
 
 
 class _Watch:
-    """The stamps of the files at the start. As an import finder, it only refuses: Python loads the others."""
+    """Fingerprints of the source files at startup. As an import finder, it only blocks imports of changed files."""
 
     def __init__(self) -> None:
         self.stamps = frozenset(_stamps())
@@ -59,27 +59,27 @@ _watch: _Watch | None = None
 
 
 def watch() -> None:
-    """Note the files as they are now, and refuse those that change from now on."""
+    """Record the current state of the source files, and refuse to load any that change later."""
     global _watch
     _watch = _Watch()
     sys.meta_path.insert(0, _watch)
 
 
 def look() -> bool:
-    """Compare all files with their stamps, which takes about 20 ms. Return `have_changed()`."""
+    """Compare all files with their recorded fingerprints, which takes about 20 ms. Return `have_changed()`."""
     if _watch is not None:
         _watch.look()
     return have_changed()
 
 
 def glance() -> None:
-    """Do a `look` only if a directory has changed. git, pip and uv make new files, so each upgrade changes one."""
+    """Call `look` only if a directory has changed. git, pip and uv create new files, so any upgrade changes one."""
     if _watch is not None:
         _watch.glance()
 
 
 def have_changed() -> bool:
-    """Return True once a change has been noticed."""
+    """Return True once a change has been detected."""
     return _watch is not None and _watch.changed
 
 

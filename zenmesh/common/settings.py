@@ -1,9 +1,9 @@
-"""The settings of a task: one row for each, with its type, its spellings, and what derived tasks inherit.
+"""The table of task settings: each one's type, its name in each frontend, and how derived tasks inherit it.
 
-The command line, the chat, the editor, the page and plan files build their options from `SETTINGS`. A test holds
-the typed signatures against it: `TaskOptions` here and in the node's API, the MCP tools, and the requests of a hive.
+The CLI, the chat, the editor, the web UI and plan files build their options from `SETTINGS`. A test checks the typed
+signatures against it: `TaskOptions` here and in the node's API, the MCP tools, and hive requests.
 
-A new setting takes a row and a key of `TaskOptions` here. CONTRIBUTING.md has its further way to the agent.
+To add a setting, add a row and a `TaskOptions` key here. CONTRIBUTING.md explains how to pass it on to the agent.
 """
 
 from __future__ import annotations
@@ -15,7 +15,62 @@ from typing import Any, Literal, NamedTuple, TypedDict
 
 
 class TaskOptions(TypedDict, total=False):
-    """The keyword arguments that `submit` and `map` share."""
+    """The keyword arguments shared by `Client.submit`, `Client.map` and `Conversation`. All are optional.
+
+    Files:
+
+    - `repo`: a git repository to send, excluding ignored files. The agent's changes are returned.
+    - `dir`: a directory to send a copy of.
+    - `exclude`: patterns for files not to send, in `.zenmeshignore` syntax.
+    - `include`: patterns for files to send even though git ignores them.
+    - `history`: also send the branch's commits, the tags and the default branch.
+    - `want_files`: return the agent's files. Implied by `repo`.
+    - `attach`: images or documents to attach to the prompt.
+    - `personal`: paths of your personal files, under the keys "instructions", "skills", "subagents" and "commands".
+
+    Scheduling:
+
+    - `to`: run the task only on these swarms.
+    - `despite_block`: the swarms in `to` that may receive the task even if you have blocked them. Defaults to all.
+    - `lease`: the ID of a lease whose agent runs the task.
+    - `priority`: the priority relative to your other tasks.
+    - `after`: the IDs of tasks to wait for. This task starts from their results.
+    - `before_acceptance`: with `after`, do not wait for a project owner's review.
+    - `name`: the name by which later tasks and messages refer to this task.
+    - `retries`: how many times to retry if the agent reports an error.
+    - `best_of`: run this many attempts, and use the smallest change that passes the check.
+
+    Limits:
+
+    - `budget`: the maximum hourly price of the agent.
+    - `max_tokens`, `max_usd`: the maximum number of model tokens, or of dollars, that the task may spend.
+    - `conversation_usd`: the maximum number of dollars that all turns together may spend.
+    - `deadline_s`: give up after this many seconds.
+
+    Setup and checks:
+
+    - `setup`: a command to run before the agent starts.
+    - `check`: a command that must pass after the agent finishes.
+    - `check_rounds`: how many times the agent may try to fix a failed check. Defaults to 2.
+    - `checks`: in a chat, whether to run the check after every turn, only after changes, or never.
+
+    The agent:
+
+    - `model`, `effort`: the model and its reasoning effort.
+    - `plan`: the agent proposes a plan, and changes nothing until you approve it.
+    - `read_only`: only ask a question. Nothing is changed or reviewed.
+    - `attached`: you are available to answer the agent's questions.
+    - `start_in`: in a chat, the agent's working directory within the repository.
+    - `handover`: the history to start a new conversation with. See `zenmesh.handover.outbound.prepare`.
+
+    The agent's permissions:
+
+    - `memory_prefix`: allow access to the shared memory keys with this prefix.
+    - `subtask_depth`: allow subtasks, nested up to this many levels.
+    - `ask`: allow questions to these projects.
+    - `request_changes`: allow change requests to these projects without confirmation.
+    - `project_tools`: provide the tools for working with other projects. Your node sets this as needed.
+    """
 
     repo: str | PathLike[str] | None
     dir: str | PathLike[str] | None
@@ -58,11 +113,11 @@ class TaskOptions(TypedDict, total=False):
 
 
 class Derived(Enum):
-    """The ways in which a task follows from another one, its parent."""
+    """The ways in which a task can be derived from a parent task."""
 
     TURN = "`--continue`"
     CHAT = "chat"  # also an editor, and `zenmesh.Conversation`
-    SAY = "`task say`"  # also `task answer`, the page, and words that came too late for a turn
+    SAY = "`task say`"  # also `task answer`, the web UI, and messages that arrive after a turn ends
     SEND_BACK = "send-back"
     RETRY = "retry"  # another attempt of the same task
     ATTEMPT = "best-of attempt"
@@ -73,50 +128,50 @@ class Derived(Enum):
 
 
 class Gets(Enum):
-    """What a derived task gets of its parent's setting."""
+    """How a derived task inherits a setting from its parent."""
 
-    SAME = "same"  # unless it names its own
-    WITHIN = "within"  # at most what the parent has left, whatever it names
-    SHARE = "share"  # an even part
+    SAME = "same"  # unless it specifies its own
+    WITHIN = "within"  # capped at the parent's remainder, whatever it specifies
+    SHARE = "share"  # an equal share
 
 
-Decisions = Mapping[Derived, Gets | str]  # a text says why the setting is not inherited
+Decisions = Mapping[Derived, Gets | str]  # a string explains why the setting is not inherited
 
 
 class Setting(NamedTuple):
-    """One setting. `name` is its keyword in Python."""
+    """One task setting. `name` is its keyword argument in Python."""
 
     name: str
-    type: type  # `list` is a list of texts, and `dict` a table of such lists
-    flag: str  # on the command line, with the name of its value
+    type: type  # `list` means a list of strings, and `dict` a table of such lists
+    flag: str  # the CLI option and its metavar
     help: str
     inherited: Decisions
-    offered: str = ""  # who has it beside Python: submit, map, chat, editor, page, mcp, hive, plan, user
-    spelled: Mapping[str, str] = {}  # where its name differs: in one of those, the api, or a command's code
+    offered: str = ""  # frontends besides Python: submit, map, chat, editor, page, mcp, hive, plan, user
+    spelled: Mapping[str, str] = {}  # alternative names, keyed by frontend, "api" or "command"
     bounds: tuple[float, float] | None = None
-    stored: str = ""  # its attribute of the node's task; "options" for one of `AgentOptions`. Empty: it is not copied
-    of_directory: bool = False  # it makes sense only for the directory that it was given for
+    stored: str = ""  # the node's task attribute for it, "options" for `AgentOptions`, or empty if it is not copied
+    of_directory: bool = False  # valid only for the directory that it was specified for
 
     def spelling(self, front_end: str) -> str:
         return self.spelled.get(front_end, self.name)
 
 
 def _all(decision: Gets | str, **others: Gets | str) -> Decisions:
-    """Return `decision` for each kind of derived task, except for the kinds that `others` names."""
+    """Return `decision` for every kind of derived task, except those overridden in `others`."""
     return dict.fromkeys(Derived, decision) | {Derived[kind.upper()]: other for kind, other in others.items()}
 
 
 SAME, WITHIN, SHARE = Gets.SAME, Gets.WITHIN, Gets.SHARE
 _LOCAL = "It runs on your own machine, without a model."
-_EACH_TURN = "Each `task submit` names its own."
-_OWN_WORK = "A subtask is other work, and names its own."
-_ONE_TASK = "It is about one task."
-_AS_NOW = "Each turn sends these files as they are then."
-_ON_REQUEST = "The agent gets this right only where you give it."
+_EACH_TURN = "Each `task submit` specifies its own."
+_OWN_WORK = "A subtask is separate work, and specifies its own."
+_ONE_TASK = "It applies to a single task."
+_AS_NOW = "Each turn sends the current version of these files."
+_ON_REQUEST = "The agent has this permission only where you grant it."
 
 _FILES = _all(SAME, subtask=WITHIN)
 _PROJECT = _all(SAME, subtask=_OWN_WORK)
-_COMMAND = _all(SAME, subtask=_OWN_WORK, merge="A merge runs the commands of all the steps that it joins.")
+_COMMAND = _all(SAME, subtask=_OWN_WORK, merge="A merge runs the commands of all the steps that it combines.")
 _PLACE = _all(SAME, check_run=_LOCAL, subtask=WITHIN)
 _CHOICE = _all(SAME, check_run=_LOCAL, subtask=_OWN_WORK)
 _SPENDING = _all(
@@ -129,7 +184,7 @@ _ONCE = _all(_ONE_TASK, retry=SAME, attempt=SAME)
 # fmt: off
 _ROWS = (
     Setting(
-        "repo", str, "--repo DIR", "Send this git repository, without ignored files. Changes come back.",
+        "repo", str, "--repo DIR", "Send this git repository, except ignored files, and return the changes.",
         _FILES, "submit map chat mcp hive plan", of_directory=True,
     ),
     Setting(
@@ -137,61 +192,61 @@ _ROWS = (
         _FILES, "submit map", {"api": "files", "command": "directory"}, of_directory=True,
     ),
     Setting(
-        "exclude", list, "--exclude PATTERN", "Leave these files out, as .zenmeshignore does. Repeatable.",
+        "exclude", list, "--exclude PATTERN", "Exclude matching files, like .zenmeshignore. Repeatable.",
         _FILES, "submit map chat plan user", {"api": "files"},
     ),
     Setting(
-        "include", list, "--include PATTERN", "Send these files although git ignores them. Repeatable.",
+        "include", list, "--include PATTERN", "Send matching files even if git ignores them. Repeatable.",
         _FILES, "submit map chat plan", {"api": "files"}, of_directory=True,
     ),
     Setting(
-        "history", bool, "--history", "Send the branch's commits too, with tags and the default branch.",
+        "history", bool, "--history", "Also send the branch's commits, the tags and the default branch.",
         _PROJECT, "submit map chat mcp plan user", stored="history", of_directory=True,
     ),
     Setting(
-        "want_files", bool, "--files", "Keep the agent's files for `task wait ID --out DIR`.",
+        "want_files", bool, "--files", "Return the agent's files, for `task wait ID --out DIR`.",
         _all(SAME, turn=_EACH_TURN, chat=_EACH_TURN, check_run=_LOCAL, subtask=_OWN_WORK),
         "submit map", {"command": "files"}, stored="want_files",
     ),
     Setting(
-        "to", list, "--to SWARM", "Run it only at this swarm. Repeatable.",
+        "to", list, "--to SWARM", "Run the task only on this swarm. Repeatable.",
         _PLACE, "submit map chat page mcp hive plan user",
         {"api": "swarms", "mcp": "swarms", "page": "swarm", "plan": "swarm"}, stored="swarms",
     ),
     Setting(
-        "lease", str, "--lease ID", "Run it on an agent that you hold: `zenmesh leases`.",
-        _all("A lease is one agent for a short time. `--to` limits where later tasks run.", retry=SAME),
+        "lease", str, "--lease ID", "Run the task on a leased agent (see `zenmesh leases`).",
+        _all("A lease covers one agent for a short time. `--to` limits where later tasks run.", retry=SAME),
         "submit mcp hive", stored="lease",
     ),
     Setting(
-        "priority", str, "--priority P", "low, normal, high or critical, among your tasks.",
+        "priority", str, "--priority P", "Set the priority among your tasks: low, normal, high or critical.",
         _all(SAME, turn=_EACH_TURN, chat=_EACH_TURN, subtask=WITHIN), "submit map page hive", stored="priority",
     ),
     Setting(
-        "budget", float, "--budget N", "The most that the agent may cost an hour.",
+        "budget", float, "--budget N", "Use only agents that cost at most N per hour.",
         _PLACE, "submit map mcp hive", bounds=(0, 1e9), stored="budget_milli",
     ),
     Setting(
-        "max_tokens", int, "--max-tokens N", "The most model tokens that a task may spend.",
+        "max_tokens", int, "--max-tokens N", "Limit each task to N model tokens.",
         _SPENDING, "submit map chat page mcp hive plan user", bounds=(1, 10**12), stored="max_tokens",
     ),
     Setting(
-        "max_usd", float, "--max-usd N", "The most dollars that a task may spend.",
+        "max_usd", float, "--max-usd N", "Limit each task's spending to N dollars.",
         _SPENDING, "submit map chat editor page mcp hive plan user", bounds=(0.0001, 1_000_000),
         stored="max_micro_usd",
     ),
     Setting(
-        "conversation_usd", float, "--conversation-usd N", "The most dollars that all turns together may spend.",
+        "conversation_usd", float, "--conversation-usd N", "Limit the whole conversation's spending to N dollars.",
         _all(SAME, retry=WITHIN, attempt=SHARE, check_run=_LOCAL, subtask=WITHIN),
         "submit chat editor page user", bounds=(0.0001, 1_000_000), stored="conversation_micro_usd",
     ),
     Setting(
-        "retries", int, "--retries N", "Try again up to N times when the agent reports an error.",
+        "retries", int, "--retries N", "Retry up to N times if the agent reports an error.",
         _all(_ONE_TASK, send_back=SAME, retry=WITHIN, attempt=SAME, merge=SAME),
         "submit map plan", bounds=(0, 100), stored="retries",
     ),
     Setting(
-        "deadline_s", float, "--deadline DURATION", "Give up after this time, such as 30m.",
+        "deadline_s", float, "--deadline DURATION", "Give up after this duration, for example 30m.",
         _all(
             SAME, turn=_EACH_TURN, retry=WITHIN, check="A check waits for its tasks, however long they take.",
             check_run=_LOCAL, subtask="A subtask ends with its parent.",
@@ -199,98 +254,101 @@ _ROWS = (
         "submit map hive", {"command": "deadline"}, bounds=(1, 30 * 24 * 3600), stored="duration_ms",
     ),
     Setting(
-        "memory_prefix", str, "--memory-prefix PREFIX", "Let the agent use the shared keys with this prefix.",
+        "memory_prefix", str, "--memory-prefix PREFIX", "Let the agent use shared memory keys with this prefix.",
         _RIGHT, "submit map chat plan", stored="options",
     ),
     Setting(
-        "subtask_depth", int, "--subtask-depth N", "Let the agent submit subtasks, N levels deep.",
+        "subtask_depth", int, "--subtask-depth N", "Let the agent submit subtasks, up to N levels deep.",
         _RIGHT, "submit map", bounds=(0, 4), stored="subtask_depth",
     ),
     Setting(
-        "ask", list, "--ask PROJECT", "Let the agent ask this project, in words only. Repeatable.",
+        "ask", list, "--ask PROJECT", "Let the agent send questions, but no files, to this project. Repeatable.",
         _ASKING, "submit map chat user", stored="ask",
     ),
     Setting(
-        "request_changes", list, "--request-changes PROJECT", "Let it request changes there, unasked. Repeatable.",
+        "request_changes", list, "--request-changes PROJECT",
+        "Let the agent request changes to this project without confirmation. Repeatable.",
         _ASKING, "submit chat user", stored="request_changes",
     ),
     Setting(
-        "project_tools", bool, "", "The agent has tools for other projects. Your node sets it as needed.",
+        "project_tools", bool, "", "Give the agent tools for other projects. Your node sets this as needed.",
         _ASKING, stored="options",
     ),
     Setting(
-        "setup", str, "--setup COMMAND", "Run this before the agent, such as 'npm ci'.",
+        "setup", str, "--setup COMMAND", "Run this command before the agent starts, e.g. 'npm ci'.",
         _COMMAND, "submit map chat plan", stored="project", of_directory=True,
     ),
     Setting(
-        "check", str, "--check COMMAND", "This must pass afterwards, such as 'npm test'.",
+        "check", str, "--check COMMAND", "Require this command to pass afterwards, e.g. 'npm test'.",
         _COMMAND, "submit map chat mcp hive plan", stored="project", of_directory=True,
     ),
     Setting(
-        "check_rounds", int, "--check-rounds N", "Give a failed check back N times. Default: 2.",
+        "check_rounds", int, "--check-rounds N", "Let the agent try to fix a failed check up to N times. Default: 2.",
         _PROJECT, "submit map plan", bounds=(0, 20), stored="project", of_directory=True,
     ),
     Setting(
-        "after", list, "--after ID", "Wait for this task, and start from its outcome. Repeatable.",
+        "after", list, "--after ID", "Wait for this task and start from its result. Repeatable.",
         _ONCE, "submit map hive plan", {"plan": "needs"}, stored="after",
     ),
     Setting(
-        "model", str, "--model NAME", "A model on offer. It holds for the conversation.",
+        "model", str, "--model NAME", "Use this model for the rest of the conversation.",
         _CHOICE, "submit map chat editor mcp plan user", stored="model",
     ),
     Setting(
-        "effort", str, "--effort LEVEL", "How hard the model thinks, such as low or high.",
+        "effort", str, "--effort LEVEL", "Set the model's reasoning effort, e.g. low or high.",
         _CHOICE, "submit map chat editor mcp plan user", stored="effort",
     ),
     Setting(
-        "attach", list, "--attach FILE", "Send an image or a document. Repeatable.",
+        "attach", list, "--attach FILE", "Attach an image or a document. Repeatable.",
         _ONCE, "submit map chat", {"api": "attachments"}, stored="attachments",
     ),
     Setting(
-        "personal", dict, "", "Your instructions, skills, sub-agents and commands.",
-        _all(SAME, turn=_AS_NOW, chat=_AS_NOW, check_run=_LOCAL, subtask="Only the agent that you chose gets them."),
+        "personal", dict, "", "Send your instructions, skills, sub-agents and commands.",
+        _all(
+            SAME, turn=_AS_NOW, chat=_AS_NOW, check_run=_LOCAL, subtask="Only the agent that you chose gets them.",
+        ),
         "user", stored="personal",
     ),
     Setting(
-        "before_acceptance", bool, "--before-acceptance", "With --after: do not wait for an owner's review.",
+        "before_acceptance", bool, "--before-acceptance", "With --after, do not wait for the project owner's review.",
         _all(_ONE_TASK, retry=SAME, attempt=SAME, merge=SAME), "submit map plan", stored="before_acceptance",
     ),
     Setting(
-        "plan", bool, "--plan", "Change nothing until you approve the agent's plan.",
+        "plan", bool, "--plan", "Make no changes until you approve the agent's plan.",
         _all("You choose the mode with each prompt.", say=SAME, send_back=SAME, retry=SAME),
         "submit chat mcp", stored="plan",
     ),
     Setting(
-        "best_of", int, "--best-of N", "Make N attempts; take the smallest that passes.",
+        "best_of", int, "--best-of N", "Run N attempts and keep the smallest change that passes.",
         _all(_ONE_TASK), "submit mcp hive plan", bounds=(1, 16),
     ),
     Setting(
-        "name", str, "", "What later tasks and messages call it.",
+        "name", str, "", "Set the name by which later tasks and messages refer to the task.",
         _all(_ONE_TASK, send_back=SAME, retry=SAME), stored="name",
     ),
     Setting(
-        "handover", tuple, "", "The preset, and the messages, that a new conversation begins with.",
+        "handover", tuple, "", "Start a new conversation with this preset and these messages.",
         _all("Later turns and attempts have them in the agent's history."),
     ),
     Setting(
-        "checks", str, "", "In a chat, the check runs always, after changes, or never.",
-        _all("Outside of a chat, the check always runs.", chat=SAME, say=SAME, retry=SAME), stored="checks",
+        "checks", str, "", "In a chat, run the check always, only after changes, or never.",
+        _all("Outside a chat, the check always runs.", chat=SAME, say=SAME, retry=SAME), stored="checks",
     ),
     Setting(
-        "start_in", str, "", "In a chat, the agent begins in this directory of the repository.",
-        _all("It holds for one conversation.", turn=SAME, chat=SAME, say=SAME, retry=SAME), stored="options",
+        "start_in", str, "", "In a chat, start the agent in this subdirectory of the repository.",
+        _all("It applies to one conversation.", turn=SAME, chat=SAME, say=SAME, retry=SAME), stored="options",
         of_directory=True,
     ),
     Setting(
-        "attached", bool, "", "Somebody can answer the agent's questions.",
+        "attached", bool, "", "Indicate that someone can answer the agent's questions.",
         _all("It lasts only while a client follows the task."),
     ),
     Setting(
-        "despite_block", list, "", "The swarms of `to` that get the task although they are blocked. Default: all.",
-        _all("Only the command that names a blocked swarm passes its block."),
+        "despite_block", list, "", "Allow these blocked swarms in `to`. Default: all.",
+        _all("Only the command that names a blocked swarm bypasses the block."),
     ),
     Setting(
-        "read_only", bool, "--read-only", "Only ask a question: nothing changes, and no review follows.",
+        "read_only", bool, "--read-only", "Ask a question only, with no changes and no review.",
         _CHOICE, "submit chat plan", stored="read_only",
     ),
 )
@@ -306,16 +364,17 @@ def offered_by(front_end: str) -> list[Setting]:
 def inherit(
     kind: Derived, parent: Mapping[str, Any], own: Mapping[str, Any], left: Mapping[str, Any], among: int = 1
 ) -> dict[str, Any]:
-    """Return the settings of a derived task. All mappings go by name, and lack what is not set.
+    """Return a derived task's settings. All mappings are keyed by setting name and omit unset values.
 
-    `own` has what the task names itself. `left` has the unspent rest of the parent's limits. `among` tasks share.
+    `own` contains the task's explicit settings, `left` the unspent remainder of the parent's limits, and `among` is
+    the number of tasks that share them.
     """
     settings = dict(own)
     for name, value in parent.items():
         match SETTINGS[name].inherited[kind]:
             case Gets.WITHIN if isinstance(value, int):
                 settings[name] = min(most := left.get(name, value), own.get(name, most))
-            case Gets.SAME | Gets.WITHIN:  # the node refuses a subtask that names wider swarms, keys or files
+            case Gets.SAME | Gets.WITHIN:  # the node rejects a subtask with wider swarms, keys or files
                 settings.setdefault(name, value)
             case Gets.SHARE:
                 settings[name] = max(1, value // among)

@@ -1,7 +1,7 @@
-"""Connections to Unix sockets at paths of any length.
+"""Connect to Unix sockets at paths of any length.
 
-A socket address holds 108 bytes. A longer path is reached through an open descriptor of its directory, where the
-system allows it: `/proc/self/fd/N/name` is short and names the same file.
+A socket address is limited to 108 bytes. Where the system supports it, a longer path is reached through an open
+descriptor for its directory: `/proc/self/fd/N/name` is short and refers to the same file.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ import struct
 from collections.abc import Iterator
 from pathlib import Path
 
-MAX_ADDRESS = 100  # bytes; the kernel takes 107 and a final zero
+MAX_ADDRESS = 100  # bytes; the kernel allows 107 plus a terminating NUL
 UCRED = struct.Struct("iIi")  # Linux: pid, uid, gid
 
 
 @contextlib.contextmanager
 def address_of(path: Path) -> Iterator[str]:
-    """An address for `bind` or `connect` that names `path`, valid within the block."""
+    """Yield an address for `bind` or `connect` that refers to `path`. It is valid within the block."""
     if len(os.fsencode(path)) <= MAX_ADDRESS or not hasattr(os, "O_PATH"):
         yield str(path)
         return
@@ -31,7 +31,7 @@ def address_of(path: Path) -> Iterator[str]:
 
 
 def connect(path: Path, timeout_s: float) -> socket.socket:
-    """A connected stream socket; raises OSError when nobody listens there."""
+    """Connect a stream socket to `path`. Raises OSError if nothing is listening there."""
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         sock.settimeout(timeout_s)
@@ -44,7 +44,7 @@ def connect(path: Path, timeout_s: float) -> socket.socket:
 
 
 def suspended_peer(sock: socket.socket) -> int | None:
-    """The process at the other end, if it is suspended (as by Ctrl-Z); None also where the kernel does not say."""
+    """Return the peer's PID if it is suspended, for example by Ctrl-Z. Return None if it is not, or if unknown."""
     if not hasattr(socket, "SO_PEERCRED"):
         return None
     pid: int = UCRED.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, UCRED.size))[0]

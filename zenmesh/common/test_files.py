@@ -1,6 +1,7 @@
-"""Decides from a path whether a file is a test or a setting of a check. It is pure, so the node uses it too.
+"""Classify a path as a test or as configuration for a check. This module is pure, so the node also uses it.
 
-A change of such a file can make a check pass without the work. Tests inside a source file, as in Rust, are not seen.
+Changing such a file can make a check pass without doing the work. Tests inside source files, as in Rust, are not
+detected.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _SETTING = re.compile(
     r"|CMakeLists\.txt|CTest.*\.cmake|meson\.build|Makefile\.am|BUILD(\.bazel)?"
     r"|Rakefile|\.rspec|phpunit\.xml.*|.+\.runsettings|mix\.exs"
 )
-_TOOLS = (  # linters, formatters and type checkers whose settings have their name
+_TOOLS = (  # linters, formatters and type checkers whose config files are named after them
     "ruff|flake8|pylint|mypy|(based)?pyright|ty|pyrefly|pyre|pytype|isort|bandit|pydocstyle|pycodestyle|yapf"
     "|codespell|typos|import-?linter|semgrep|[tj]s(config|lint)|eslint|oxlint|oxfmt|biome|prettier|stylelint|jshint"
     "|dprint|deno|xo|knip|cspell|markdownlint(-cli2)?|yamllint|yamlfmt|hadolint|shellcheck|actionlint|sqlfluff"
@@ -54,7 +55,7 @@ _SETTINGS_OPTION = re.compile(
     r"--?([\w-]*(conf(ig)?|configuration|rc|settings|rules?(et)?|baseline|ignore-path|suppressions?)(-?(file|path))?)"
     r"|--(project|ini|options|(make|just|task|nox)file|manifest-path)"
 )
-_SHORT_OPTION = re.compile(r"-[cfp]|--file")  # these name settings only if the file looks like that
+_SHORT_OPTION = re.compile(r"-[cfp]|--file")  # these count only if their value looks like a config file
 _SETTINGS_FILE = re.compile(r".*(\.(toml|ini|cfg|conf|jsonc?|ya?ml|xml|neon|mk)|rc|conf(ig)?\.\w+|[Mm]akefile.*)")
 _STARTER = re.compile(  # an interpreter or wrapper that precedes the program
     r"(ba|da|z)?sh|source|\.|python[\d.]*|node|tsx|ts-node|deno|bun|ruby|perl|php|lua|Rscript|pwsh"
@@ -65,20 +66,20 @@ _MODULE = re.compile(r"\s-m\s+(\w+)")
 
 
 def is_test(path: str) -> bool:
-    """Return True for a test or its data. `path` starts at the top of the repository, and has slashes."""
+    """Return True for a test or test data. `path` is slash-separated and relative to the repository root."""
     return has_test_name(path) or any(map(_DIRECTORY.fullmatch, path.split("/")[:-1]))
 
 
 def has_test_name(path: str) -> bool:
-    """Return True for a file that is a test by its own name, unlike a helper beside it."""
+    """Return True if the file's own name marks it as a test, as opposed to a helper in a test directory."""
     return _NAME.fullmatch(path.rpartition("/")[2]) is not None
 
 
 def is_test_setting(path: str, check: str = "") -> bool:
-    """Return True for a file that decides what passes.
+    """Return True for a file that influences whether a check passes.
 
-    That is the settings of a test runner, linter, formatter, type checker or CI, and what `check` starts or names as
-    its settings.
+    This covers the configuration of test runners, linters, formatters, type checkers and CI, and any file that
+    `check` executes or uses as configuration.
     """
     name = path.rpartition("/")[2]
     if _SETTING.fullmatch(name) or _TOOL_SETTING.fullmatch(name) or _CI.fullmatch(path):
@@ -88,7 +89,7 @@ def is_test_setting(path: str, check: str = "") -> bool:
 
 @lru_cache(maxsize=8)
 def _used_by(check: str) -> frozenset[str]:
-    """Return the paths that `check` may start as programs or read as settings, without those that it judges."""
+    """Return the paths that `check` may execute or read as configuration, excluding those that it merely checks."""
     paths = {f"{module}{end}" for module in _MODULE.findall(check) for end in (".py", "/__main__.py")}
     directory = ""
     for words in commands_in(check):
@@ -138,5 +139,5 @@ def commands_in(script: str) -> list[list[str]]:
 
 
 def touched_tests(paths: Iterable[str], check: str = "") -> list[str]:
-    """Return those of the changed `paths` that are tests or their settings, sorted."""
+    """Return the changed `paths` that are tests or test configuration, sorted."""
     return sorted(path for path in set(paths) if is_test(path) or is_test_setting(path, check))

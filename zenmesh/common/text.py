@@ -1,4 +1,4 @@
-"""Small helpers for text that people read. The node has them from `wire.text`."""
+"""Small helpers for human-readable text. The node imports them through `wire.text`."""
 
 from __future__ import annotations
 
@@ -26,5 +26,5 @@ def counted(count: int, noun: str) -> str:
 
 
 def shortened(text: str, most: int) -> str:
-    """Cut `text` to at most `most` characters. An ellipsis shows the cut."""
+    """Truncate `text` to at most `most` characters, ending with an ellipsis if it was shortened."""
     return text if len(text) <= most else f"{text[: most - 1]}…"

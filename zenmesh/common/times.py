@@ -1,4 +1,4 @@
-"""Reads times as people type them, and shows times in the zone of this machine."""
+"""Parse times as people type them, and format times in the local time zone."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from datetime import UTC, date, datetime, timedelta, timezone, tzinfo
 
 from zenmesh.errors import UsageError
 
-EXAMPLES = 'write it like 15:00, 3pm, "tomorrow 9:30", "fri 14:00 Europe/Berlin", 2030-01-31T09:00Z or "in 2h"'
+EXAMPLES = 'use a format such as 15:00, 3pm, "tomorrow 9:30", "fri 14:00 Europe/Berlin", 2030-01-31T09:00Z or "in 2h"'
 
 _DAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 _UNITS = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
@@ -25,7 +25,7 @@ _THIS_MINUTE_S = 60  # "15:00", typed at 15:00:20, means today
 
 
 def parse_time(text: str, now_s: float) -> float:
-    """Return a typed time in seconds since 1970. Without a date it is the next such time. Raises UsageError."""
+    """Parse a typed time into a Unix timestamp. Without a date, use its next occurrence. Raises UsageError."""
     typed = " ".join(text.split())
     if typed.lower() == "now":
         return now_s
@@ -37,24 +37,24 @@ def parse_time(text: str, now_s: float) -> float:
             raise ValueError(EXAMPLES)
         return _next(found, now_s)
     except (ValueError, OverflowError) as error:
-        raise UsageError(f"{text!r} is not a time: {error}") from None
+        raise UsageError(f"invalid time {text!r}: {error}") from None
 
 
 def _next(found: re.Match[str], now_s: float) -> float:
     zone, since_midnight = _zone(found["zone"] or ""), _since_midnight(found)
     for day in _days(found, datetime.fromtimestamp(now_s, zone).date()):
         shown = datetime(day.year, day.month, day.day, tzinfo=zone) + since_midnight
-        twice = sorted(shown.replace(fold=fold).timestamp() for fold in (0, 1))  # they differ when clocks change
+        twice = sorted(shown.replace(fold=fold).timestamp() for fold in (0, 1))  # they differ at a DST change
         if (at_s := next((one for one in twice if one > now_s - _THIS_MINUTE_S), None)) is None:
             continue
         if datetime.fromtimestamp(at_s, zone).time() != shown.time():
-            raise ValueError("the clocks skip it on that day")
+            raise ValueError("that time is skipped by a clock change on that day")
         return at_s
-    raise ValueError("it has passed")
+    raise ValueError("it is in the past")
 
 
 def _days(found: re.Match[str], today: date) -> list[date]:
-    """Return the days that a text may mean, the earliest first."""
+    """Return the dates that the text could refer to, earliest first."""
     name, coming = (found["name"] or "").lower(), [today + timedelta(days) for days in range(8)]
     if found["day"]:
         return [date.fromisoformat(found["day"])]
@@ -69,17 +69,17 @@ def _days(found: re.Match[str], today: date) -> list[date]:
 
 def _since_midnight(found: re.Match[str]) -> timedelta:
     if found["word"]:
-        return timedelta(hours=12 if found["word"].lower() == "noon" else 24)  # midnight ends its day
+        return timedelta(hours=12 if found["word"].lower() == "noon" else 24)  # midnight is the end of the day
     hour, minute, second = (int(found[part] or 0) for part in ("hour", "minute", "second"))
     if hour not in (range(1, 13) if found["half"] else range(24)) or minute > 59 or second > 59:
-        raise ValueError("no day has it")
+        raise ValueError("the hour, minute or second is out of range")
     if found["half"]:
         hour = hour % 12 + 12 * (found["half"].lower() == "pm")
     return timedelta(hours=hour, minutes=minute, seconds=second)
 
 
 def _zone(name: str) -> tzinfo | None:
-    """Return a zone, or None for the local one. Abbreviations are refused, since many have several meanings."""
+    """Parse a time zone, returning None for the local one. Abbreviations are rejected because many are ambiguous."""
     from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
     if name.upper() in ("Z", "UTC", "GMT"):
@@ -93,11 +93,11 @@ def _zone(name: str) -> tzinfo | None:
             return ZoneInfo(name)
     except (ZoneInfoNotFoundError, OSError, ValueError):
         pass
-    raise ValueError(f"the zone {name} is not known here: write it like UTC, +02:00 or Europe/Berlin")
+    raise ValueError(f"unknown time zone {name}: use a format such as UTC, +02:00 or Europe/Berlin")
 
 
 def time_text(wall_ms: float, now_s: float | None = None) -> str:
-    """Return a local time like "15:00 CET", with its day unless that is today, and with seconds if it is near."""
+    """Format a local time like "15:00 CET", adding the date unless it is today, and seconds if it is close to now."""
     now_s = time.time() if now_s is None else now_s
     near = abs(wall_ms / 1000 - now_s) < 120
     at = time.localtime(round(wall_ms / 1000) if near else 60 * round(wall_ms / 60_000))
@@ -106,5 +106,5 @@ def time_text(wall_ms: float, now_s: float | None = None) -> str:
 
 
 def expected_text(expected_ms: int | None) -> str:
-    """Say when a waiting task can expect an agent. Empty if nobody knows."""
-    return f"the next agent is free by {time_text(expected_ms)}" if expected_ms else ""
+    """Describe when a queued task can expect an agent, or return "" if that is unknown."""
+    return f"the next agent will be free by {time_text(expected_ms)}" if expected_ms else ""

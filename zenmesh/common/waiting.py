@@ -1,4 +1,4 @@
-"""Deadlines and pauses. A wait that runs in a thread of `AsyncClient` ends when its caller is cancelled."""
+"""Deadlines and interruptible sleeps. A wait in an `AsyncClient` worker thread ends when its caller is cancelled."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _NEVER = threading.Event()
 
 
 class Abandoned(BaseException):
-    """Ends a thread whose asynchronous caller was cancelled."""
+    """Raised to stop a thread whose asynchronous caller was cancelled."""
 
 
 def pause(seconds: float = 0) -> None:
@@ -24,7 +24,7 @@ def pause(seconds: float = 0) -> None:
 
 
 class Deadline:
-    """The end of a caller's `timeout`. `what` begins the error message, which ends with "within 5 s"."""
+    """The deadline for a caller's `timeout`. `what` starts the error message, which ends with, say, "within 5 s"."""
 
     def __init__(self, timeout: float | None = None, what: str = "") -> None:
         self._timeout = math.inf if timeout is None else timeout

@@ -1,9 +1,9 @@
-"""A project's container image, as its borrower names it. `mesh/agents/sandbox/images/` makes it a sandbox's root.
+"""The borrower's side of project container images. `mesh/agents/sandbox/images/` turns an image into a sandbox root.
 
-names.py         references to images, and the allow list of a lender
-devcontainer.py  the image that a `devcontainer.json` names
-registry.py      skopeo: a tag becomes a digest
-choosing.py      the image of a task
+names.py         image references, and a lender's allowlist
+devcontainer.py  reads the image from a `devcontainer.json`
+registry.py      resolves a tag to a digest with skopeo
+choosing.py      selects a task's image
 
-This package is internal. docs/reference/stability.md says which names keep working.
+This package is internal. docs/reference/stability.md lists the stable names.
 """

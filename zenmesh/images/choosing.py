@@ -1,7 +1,7 @@
-"""Chooses the image of a task, and fixes its digest.
+"""Select a task's image and pin its digest.
 
-An `image` in `.zenmesh.toml` is a demand: without it, the task does not run. A `devcontainer.json` was written for
-other programs, so its image is used only where that is possible. Otherwise the task runs on its lender's system.
+An `image` in `.zenmesh.toml` is a requirement: the task does not run without it. A `devcontainer.json` is written for
+other tools, so its image is used only if possible. Otherwise, the task runs on the lender's system.
 """
 
 from __future__ import annotations
@@ -33,7 +33,9 @@ def check_setting(setting: str, where: str) -> None:
         if setting.startswith("/") or ".." in PurePosixPath(setting).parts or not setting.isprintable():
             raise UsageError(f"{where}image must be a path in the repository, such as {devcontainer.PLACES[0]}")
     elif _DOCKERFILE.fullmatch(setting):
-        raise UsageError(f"{where}image names a Dockerfile, and zenmesh builds no images: {devcontainer.BUILD_IT}")
+        raise UsageError(
+            f"{where}image refers to a Dockerfile, but zenmesh does not build images: {devcontainer.BUILD_IT}"
+        )
     elif setting:
         try:
             parse(setting)
@@ -44,14 +46,14 @@ def check_setting(setting: str, where: str) -> None:
 def choose(
     setting: str | None, read: Read, may_use: Callable[[str], bool], warn: Callable[[str], None], last: str = ""
 ) -> str | None:
-    """Return a project's image with its digest, "" for none, or None if nothing is said. Raises UsageError.
+    """Return a project's image with its digest, "" for no image, or None if unspecified. Raises UsageError.
 
-    `setting` is the `image` of its `.zenmesh.toml`. `last` is the image of the conversation so far. This blocks.
+    `setting` is the `image` from `.zenmesh.toml`, and `last` is the conversation's current image. This call blocks.
     """
     if setting is not None:
         if setting.endswith(".json"):
             if not (data := read(setting)):
-                raise UsageError(f".zenmesh.toml takes its image from {setting}, which is missing or empty")
+                raise UsageError(f"the image setting in .zenmesh.toml refers to {setting}, which is missing or empty")
             setting = devcontainer.image_in(data, setting)
         return setting and _with_digest(setting, last)
     for place in devcontainer.PLACES:
@@ -60,12 +62,20 @@ def choose(
                 name = devcontainer.image_in(data, place)
                 if may_use(name):
                     return _with_digest(name, last)
-                why = f"no lender allows {name} (`zenmesh lend TYPE --allow-image {parse(name).repository}`)"
+                why = (
+                    f"no lender allows {name} (a lender can run `zenmesh lend TYPE --allow-image"
+                    f" {parse(name).repository}`)"
+                )
             except UsageError as error:
                 why = str(error)
-            instead = "The conversation keeps its image" if last else "The agent has its lender's tools"
+            instead = (
+                "The conversation keeps its current image"
+                if last
+                else "The agent will use the lender's tools instead"
+            )
             warn(
-                f'the dev container is not used: {why}. {instead}. With image = "" in .zenmesh.toml, this is not said'
+                f'not using the dev container: {why}. {instead}. To silence this warning, set image = "" in'
+                " .zenmesh.toml"
             )
             break
     return None
@@ -85,16 +95,16 @@ def with_image(
     agents: Sequence[tuple[str, Sequence[str]]],
     last_turn: Mapping[str, Any] | None = None,
 ) -> dict[str, object]:
-    """Return the `fields` of a project with its image as a node takes it. Raises UsageError.
+    """Return a project's `fields` with the image resolved for the node. Raises UsageError.
 
-    `agents` has each type that will work on the project, with the swarms that may lend it. Empty: any.
+    `agents` lists each agent type that will work on the project, with the swarms that may lend it (empty means any).
     """
     rest = dict(fields)
     setting, last = rest.pop("image", None), (last_turn or {}).get("image") or ""
-    if not setting and last_turn is not None and not last:  # no tools change unasked in a conversation
+    if not setting and last_turn is not None and not last:  # never switch images mid-conversation unless asked
         return rest
     if setting and not last and not session.has(FEATURE):
-        raise node_too_old("an image")
+        raise node_too_old("container images")
 
     def may_use(name: str) -> bool:
         if last and parse(last).tagged == parse(name).tagged:
@@ -123,7 +133,7 @@ def reader_of(directory: Path) -> Read:
 
 
 def _pools(session: Session) -> list[Mapping[str, Any]]:
-    """Return the agents that take a borrower's files. The socket of a task, or a narrow login, cannot list them."""
+    """Return the agents that accept a borrower's files. Task sockets and restricted credentials cannot list them."""
     with suppress(Rejected):
         listed = session.retry("agents")
         return [row for row in (*listed["offers"], *listed["agents"]) if not row.get("works_on")]

@@ -1,4 +1,4 @@
-"""Reads the image of a `devcontainer.json`. The file is JSON with comments, and with commas after last items."""
+"""Read the image from a `devcontainer.json`, which is JSON with comments and trailing commas."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from zenmesh.images.names import parse
 
 PLACES = (".devcontainer/devcontainer.json", ".devcontainer.json")  # in the order of the specification
 MAX_BYTES = 256 * 1024
-BUILD_IT = 'build and push the image yourself, and name it in .zenmesh.toml: image = "REGISTRY/NAME:TAG"'
+BUILD_IT = 'build and push the image yourself, then specify it in .zenmesh.toml: image = "REGISTRY/NAME:TAG"'
 
 _STRING = r'"(?:[^"\\\n]|\\.)*+"?'  # an unclosed one matches too, so that no text is scanned twice
 _COMMENT = re.compile(rf"({_STRING})|//[^\n]*|/\*(?s:.*?)(?:\*/|\Z)")
@@ -27,28 +27,31 @@ _BUILDS = {
 def settings_in(data: bytes, path: object) -> dict[str, Any]:
     """Parse the contents of a `devcontainer.json`. Raises UsageError."""
     if len(data) > MAX_BYTES:
-        raise UsageError(f"{path} has more than {MAX_BYTES // 1024} KiB")
+        raise UsageError(f"{path} exceeds the size limit of {MAX_BYTES // 1024} KiB")
     try:
         text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", errors="replace")
-        for pattern in (_COMMENT, _LAST_COMMA):  # blanks take their place, so an error names the right line
+        for pattern in (_COMMENT, _LAST_COMMA):  # replace with spaces, to preserve line numbers in errors
             text = pattern.sub(lambda found: found[1] or re.sub(r"[^\n]", " ", found[0]), text)
         settings = json.loads(text, strict=False)
     except (ValueError, RecursionError) as error:
-        raise UsageError(f"{path} cannot be read: {error}") from None
+        raise UsageError(f"failed to parse {path}: {error}") from None
     if not isinstance(settings, dict):
-        raise UsageError(f'{path} must have an object, such as {{"image": "ruby:3.3"}}')
+        raise UsageError(f'{path} must contain a JSON object, such as {{"image": "ruby:3.3"}}')
     return settings
 
 
 def image_in(data: bytes, path: object) -> str:
-    """Return the image that a `devcontainer.json` names. Raises UsageError if it needs a build, or names none."""
+    """Return the image specified in a `devcontainer.json`. Raises UsageError if it has none or requires a build."""
     settings = settings_in(data, path)
     if built := next((what for key, what in _BUILDS.items() if settings.get(key)), ""):
-        raise UsageError(f"{path} uses {built}, and zenmesh builds no images: {BUILD_IT}")
+        raise UsageError(f"{path} uses {built}, but zenmesh does not build images: {BUILD_IT}")
     if not isinstance(image := settings.get("image"), str):
-        raise UsageError(f'{path} names no image: add one, such as "image": "ruby:3.3"')
+        raise UsageError(f'{path} does not specify an image: add one, such as "image": "ruby:3.3"')
     if "${" in image:
-        raise UsageError(f"{path} has a variable in its image: write the name in full, there or in .zenmesh.toml")
+        raise UsageError(
+            f"{path} uses a variable in its image name, which is not supported: write the full name there or in"
+            " .zenmesh.toml"
+        )
     try:
         parse(image.strip())
     except ValueError as error:

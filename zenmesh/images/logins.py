@@ -1,6 +1,7 @@
-"""Asks the user's credential program for her login at a registry, and hands it to skopeo in a file.
+"""Fetch registry credentials from the user's Docker credential helper, and pass them to skopeo in a file.
 
-skopeo ignores Docker's `credsStore`. And during a pull it sees her machine read-only, where gcloud's program crashes.
+skopeo ignores Docker's `credsStore`. During a pull, it also sees the file system read-only, which crashes gcloud's
+helper.
 """
 
 from __future__ import annotations
@@ -15,14 +16,14 @@ from pathlib import Path
 ASK_S = 60
 FILE = "login.json"
 
-_SERVERS = {"docker.io": "https://index.docker.io/v1/"}  # the name under which Docker keeps that login
+_SERVERS = {"docker.io": "https://index.docker.io/v1/"}  # the key under which Docker stores these credentials
 _UNUSABLE = (OSError, ValueError, LookupError, TypeError, AttributeError, subprocess.SubprocessError)
 
 
 def login_option(registry: str, directory: Path) -> list[str]:
-    """Write the login into a private `directory`, and return skopeo's option for it. This blocks.
+    """Write the credentials into a private `directory`, and return the skopeo option that uses them. This blocks.
 
-    Without a program that has a login, the result is empty, and skopeo looks for one itself.
+    If no credential helper has any, the result is empty and skopeo looks for credentials itself.
     """
     if not (login := login_from_program(registry)):
         return []
@@ -32,7 +33,7 @@ def login_option(registry: str, directory: Path) -> list[str]:
 
 
 def login_from_program(registry: str) -> dict[str, str]:
-    """Return the login as an entry of an `auth.json`. Empty if there is none. This blocks."""
+    """Return the credential helper's credentials as an `auth.json` entry, or {} if there are none. This blocks."""
     with suppress(*_UNUSABLE):
         if name := _program_for(registry):
             command, server = [f"docker-credential-{name}", "get"], _SERVERS.get(registry, registry)
@@ -44,7 +45,7 @@ def login_from_program(registry: str) -> dict[str, str]:
 
 
 def _program_for(registry: str) -> str:
-    """Return the name of the program, unless a file that skopeo reads earlier has the login itself."""
+    """Return the credential helper's name, or "" if a file that skopeo reads first already has the credentials."""
     named = os.environ.get
     files = (
         named("REGISTRY_AUTH_FILE") or f"{named('XDG_RUNTIME_DIR', '/run')}/containers/auth.json",

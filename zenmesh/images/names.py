@@ -1,4 +1,4 @@
-"""References to container images, such as `ruby:3.3` or `ghcr.io/acme/dev@sha256:…`, and lists that allow them."""
+"""Container image references, such as `ruby:3.3` or `ghcr.io/acme/dev@sha256:…`, and allowlists for them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _HUB = "docker.io"
 
 
 class Reference(NamedTuple):
-    """The parts of an image's name. With a digest, the tag is only for people."""
+    """A parsed image reference. If it has a digest, the tag is only informational."""
 
     repository: str  # with its registry
     tag: str = ""
@@ -38,7 +38,7 @@ class Reference(NamedTuple):
 
     @property
     def exact(self) -> str:
-        """The name that a registry is asked for: with the digest, or else with the tag."""
+        """The reference to request from the registry: by digest if there is one, otherwise by tag."""
         return f"{self.repository}@{self.digest}" if self.digest else f"{self.repository}:{self.tag or 'latest'}"
 
     def __str__(self) -> str:
@@ -46,9 +46,11 @@ class Reference(NamedTuple):
 
 
 def parse(text: str) -> Reference:
-    """Read a name as Docker does: `ruby` is `docker.io/library/ruby`. Raises ValueError."""
+    """Parse an image reference as Docker does: `ruby` is `docker.io/library/ruby`. Raises ValueError."""
     if len(text) > MAX_NAME or (found := _NAME.fullmatch(text)) is None:
-        raise ValueError(f"{text[:MAX_NAME]!r} is no name of an image, such as ruby:3.3 or ghcr.io/acme/dev:1")
+        raise ValueError(
+            f"invalid image name {text[:MAX_NAME]!r}: expected a name such as ruby:3.3 or ghcr.io/acme/dev:1"
+        )
     registry, path = found["registry"] or _HUB, found["path"]
     registry = _HUB if registry == f"index.{_HUB}" else registry
     library = "library/" if registry == _HUB and "/" not in path else ""
@@ -56,15 +58,17 @@ def parse(text: str) -> Reference:
 
 
 def rule_of(text: str) -> str:
-    """Return an entry of an allow list in full: a registry, a path in one, or one digest. Raises ValueError."""
+    """Normalize an allowlist entry: a registry, a path within one, or a single digest. Raises ValueError."""
     text = text.removesuffix("/*").removesuffix("/")
     if text == ANY or re.fullmatch(_REGISTRY, text):
         return text
     named = parse(text)
     if named.digest:
         return named.exact
-    if named.tag:  # a task names a digest, and nobody can tell whether a tag once led to it
-        raise ValueError(f"{text}: a tag can move, so allow {named.repository}, or one digest of it")
+    if named.tag:  # tasks specify a digest, and there is no way to verify that a tag once pointed to it
+        raise ValueError(
+            f"{text}: tags cannot be allowed because they can change: allow {named.repository} or a specific digest"
+        )
     return text if text.startswith(f"{_HUB}/") else named.repository
 
 
@@ -78,11 +82,14 @@ def allows(rules: Iterable[str], name: str) -> bool:
 
 
 def lack_of(rules: Iterable[str], name: str, type_: str) -> str:
-    """Say why agents with this allow list cannot run on the image `name`. Empty if they can, or if there is none."""
+    """Explain why agents with this allowlist cannot use the image `name`.
+
+    Return "" if they can or `name` is empty.
+    """
     if not name or allows(rules, name):
         return ""
     try:
         repository = parse(name).repository
     except ValueError:
-        return "cannot read the name of the image"
+        return "cannot parse the image name"
     return f"may not use the image {repository}: its lender can run `zenmesh lend {type_} --allow-image {repository}`"

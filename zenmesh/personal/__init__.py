@@ -1,10 +1,10 @@
-"""A user's personal files: the instructions, skills, sub-agents and commands that go with his tasks if he says so.
+"""Personal files: the instructions, skills, sub-agents and commands that a user can opt to send with tasks.
 
-    settings_file ──► sending ──► one directory in the chunk store ──► receiving ──► the agent's own places
+    settings_file ──► sending ──► one directory in the chunk store ──► receiving ──► the agent's own locations
 
-The directory is the same for all agents. `rules` says what may be in it, and both sides apply these rules.
+The directory layout is the same for all agents. `rules` defines what it may contain, and both sides enforce that.
 
     instructions/*.md    skills/NAME/…    subagents/NAME.md    commands/**/NAME.md
 
-This package is internal. docs/reference/stability.md says which names keep working.
+This package is internal. docs/reference/stability.md lists the stable names.
 """

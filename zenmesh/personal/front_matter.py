@@ -1,6 +1,7 @@
-"""Reads the simple values of a Markdown file's front matter, and writes a front matter that has only such values.
+"""Read and write Markdown front matter, restricted to simple values.
 
-Each agent has its own YAML parser. No line is ever copied, so none of them can find a key that this module missed.
+Each agent has its own YAML parser. Lines are never copied verbatim, so no parser can find a key that this module
+missed.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ def split(text: str) -> tuple[dict[str, str], str]:
 
 
 def join(fields: Mapping[str, object], body: str) -> str:
-    """Return a file with this front matter. All texts but true and false are quoted."""
+    """Return a Markdown file with this front matter. All strings except "true" and "false" are quoted."""
     lines = (f"{key}: {value if value in ('true', 'false') else _quoted(value)}\n" for key, value in fields.items())
     return f"---\n{''.join(lines)}---\n{body}"
 
@@ -41,4 +42,4 @@ def _quoted(value: object) -> str:
     if not isinstance(value, str):
         return json.dumps(value)
     line = "".join(filter(str.isprintable, " ".join(value.split())))
-    return json.dumps(line, ensure_ascii=False).replace("---", r"-\u002d-")  # some parsers end at any three dashes
+    return json.dumps(line, ensure_ascii=False).replace("---", r"-\u002d-")  # some parsers stop at any three dashes

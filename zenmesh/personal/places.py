@@ -1,15 +1,15 @@
-"""The lender's copy of the personal files, and the links to it from the places where an agent looks."""
+"""The lender's copy of the personal files, and the symlinks to it from the locations that an agent reads."""
 
 from __future__ import annotations
 
 from zenmesh.presets.preset import Places
 
-DIRECTORY = "personal"  # beside the sockets, where the agent cannot write
-INSTRUCTIONS = "instructions.md"  # all instructions in one file, beside the directories of the other kinds
+DIRECTORY = "personal"  # next to the sockets, where the agent cannot write
+INSTRUCTIONS = "instructions.md"  # all instructions in one file, next to the directories for the other kinds
 
 
 def links_of(places: Places) -> dict[str, str]:
-    """Return each place with its target, relative to the directory of the sockets."""
+    """Map each symlink location to its target, relative to the socket directory."""
     names = {places.instructions: INSTRUCTIONS, places.skills: "skills"}
     names |= {places.subagents: "subagents", places.commands: "commands"}
     return {place: f"{DIRECTORY}/{name}" for place, name in names.items() if place}

@@ -1,4 +1,4 @@
-"""Writes a borrower's personal files in the formats of one agent. The borrower is not trusted."""
+"""Write a borrower's personal files in the formats that an agent expects. The borrower is not trusted."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from zenmesh.presets.preset import Places
 
 
 def write(root: bytes, store: Chunks, directory: Path, places: Places, tell: Tell) -> None:
-    """Write the files of `root` that the rules admit into a new directory. Raises DirectoryError."""
+    """Write the files in `root` that the rules allow into a new directory. Raises DirectoryError."""
     instructions = []
     with Report(tell) as report, explained("the personal files"):
         directory.mkdir()
@@ -49,9 +49,9 @@ def _admitted(root: bytes, store: Chunks, report: Report) -> Iterator[tuple[Pure
             if entry.kind in FILES:
                 yield path, admit(path, b"".join(contents.of(entry))).data, entry.kind is Kind.PROGRAM
             elif entry.kind is not Kind.DIRECTORY:
-                raise LeftOut("is a link")
+                raise LeftOut("is a symlink")
         except LeftOut as why:
-            report(entry.path, left_out(f"of the personal files {why}"))
+            report(entry.path, left_out(f"(a personal file) {why}"))
 
 
 def _subagent(path: PurePosixPath, data: bytes, places: Places) -> tuple[PurePosixPath, bytes]:
@@ -61,7 +61,7 @@ def _subagent(path: PurePosixPath, data: bytes, places: Places) -> tuple[PurePos
     if allowed and places.subagent_limit:
         limit = places.subagent_limit(allowed)
     elif allowed and not {"Edit", "Write"}.intersection(allowed):
-        body = f"Change no files.\n\n{body}"
+        body = f"Do not modify any files.\n\n{body}"
     settings = {**fields, **places.subagent_fields, **limit}
     if places.subagent_toml:
         settings[places.subagent_toml] = body
@@ -74,7 +74,7 @@ def _command_as_skill(path: PurePosixPath, data: bytes) -> tuple[PurePosixPath, 
     fields, body = front_matter.split(data.decode())
     name = _slug("-".join(path.with_suffix("").parts[1:]))
     about = f"Use only when the user asks for the command {name}. {fields['description']}"
-    body = body.replace("$ARGUMENTS", "(the user's words after the command)")
+    body = body.replace("$ARGUMENTS", "(the arguments that the user typed after the command)")
     return PurePosixPath("skills", name, SKILL), front_matter.join(
         {"name": name, "description": about}, body
     ).encode()

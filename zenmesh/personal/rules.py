@@ -1,4 +1,4 @@
-"""Decides which personal files may travel, and removes their hooks, permissions and settings."""
+"""Decide which personal files may be sent, and strip their hooks, permissions and settings."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from zenmesh.presets import PRESETS
 KINDS = ("instructions", "skills", "subagents", "commands")
 SKILL = "SKILL.md"
 MAX_FILES = 2000
-MAX_BYTES = 20 * MIB  # of all files
+MAX_BYTES = 20 * MIB  # total for all files
 MAX_DEPTH = 12
 
-# The items of these lists. A command's inline shell needs `allowed-tools`, which grants no more than the sandbox.
+# Patterns for the items in these lists. Inline shell commands need `allowed-tools`, which cannot exceed the sandbox.
 _LISTS = {"arguments": re.compile(r"\w[\w-]*"), "allowed-tools": re.compile(r"\w[\w*-]*(?:\([^()]*\))?")}
 _OF_COMMANDS = ("description", "argument-hint", "disable-model-invocation", *_LISTS)
-_KEYS = {  # of a front matter
+_KEYS = {  # the allowed front matter keys
     "skills": ("name", *_OF_COMMANDS, "when_to_use", "user-invocable"),
     "subagents": ("name", "description"),
     "commands": _OF_COMMANDS,
@@ -34,28 +34,28 @@ _CREDENTIALS = re.compile(
     r"(\.(json|toml|ya?ml|txt|ini|cfg|conf))?|.*\.(pem|key|p12|pfx|jks|kdbx)|id_(rsa|dsa|ecdsa|ed25519)",
     re.IGNORECASE,
 )
-_DESCRIPTION = 200  # characters of a first line that stands in for a description
+_DESCRIPTION = 200  # maximum length of a first line that is used as the description
 
 
 class LeftOut(Exception):
-    """A file may not travel. The message continues a sentence that begins with the file's name."""
+    """A file must not be sent. The message is a sentence fragment that follows the file's name."""
 
 
 class Admitted(NamedTuple):
-    """The contents of a file as it travels, and the keys that its front matter has lost."""
+    """A file's sanitized contents, and the keys that were removed from its front matter."""
 
     data: bytes
     dropped: tuple[str, ...] = ()
 
 
 def admit(path: PurePosixPath, data: bytes) -> Admitted:
-    """Return what travels of the file at `path` of the personal directory. Raises LeftOut."""
+    """Sanitize the file at `path` in the personal directory for sending. Raises LeftOut."""
     check_place(path)
     kind = path.parts[0]
     is_parsed = kind != "skills" or path.name.casefold() == SKILL.casefold()
     data = text_of(data).encode() if is_parsed else data
     if looks_secret(path.name.encode(), len(data), lambda: data) or _holds_token(data):
-        raise LeftOut("seems to hold a key or a token")
+        raise LeftOut("appears to contain a key or token")
     if not is_parsed:
         return Admitted(data)
     fields, body = front_matter.split(data.decode())
@@ -74,37 +74,37 @@ def admit(path: PurePosixPath, data: bytes) -> Admitted:
 
 
 def check_place(path: PurePosixPath) -> None:
-    """Raise LeftOut unless a file may have this path in the personal directory."""
+    """Raise LeftOut unless this path is allowed in the personal directory."""
     kind, *names = path.parts
     if any(name.startswith(".") for name in names):
         raise LeftOut("is hidden")
     if len(names) > MAX_DEPTH or not str(path).isprintable():
-        raise LeftOut("lies too deep, or has an unprintable name")
+        raise LeftOut("is nested too deeply or has an unprintable name")
     if kind == "skills" and len(names) > 1:
         if _CREDENTIALS.fullmatch(path.name):
-            raise LeftOut("is named like a file with credentials")
+            raise LeftOut("is named like a credentials file")
         if _SETTINGS.fullmatch(path.name) or names[1].casefold() == "hooks":
-            raise LeftOut("is named like a file with settings or hooks")
+            raise LeftOut("is named like a settings or hooks file")
     elif kind not in KINDS or kind == "skills" or path.suffix != ".md" or (len(names) > 1 and kind != "commands"):
-        raise LeftOut("is no instruction, skill, sub-agent or command")
+        raise LeftOut("is not an instruction file, skill, sub-agent or command")
 
 
 def text_of(data: bytes) -> str:
-    """Return a text as an editor saved it, with plain line ends. Raises LeftOut."""
+    """Decode a UTF-8 or UTF-16 text file and normalize its line endings. Raises LeftOut."""
     try:
         text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
     except UnicodeError:
-        raise LeftOut("is not text in UTF-8") from None
+        raise LeftOut("is not valid UTF-8") from None
     return re.sub(r"\r\n?", "\n", text)
 
 
 def _holds_token(data: bytes) -> bool:
-    """Return True if a token is in `data`. Parts of addresses or of base64 do not count."""
+    """Return True if `data` contains a token. Matches inside URLs or base64 are ignored."""
     text = data.decode("latin-1")
     return any(_is_real(one[0]) for one in TOKEN.finditer(text) if not text.endswith(("/", "+", "-"), 0, one.start()))
 
 
 def _is_real(token: str) -> bool:
-    """Return False for the placeholders of manuals, such as sk-ant-xxxx…, and for words with hyphens."""
+    """Return False for documentation placeholders, such as sk-ant-xxxx…, and for hyphenated words."""
     is_random = len(set(token)) > 12 and re.search(r"[A-Z]|[a-z0-9]{16}", token) and sum(map(str.isdigit, token)) > 2
     return bool(is_random) and "EXAMPLE" not in token

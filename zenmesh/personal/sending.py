@@ -1,4 +1,4 @@
-"""Finds a user's personal files, reads those that he has named, and packs them."""
+"""Find a user's personal files, and read and pack those that the user has selected."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _IMPORT = re.compile(rb"^@(\S+\.md)[ \t]*$", re.MULTILINE)
 
 
 class File(NamedTuple):
-    """A personal file as it travels."""
+    """A personal file, sanitized for sending."""
 
     source: Path
     data: bytes
@@ -38,20 +38,20 @@ class File(NamedTuple):
 
 
 class Personal:
-    """The files that `named` lets travel. `remarks` says what stays behind. Raises UsageError."""
+    """The personal files to send for `named`. `remarks` describes what was skipped. Raises UsageError."""
 
     def __init__(self, named: Named) -> None:
         self.files: dict[PurePosixPath, File] = {}
         self.remarks: list[str] = []
         self._size = 0
         if unknown := sorted(named.keys() - set(KINDS)):
-            raise UsageError(f"personal files have no kind {unknown[0]!r}; the kinds are {', '.join(KINDS)}")
+            raise UsageError(f"unknown kind of personal file {unknown[0]!r}; valid kinds are {', '.join(KINDS)}")
         for kind, paths in named.items():
             for path in [paths] if isinstance(paths, str | os.PathLike) else paths:
                 self._take(kind, Path(os.path.abspath(os.path.expanduser(path))))
 
     def pack(self, store: Chunks) -> bytes:
-        """Store the files, and return their root. It has no times, so equal contents give an equal root."""
+        """Store the files and return their root hash. It omits timestamps, so equal contents give the same root."""
         kinds = {path: Kind.PROGRAM if file.is_program else Kind.FILE for path, file in self.files.items()}
         kinds |= {above: Kind.DIRECTORY for path in self.files for above in path.parents[:-1]}
         packer = Packer(store)
@@ -74,14 +74,14 @@ class Personal:
 
     def _take_skills(self, named: Path) -> None:
         if not os.path.isdir(named):
-            self._remark(named, f"is no directory with a {SKILL}: left out")
+            self._remark(named, f"is not a directory that contains {SKILL}: skipped")
         elif os.path.isfile(named / SKILL):
             self._take_skill(named)
         else:
             self._take_group(named, _GROUPS)
 
     def _take_group(self, group: Path, depth: int) -> None:
-        """Take the skills in a directory, and those in its directories: some agents find these too."""
+        """Add the skills in a directory and its subdirectories, which some agents also search."""
         for path in self._inside(group):
             if path.name.startswith("."):
                 continue
@@ -90,9 +90,9 @@ class Personal:
             elif depth and os.path.isdir(path) and not path.is_symlink():
                 self._take_group(path, depth - 1)
             elif path.is_symlink() and not os.path.isfile(path):
-                self._remark(path, f"is a link, and leads to no directory with a {SKILL}: left out")
+                self._remark(path, f"is a symlink that does not point to a directory containing {SKILL}: skipped")
             elif path.name.casefold() == SKILL.casefold():
-                self._remark(path, f"is not named {SKILL}: left out")
+                self._remark(path, f"is not named {SKILL}: skipped")
 
     def _take_skill(self, skill: Path) -> None:
         place = PurePosixPath("skills", skill.name)
@@ -109,7 +109,7 @@ class Personal:
         self._add(path, PurePosixPath(kind, name if kind == "commands" else name.name))
 
     def _add(self, source: Path, place: PurePosixPath) -> bool:
-        """Add a file. Return False if it is left out."""
+        """Add a file. Return False if it is skipped."""
         try:
             check_place(place)
             data, is_program = _read(source)
@@ -121,32 +121,34 @@ class Personal:
             if (first := self.files.get(place)) is not None:
                 if first.data == data:
                     return False
-                raise LeftOut(f"has the name of {shown(first.source)}")
+                raise LeftOut(f"has the same name as {shown(first.source)}")
         except LeftOut as why:
-            self._remark(source, f"{why}: left out")
+            self._remark(source, f"{why}: skipped")
             return False
         self.files[place], self._size = File(source, data, is_program), self._size + len(data)
         if len(self.files) > MAX_FILES or self._size > MAX_BYTES:
             limit = f"{MAX_FILES} files or {MAX_BYTES // MIB} MiB"
-            raise UsageError(f"with {shown(source)} your personal files are more than {limit}: name fewer")
+            raise UsageError(
+                f"adding {shown(source)} exceeds the limit of {limit} for personal files: select fewer files"
+            )
         if dropped:
-            self._remark(source, f"travels without its {', '.join(dropped)}")
+            self._remark(source, f"is sent without these front matter keys: {', '.join(dropped)}")
         for imported in _IMPORT.findall(data) if place.parts[0] == "instructions" else ():
-            self._remark(source, f"imports {imported.decode()}, which travels only if you name it too")
+            self._remark(source, f"imports {imported.decode()}, which is sent only if you list it too")
         return True
 
     def _has_instructions(self, data: bytes) -> bool:
-        """Return True for an empty text, or one that is here already: many users give all agents the same file."""
+        """Return True for empty or duplicate instructions. Many users share one file between all their agents."""
         known = (file.data for place, file in self.files.items() if place.parts[0] == "instructions")
         return not data.strip() or data in known
 
     def _below(self, directory: Path) -> Iterator[Path]:
-        """Yield the files below a directory. It enters no hidden directory, and no link."""
+        """Yield the files under a directory, without entering hidden directories or following directory symlinks."""
         for path in self._inside(directory):
             if not os.path.isdir(path):
                 yield path
             elif path.is_symlink() or path.name.startswith("."):
-                self._remark(path, "is a hidden directory, or a link to a directory: left out")
+                self._remark(path, "is a hidden directory or a symlink to a directory: skipped")
             else:
                 yield from self._below(path)
 
@@ -154,7 +156,7 @@ class Personal:
         try:
             return sorted(path for path in directory.iterdir() if path.name not in _CACHES)
         except OSError as error:
-            self._remark(directory, f"cannot be read ({error.strerror}): left out")
+            self._remark(directory, f"cannot be read ({error.strerror}): skipped")
             return []
 
     def _remark(self, path: Path, what: str) -> None:
@@ -162,7 +164,7 @@ class Personal:
 
 
 def usual_places() -> Iterator[tuple[str, Path]]:
-    """Yield the kind and the path of each place where a known agent has personal files that could travel."""
+    """Yield the kind and path of each standard location in which a known agent has personal files to send."""
     for own in _USUAL:
         top = Path(os.path.expanduser(own.directory(os.environ)))
         for kind, names in own.places.items():
@@ -179,14 +181,14 @@ def shown(path: Path) -> str:
 
 
 def _read(path: Path) -> tuple[bytes, bool]:
-    """Return a file's contents, and whether it is a program. Raises LeftOut."""
+    """Return a file's contents and whether it is executable. Raises LeftOut."""
     real = Path(os.path.realpath(path))
-    # Links into a repository of dotfiles are common. Any other link could give a secret a harmless name.
+    # Symlinks into a dotfiles repository are common. Any other symlink could disguise a secret with a harmless name.
     if path.is_symlink() and (real.suffix != ".md" or real.name.startswith(".")):
-        raise LeftOut("is a link, and leads to no Markdown file")
+        raise LeftOut("is a symlink that does not point to a Markdown file")
     try:
         if not real.is_file():
-            raise LeftOut("is no regular file")
+            raise LeftOut("is not a regular file")
         with real.open("rb") as file:
             return file.read(MAX_BYTES + 1), bool(os.fstat(file.fileno()).st_mode & 0o100)
     except OSError as error:
@@ -194,7 +196,7 @@ def _read(path: Path) -> tuple[bytes, bool]:
 
 
 def _toml_bodies(kind: str) -> list[str]:
-    """Return the keys under which agents have the text of this kind, if they write it in TOML."""
+    """Return the TOML keys under which agents store the body of this kind of file."""
     return [own.toml_bodies[kind] for own in _USUAL if kind in own.toml_bodies]
 
 
@@ -203,9 +205,9 @@ def _from_toml(data: bytes, bodies: Sequence[str]) -> bytes:
     try:
         table = tomllib.loads(text_of(data))
     except (ValueError, RecursionError) as error:
-        raise LeftOut(f"is not TOML ({error})") from None
+        raise LeftOut(f"is not valid TOML ({error})") from None
     body = next((key for key in bodies if key in table), bodies[0])
     if not isinstance(text := table.pop(body, None), str):
-        raise LeftOut(f"has no {body}")
+        raise LeftOut(f"has no {body} key")
     fields = {key: value if isinstance(value, str) else "" for key, value in table.items() if key.isidentifier()}
     return front_matter.join(fields, text.replace("{{args}}", "$ARGUMENTS")).encode()

@@ -1,6 +1,6 @@
-"""Reads the user's settings file: defaults for new conversations, personal files, and commands for forges.
+"""Parse the user's settings file: defaults for new conversations, personal files, and forge commands.
 
-It has no setting in common with a project's `.zenmesh.toml`, which an agent can edit. An option wins over both.
+It shares no settings with a project's `.zenmesh.toml`, which an agent can edit. Command-line options override both.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ FORGES = "forges"
 _SETTINGS = {setting.name: setting for setting in (Setting("type", str, "", "", {}), *offered_by("user"))}
 _OF_PROJECT = ("setup", "setup_files", "check", "check_rounds", "image", "services", "hosts", "tools", "env")
 _OF_TYPE = ("model", "effort")
-_EXPECTED = {str: "a name in quotes", bool: "true or false", list: "a name in quotes, or a list of them"}
+_EXPECTED = {str: "a quoted name", bool: "true or false", list: "a quoted name or a list of names"}
 
 
 class UserSettings:
-    """The contents of the file at `path`. It has none if there is no file. Raises UsageError."""
+    """The settings in the file at `path`, which are empty if it does not exist. Raises UsageError."""
 
     def __init__(self, path: Path, warn: Callable[[str], None]) -> None:
         self.path = path
@@ -39,9 +39,9 @@ class UserSettings:
         if os.path.isfile(path):
             self._text = read_toml_text(path, MAX_BYTES)
         elif os.path.lexists(path):
-            raise UsageError(f"{path} is no file, or a link that leads to none: put the file there, or remove it")
+            raise UsageError(f"{path} is not a regular file or a symlink to one: replace it or remove it")
         elif slip := next((one for one in sorted(path.parent.glob("*")) if ".to" in one.name.casefold()), None):
-            warn(f"{slip} is not read: rename it to {path.name}")
+            warn(f"{slip} is ignored: rename it to {path.name}")
         for name, value in parse_toml(self._text, path).items():
             if name == FORGES:
                 self.values[name] = self._forges(value)
@@ -62,13 +62,16 @@ class UserSettings:
         }
 
     def remember(self, named: Mapping[str, Sequence[str]]) -> None:
-        """Add the table `personal`, which the file must lack, and keep its other lines. Raises OSError."""
+        """Append the `personal` table, which must not exist yet, and preserve the rest of the file.
+
+        Raises OSError.
+        """
         self.values[PERSONAL] = named
-        lines = [f"[{PERSONAL}]  # these files go to the lenders of your coding agents"]
+        lines = [f"[{PERSONAL}]  # these files are sent to the lenders of your coding agents"]
         lines += (f"{kind} = {json.dumps(paths, ensure_ascii=False)}" for kind, paths in named.items())
         before = self._text.replace("\r\n", "\n").rstrip()
         text = "\n\n".join(filter(None, (before, "\n".join(lines)))) + "\n"
-        real = Path(os.path.realpath(self.path))  # it may be a link into a repository of dotfiles
+        real = Path(os.path.realpath(self.path))  # it may be a symlink into a dotfiles repository
         real.parent.mkdir(parents=True, exist_ok=True)
         new = real.with_name(f".{real.name}.{os.getpid()}")
         new.write_text(text, encoding="utf-8", newline="\r\n" if "\r\n" in self._text else "\n")
@@ -91,46 +94,57 @@ class UserSettings:
 
         if not isinstance(table, dict):
             raise UsageError(
-                f'{self.path}: {PERSONAL} must be a table: [{PERSONAL}], then skills = "~/.claude/skills"'
+                f"{self.path}: {PERSONAL} must be a table, for example [{PERSONAL}] followed by skills ="
+                ' "~/.claude/skills"'
             )
         named = {}
         for kind, paths in table.items():
             if kind in _SETTINGS:
-                raise UsageError(f"{self.path}: {kind} is not read in [{PERSONAL}]: move it to the top of the file")
+                raise UsageError(
+                    f"{self.path}: {kind} has no effect inside [{PERSONAL}]: move it to the top of the file"
+                )
             if kind not in KINDS:
-                raise UsageError(f"{self.path}: [{PERSONAL}] has no {kind!r}. Only these travel: {', '.join(KINDS)}")
+                raise UsageError(
+                    f"{self.path}: unknown key {kind!r} in [{PERSONAL}]; valid keys are {', '.join(KINDS)}"
+                )
             if not _are_names(paths):
-                raise UsageError(f"{self.path}: {kind} must be a path in quotes, or a list of them")
+                raise UsageError(f"{self.path}: {kind} must be a quoted path or a list of paths")
             listed = [paths] if isinstance(paths, str) else paths
             named[kind] = [self.path.parent / os.path.expanduser(path) for path in listed]
         return named
 
     def _forges(self, table: object) -> dict[str, str]:
-        example = f'[{FORGES}], then "git.example.org" = "glab"'
+        example = f'for example, [{FORGES}] followed by "git.example.org" = "glab"'
         if not isinstance(table, dict):
             raise UsageError(f"{self.path}: {FORGES} must be a table: {example}")
         for host, command in table.items():
             if host in _SETTINGS:
-                raise UsageError(f"{self.path}: {host} is not read in [{FORGES}]: move it to the top of the file")
+                raise UsageError(
+                    f"{self.path}: {host} has no effect inside [{FORGES}]: move it to the top of the file"
+                )
             if not (_is_command(command) and re.fullmatch(r"[\w.-]+|[\da-f]*:[\da-f]*:[\da-f:]*", host)):
                 raise UsageError(
-                    f"{self.path}: write a host without a port, and a command, both in quotes: {example}"
+                    f"{self.path}: each forge must be a quoted host name without a port, set to a quoted command:"
+                    f" {example}"
                 )
         return {host.lower(): command for host, command in table.items()}
 
     def _unknown(self, name: str, value: object) -> str:
-        """Return the warning for a name that a later version may know. Raises UsageError for a slip."""
+        """Return the warning for a setting that may be meant for a newer version.
+
+        Raises UsageError for a likely mistake.
+        """
         from zenmesh.personal.rules import KINDS
 
         if name in _OF_PROJECT:
-            raise UsageError(f"{self.path}: {name} belongs to a project: move it to its {PROJECT_FILE}")
+            raise UsageError(f"{self.path}: {name} is a project setting: move it to the project's {PROJECT_FILE}")
         if name in KINDS:
-            raise UsageError(f"{self.path}: {name} needs the line [{PERSONAL}] above it")
+            raise UsageError(f"{self.path}: {name} must be inside the [{PERSONAL}] table")
         if isinstance(value, dict) and (inner := sorted(value.keys() & _SETTINGS.keys())):
-            raise UsageError(f"{self.path}: {inner[0]} is not read in [{name}]: move it to the top of the file")
+            raise UsageError(f"{self.path}: {inner[0]} has no effect inside [{name}]: move it to the top of the file")
         if meant := difflib.get_close_matches(name.lower(), [*_SETTINGS, FORGES], 1):
-            raise UsageError(f"{self.path} has no setting {name!r}: did you mean {meant[0]}?")
-        return f"{self.path}: {name!r} is ignored; the settings are {', '.join(_SETTINGS)}"
+            raise UsageError(f"{self.path}: unknown setting {name!r}: did you mean {meant[0]}?")
+        return f"{self.path}: ignoring unknown setting {name!r}; valid settings are {', '.join(_SETTINGS)}"
 
 
 def _is_command(value: object) -> bool:

@@ -1,6 +1,6 @@
-"""The tools that a sub-agent is limited to. Each agent writes such a limit in its own way, and has its own names.
+"""Normalize a sub-agent's tool restrictions, for which each agent has its own syntax and tool names.
 
-A limit travels as a list of `SUBAGENT_TOOLS`. A limited sub-agent has no other tools.
+A restriction is sent as a list of `SUBAGENT_TOOLS`. A restricted sub-agent has no other tools.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from zenmesh.presets import PRESETS
 from zenmesh.presets.preset import SUBAGENT_TOOLS
 
-LIMITS = ("tools", "disallowedTools", "permission")  # keys that say nothing but the limit
+LIMITS = ("tools", "disallowedTools", "permission")  # keys whose only purpose is to restrict tools
 
-_TOOLS = {  # the names of each tool, in the words of any agent
+_TOOLS = {  # each tool's names across all agents
     tool: {tool, tool.lower(), *(name for one in PRESETS.values() for name in one.own.tool_names.get(tool, ()))}
     for tool in SUBAGENT_TOOLS
 }
@@ -23,7 +23,7 @@ _ON = ("true", "allow")
 
 
 def allowed_by(fields: Mapping[str, str]) -> list[str] | None:
-    """Return the tools that a sub-agent's front matter leaves it, or None if it sets no limit."""
+    """Return the tools that a sub-agent's front matter allows, or None if it has no restriction."""
     tools = re.sub(r"\([^)]*\)", "", fields.get("tools", ""))  # as in Bash(git diff:*)
     is_list = bool(tools) and not _SWITCH.search(tools) and tools.strip("[]-\"' ") != "*"
     allowed = _named(tools) if is_list else set(_TOOLS)
@@ -34,17 +34,17 @@ def allowed_by(fields: Mapping[str, str]) -> list[str] | None:
         allowed -= _WRITERS
     if not is_list and len(allowed) == len(_TOOLS):
         return None
-    return [name for name in _TOOLS if name in allowed] or ["Read"]  # an agent may take an empty list for all
+    return [name for name in _TOOLS if name in allowed] or ["Read"]  # an agent may read an empty list as "all"
 
 
 def _named(text: str) -> set[str]:
-    """Return the tools that a text names, in the words of any agent."""
+    """Return the tools mentioned in a text, under any agent's name for them."""
     words = set(re.findall(r"\w+", text))
     return {tool for tool, names in _TOOLS.items() if words & names}
 
 
 def _switched_off(table: str) -> set[str]:
-    """Return the tools that a table does not plainly allow. Nobody is there to be asked."""
+    """Return the tools that a table does not explicitly allow. "ask" counts as denied, since nobody can be asked."""
     switches = _SWITCH.findall(table)
     off = _named(" ".join(name for name, value in switches if value not in _ON))
     if table.strip("\"'") in ("deny", "ask") or (switches and switches[0][0] == "*" and switches[0][1] not in _ON):

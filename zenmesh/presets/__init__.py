@@ -1,11 +1,10 @@
-"""The coding agents that zenmesh knows by name. Each module or package here, beside `preset`, is one of them.
+"""Presets for the supported coding agents. Each module or package here, except `preset`, describes one agent.
 
-Its name is that of `--preset`, and its `PRESET` says all that is special about the agent. Client, node and adapter
-read it, and know no agent themselves. So a preset does no I/O, and imports little.
+A module's name is the value for `--preset`, and its `PRESET` contains everything specific to that agent. The client,
+node and adapter read it and have no agent-specific code, so a preset must do no I/O and import little.
 
-CONTRIBUTING.md says how to add a preset.
-
-This package is internal. docs/reference/stability.md says which names keep working.
+CONTRIBUTING.md explains how to add a preset. This package is internal. docs/reference/stability.md lists the stable
+names.
 """
 
 from __future__ import annotations
@@ -24,12 +23,15 @@ _WITHOUT_PRESET = any_of([preset.dialect for preset in PRESETS.values()])
 
 
 def dialect_of(preset: str) -> Dialect:
-    """Return the dialect of a preset. An agent without one may still be a known agent, lent by its command."""
+    """Return a preset's dialect. Without a preset, combine all dialects: it may be a known agent lent by command."""
     return PRESETS[preset].dialect if preset else _WITHOUT_PRESET
 
 
 def declared_by(preset: str) -> tuple[Ability, ...]:
-    """Return a preset's abilities. An agent without a preset offers all, and a task fails if it lacks one."""
+    """Return a preset's abilities.
+
+    An agent without a preset advertises all of them, and a task fails if one is missing.
+    """
     if not preset:
         return tuple(Ability)
     declared = PRESETS[preset].abilities if preset in PRESETS else ()

@@ -21,7 +21,7 @@ _TOOLS = {
 def _choose(terms: Terms) -> Environment:
     return {
         "GEMINI_MODEL": "$model",  # if it is empty, Gemini CLI chooses a model
-        "GEMINI_API_HEADERS_TIMEOUT_MS": str(terms.silence_ms),  # it holds for the body too
+        "GEMINI_API_HEADERS_TIMEOUT_MS": str(terms.silence_ms),  # this also applies to the body
     }
 
 
@@ -35,7 +35,7 @@ PRESET = Preset(
         "GEMINI_CLI_TRUST_WORKSPACE": "true",
         "GEMINI_CLI_NO_RELAUNCH": "true",
         "GEMINI_CLI_AUTH_OVERRIDE": "gemini-api-key",  # behind a base URL it would choose retired models
-        "GEMINI_PTY_INFO": "child_process",  # on a terminal, a command would wait for somebody to type
+        "GEMINI_PTY_INFO": "child_process",  # on a terminal, commands would wait for input
     },
     calls_home=("play.googleapis.com",),  # its usage statistics
     hides_history=True,

@@ -14,9 +14,9 @@ _PROVIDERS = {  # for each API: opencode's provider name, npm library and URL pa
     "anthropic": ("anthropic", "@ai-sdk/anthropic", "/v1"),
     "gemini": ("google", "@ai-sdk/google", "/v1beta"),
 }
-# These models refuse what the Chat library sends. Bedrock's names have the vendor in front.
+# These models reject requests from the Chat library. Bedrock prefixes model names with the vendor.
 _REASONS_AT_OPENAI = r"(openai\.)?(gpt-([5-9]|\d\d)|o\d|codex)"
-_PERMISSIONS = {  # the one that covers each tool
+_PERMISSIONS = {  # the permission that covers each tool
     "Read": "read",
     "Grep": "grep",
     "Glob": "glob",
@@ -47,7 +47,7 @@ def _choose(terms: Terms) -> Environment:
         "small_model": f"{name}/$model",
         "enabled_providers": [name],
         "provider": {name: {"npm": library, "options": options, "models": {"$model": model}}},
-        "snapshot": False,  # a second copy of the repository in its home
+        "snapshot": False,  # this would keep a second copy of the repository in its home
         "agent": {"title": {"disable": True}},
     }
     return {"OPENCODE_CONFIG_CONTENT": json.dumps(config)}

@@ -1,4 +1,4 @@
-"""The fields of a preset. Each default claims nothing: a preset gets only what it declares."""
+"""The schema of a preset. Defaults are conservative: a preset supports only what it declares."""
 
 from __future__ import annotations
 
@@ -10,15 +10,15 @@ from typing import Any, Literal, NamedTuple
 Environment = Mapping[str, str]
 Json = dict[str, Any]
 
-LONGEST_ANSWER = 32_000  # tokens, in a context window that the lender names
-SESSION_TITLE = "zenmesh"  # an agent asks no model for the title of a session that has one
+LONGEST_ANSWER = 32_000  # maximum output tokens when the lender specifies the context window
+SESSION_TITLE = "zenmesh"  # setting a title stops the agent from asking a model to generate one
 SUBAGENT_TOOLS = ("Read", "Grep", "Glob", "Edit", "Write", "Bash", "WebFetch", "WebSearch", "Skill", "TodoWrite")
 
 
 class Ability(StrEnum):
-    """A feature of a coding agent. An agent without `STEER` gets the borrower's remarks as its next prompt."""
+    """An optional feature of a coding agent. Without `STEER`, steering messages become the agent's next prompt."""
 
-    STEER = "steer"  # words reach the model in the running turn
+    STEER = "steer"  # messages reach the model during the running turn
     QUESTIONS = "questions"
     PLAN = "plan"
     MODEL = "model"
@@ -28,54 +28,60 @@ class Ability(StrEnum):
 
 
 class Terms(NamedTuple):
-    """The settings of a pool and its gateway that an agent must be told."""
+    """The pool and gateway settings that must be passed to an agent."""
 
-    models: Sequence[str]  # the default first. Empty: the agent chooses
+    models: Sequence[str]  # the default comes first; if empty, the agent chooses
     model_api: str
     efforts: Sequence[str]
-    context_window: int  # in tokens; 0: the agent knows it
-    max_duration_s: int  # of one task
-    at_vendor: bool  # the model's server is that of the API's vendor
-    lacks_betas: bool  # the server refuses Anthropic's newer betas
-    key: str  # it stands in for the lender's key, which only the gateway has
-    silence_ms: int  # how long the agent must wait for its model. By default, each one hangs up within five minutes
+    context_window: int  # in tokens, or 0 if the agent already knows it
+    max_duration_s: int  # per task
+    at_vendor: bool  # the model server is run by the API's vendor
+    lacks_betas: bool  # the server rejects Anthropic's newer betas
+    key: str  # a placeholder for the lender's API key, which only the gateway has
+    silence_ms: int  # how long to wait for the model; by default, every agent times out within five minutes
 
     @property
     def longest_answer(self) -> int:
-        """The limit in tokens. Servers refuse a request if prompt and answer may exceed the window."""
+        """The maximum number of output tokens.
+
+        Servers reject requests whose prompt and output could exceed the window.
+        """
         return min(LONGEST_ANSWER, self.context_window // 4)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Dialect:
-    """How an agent differs from the Agent Client Protocol, and what that protocol leaves open."""
+    """How an agent deviates from the Agent Client Protocol, and how it handles what the protocol leaves
+    unspecified.
+    """
 
-    saves_each_turn: bool = False  # its history is on disk when a turn ends, so its process can stay
+    saves_each_turn: bool = False  # its history is on disk when a turn ends, so its process can keep running
     rewinds: bool = False  # `session/cancel` drops the whole turn from its history, so it is killed instead
-    resumes_anywhere: bool = False  # it finds a session from any directory, so one may begin in a subdirectory
-    sign_in: str = ""  # a method of `authenticate` that it offers to a client with this key in the `_meta` of `auth`
+    resumes_anywhere: bool = False  # it finds sessions from any directory, so one may start in a subdirectory
+    sign_in: str = ""  # an `authenticate` method, offered to clients that put this key in the `_meta` of `auth`
     session_meta: Json = field(default_factory=dict)  # the `_meta` of `session/new`
     tool_meta: Json = field(default_factory=dict)  # the `_meta` of each tool of the adapter's MCP server
     prompt_last: bool = False  # the prompt's text goes after the attachments
-    pdf: Literal["resource", "image", "file"] = "resource"  # the block for a PDF; "file" only names its path
-    noise: str = ""  # a regular expression for chunks of a message that are not for the user
-    failure_meta: Callable[[Json], bool] = lambda meta: False  # this `_meta` of a session's update fails the turn
-    async_meta: Callable[[Json], bool] = lambda meta: False  # it works on after a question with this `_meta`
-    plain_form: Callable[[str, Json], tuple[str, Json]] = lambda message, form: (message, form)  # of a question
+    pdf: Literal["resource", "image", "file"] = "resource"  # the block type for a PDF; "file" sends only its path
+    noise: str = ""  # a regular expression for message chunks to hide from the user
+    failure_meta: Callable[[Json], bool] = lambda meta: False  # true if an update's `_meta` means the turn failed
+    async_meta: Callable[[Json], bool] = lambda meta: False  # true if a question's `_meta` means it does not wait
+    # Normalizes the form of a question.
+    plain_form: Callable[[str, Json], tuple[str, Json]] = lambda message, form: (message, form)
     plan_option: str = ""  # the config option for plan mode, if that is not one of its modes
     after_plan: str = ""  # the mode after plan mode, if that is not its first other mode
     plan_title: str = ""  # a regular expression for the title of a call that proposes a plan; group 1 is its file
     answer_is_plan: bool = False  # it has no tool that proposes a plan
-    plan_drafts: str = ""  # the directory of its drafts. They are not shown as edits, since the plan follows
+    plan_drafts: str = ""  # the directory for plan drafts, which are not shown as edits since the plan follows
 
 
 PLAIN_ACP = Dialect()
 
 
 def any_of(dialects: Sequence[Dialect]) -> Dialect:
-    """Return the dialect that understands the messages of all these agents.
+    """Return a dialect that understands the messages of all these agents.
 
-    It has only the fields that act on an agent's own marks in a message, so other agents notice nothing.
+    It includes only the fields that react to agent-specific markers in a message, so other agents are unaffected.
     """
 
     def plain_form(message: str, form: Json) -> tuple[str, Json]:
@@ -98,32 +104,32 @@ def any_of(dialects: Sequence[Dialect]) -> Dialect:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Places:
-    """Where a lent agent looks for personal files, relative to its home unless absolute, and how it wants them."""
+    """Where a borrowed agent looks for personal files, and their format. Relative paths start at its home."""
 
     instructions: str = ".agents/AGENTS.md"
     skills: str = ".agents/skills"
     subagents: str = ".agents/agents"
-    commands: str = ".agents/commands"  # empty: it takes none over ACP, so each becomes a skill
+    commands: str = ".agents/commands"  # if empty, it supports none over ACP, so each becomes a skill
     subagent_toml: str = ""  # if a sub-agent is a TOML file: the key of its instructions
     subagent_fields: Json = field(default_factory=dict)  # the front matter that marks a sub-agent
-    # The front matter that limits a sub-agent to some of SUBAGENT_TOOLS. None: it gets the limit in words.
+    # Builds the front matter that restricts a sub-agent to some SUBAGENT_TOOLS. If None, the prompt states the limit.
     subagent_limit: Callable[[Sequence[str]], Json] | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OwnFiles:
-    """The files of the user's own copy of the agent, which she may send as personal files."""
+    """Where the user's local installation of the agent keeps the files that can be sent as personal files."""
 
-    variable: str = ""  # it replaces `default`
+    variable: str = ""  # an environment variable that overrides `default`
     default: str = "~"
-    below: str = ""  # the agent's directory, below that
-    places: Mapping[str, Sequence[str]] = field(default_factory=dict)  # in that directory, by the fields of `Places`
-    toml_bodies: Mapping[str, str] = field(default_factory=dict)  # for a kind in TOML: the key of its text
+    below: str = ""  # the agent's subdirectory within that directory
+    places: Mapping[str, Sequence[str]] = field(default_factory=dict)  # paths within it, keyed by `Places` field
+    toml_bodies: Mapping[str, str] = field(default_factory=dict)  # for kinds stored as TOML: the key of the body
     tool_names: Mapping[str, Sequence[str]] = field(default_factory=dict)  # its names for SUBAGENT_TOOLS
-    settings: str = ""  # a regular expression for the names of its settings files, which never travel
+    settings: str = ""  # a regular expression for the names of its settings files, which are never sent
 
     def directory(self, environment: Environment) -> str:
-        """Return the agent's directory under these variables. It may begin with `~`."""
+        """Return the agent's directory for this environment. It may start with `~`."""
         return f"{environment.get(self.variable) or self.default}/{self.below}".removesuffix("/")
 
 
@@ -134,44 +140,49 @@ class ProjectFiles:
     instructions: Sequence[str] = ()  # a chat offers to send those that git ignores
     commands: Sequence[str] = ()  # directories; a chat completes their names
     skills: Sequence[str] = ()
-    read_at_start: str = ""  # a regular expression for paths. If one changes, the agent starts anew
+    read_at_start: str = ""  # a regular expression for paths whose changes require restarting the agent
     settings: str = ""  # the directory of a project's settings, which may choose the model
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Preset:
-    """A vendor's coding agent. In its variables, $url stands for the gateway, and $model for the model."""
+    """Describes a vendor's coding agent.
 
-    # its program
-    title: str = ""  # its name for people
+    In environment values, $url expands to the gateway and $model to the model.
+    """
+
+    # the program
+    title: str = ""  # the display name
     command: tuple[str, ...]
     package: str  # on npm
-    version: str  # the one that is tested
+    version: str  # the tested version
     node: int  # the oldest major version of Node.js that runs it
     environment: Environment = field(default_factory=dict)
     settings: Mapping[str, str] = field(default_factory=dict)  # files by path; their directories are read-only
     calls_home: Collection[str] = ()  # hosts that it contacts by itself, but does not need
     preloads: bool = False  # it reads neither its project nor its home before its first message
-    hides_history: bool = False  # its history is in hidden directories of its home, so a check may use the others
+    hides_history: bool = False  # its history is in hidden directories of its home, so a check may use the rest
 
-    # its model
-    apis: Collection[str]  # the APIs that it speaks, the default first
+    # the model
+    apis: Collection[str]  # the supported APIs, default first
     choose: Callable[[Terms], Environment] = lambda terms: {}  # the variables that depend on the pool
-    needs_model: bool = False  # it has no default
-    takes_window: bool = False  # `choose` tells it the context window
-    aliases: Collection[str] = ()  # patterns of its own names for models, which the vendor's server does not know
-    trial_model: str = ""  # the model that it chooses for hard work, if it takes another for a tiny prompt
-    # Its shell tools, unless it has the usual `bash`: the arguments that run a command. A scripted model needs them.
+    needs_model: bool = False  # it has no default model
+    takes_window: bool = False  # `choose` passes it the context window size
+    aliases: Collection[str] = ()  # patterns for its own model aliases, which the vendor's server does not recognize
+    trial_model: str = ""  # the model that it uses for hard tasks, if it uses a different one for tiny prompts
+    # Its shell tools other than the usual `bash`, each with a function that builds its arguments. For scripted
+    # models.
     shell_tools: Mapping[str, Callable[[str], Json]] = field(default_factory=dict)
 
-    # its sessions
+    # sessions
     abilities: Collection[Ability] = ()
     efforts: tuple[str, ...] = ()  # with `Ability.EFFORT`
     mode: str = ""  # the mode of its sessions, if the default does not fit
     dialect: Dialect = PLAIN_ACP
 
-    # its files
-    personal: Places = field(default_factory=Places)  # an absolute one lies in a directory of `settings`
+    # files
+    personal: Places = field(default_factory=Places)  # absolute paths must be in a directory of `settings`
     own: OwnFiles = field(default_factory=OwnFiles)
     project: ProjectFiles = field(default_factory=ProjectFiles)
-    transcripts: str = ""  # MODULE:CLASS of its `zenmesh.handover.transcripts.Program`, if conversations can move
+    # MODULE:CLASS of its `zenmesh.handover.transcripts.Program`, if it supports import and export.
+    transcripts: str = ""

@@ -26,7 +26,7 @@ def _choose(terms: Terms) -> Environment:
         aliases = (f"DEFAULT_{alias}_MODEL" for alias in ("FABLE", "OPUS", "SONNET", "HAIKU"))
         variables |= {f"ANTHROPIC_{name}": "$model" for name in ("MODEL", *aliases)}
     if any("claude" not in model for model in terms.models):
-        variables["CLAUDE_CODE_MODEL_CAPABILITIES"] = "-mid_conv_system"  # chat templates refuse late system messages
+        variables["CLAUDE_CODE_MODEL_CAPABILITIES"] = "-mid_conv_system"  # chat templates reject late system messages
     if terms.lacks_betas:  # the gateway can drop a beta, but not the fields that come with it
         variables["CLAUDE_CODE_DISABLE_EXPERIMENTAL_BETAS"] = "1"
     if terms.context_window:
@@ -37,7 +37,7 @@ def _choose(terms: Terms) -> Environment:
 
 
 def _plain_form(message: str, form: Json) -> tuple[str, Json]:
-    """Drop the field for free text that follows each question. Any answer may be free text."""
+    """Drop the free-text field that follows each question, since any answer may be free text."""
     fields = form.get("properties", {})
     free = {f"{key}_custom" for key in fields}
     return message, {"properties": {key: field for key, field in fields.items() if key not in free}}
@@ -54,13 +54,13 @@ PRESET = Preset(
         "CLAUDE_CODE_ENABLE_PROMPT_SUGGESTION": "false",  # a suggestion would resend the whole history
         "CLAUDE_CODE_ENABLE_TODO_TOOLS": "1",
         "CLAUDE_CODE_EAGER_FLUSH": "1",  # its history is on disk when a turn ends
-        "CLAUDE_CODE_DISABLE_AGENT_PROGRESS_SUMMARIES": "1",  # extra requests, for a line that nobody sees
+        "CLAUDE_CODE_DISABLE_AGENT_PROGRESS_SUMMARIES": "1",  # extra requests for a line that is never shown
         "CLAUDE_CODE_DISABLE_BACKGROUND_TASKS": "1",  # the agent would end its turn before they finish
         "CLAUDE_CODE_DISABLE_CRON": "1",  # scheduled work would also outlive the turn
         "CLAUDE_CODE_DISABLE_WORKFLOWS": "1",  # workflows would also outlive the turn
         "BASH_DEFAULT_TIMEOUT_MS": "600000",  # long, since a slow build cannot move to the background
-        "CLAUDE_ENABLE_BYTE_WATCHDOG": "0",  # it waits for 30 minutes at most
-        "API_FORCE_IDLE_TIMEOUT": "0",  # the five minutes of its runtime
+        "CLAUDE_ENABLE_BYTE_WATCHDOG": "0",  # its timeout is capped at 30 minutes
+        "API_FORCE_IDLE_TIMEOUT": "0",  # disables its runtime's five-minute timeout
     },
     settings={"/etc/claude-code/managed-settings.json": '{"useAutoModeDuringPlan": false}'},  # see `mode`
     preloads=True,
@@ -87,7 +87,7 @@ PRESET = Preset(
         # for `auth status`, with each session and each prompt.
         sign_in="gateway",
         session_meta={"claudeCode": {"options": {"title": SESSION_TITLE}}},
-        tool_meta={"anthropic/alwaysLoad": True},  # else its model must search for the tool first
+        tool_meta={"anthropic/alwaysLoad": True},  # otherwise the model must search for the tool first
         prompt_last=True,  # it looks for a command and for @files only in the last block
         plain_form=_plain_form,
         plan_drafts="/home/agent/.claude/plans/",

@@ -1,6 +1,6 @@
-"""The transcripts of Claude Code: `projects/DIRECTORY/ID.jsonl`.
+"""Read and write Claude Code transcripts: `projects/DIRECTORY/ID.jsonl`.
 
-The records form a tree, because an edited prompt begins a new branch in the same file. The conversation is the path
+The records form a tree, because editing a prompt starts a new branch in the same file. The conversation is the path
 from the newest record to the root.
 """
 
@@ -15,14 +15,14 @@ from zenmesh.handover.messages import FORM, TAKEN_BACK, Kept, Message, Role, kep
 from zenmesh.handover.transcripts import Program, Reader, Record, Transcript, json_lines, newest_first, timestamp
 from zenmesh.presets.preset import SESSION_TITLE
 
-_LONGEST_NAME = 200  # a longer directory name is cut, and gets a hash
+_LONGEST_NAME = 200  # longer directory names are truncated and suffixed with a hash
 _NODES = ("user", "assistant", "attachment", "system")
 _REPLY = re.compile(r"(The user|User) (has )?answered|Your questions have been answered|The user doesn't want.*said")
 _SKILL = re.compile(r"<command-message>[^<]*</command-message>\s*<command-name>([^<]*)</command-name>\s*")
 
 
 class Claude(Program):
-    """Claude Code."""
+    """The transcript format of Claude Code."""
 
     preset = "claude"
     resume = "claude --resume"
@@ -58,7 +58,7 @@ class Claude(Program):
             raise self.unknown_format(transcript.path)
         found: list[Message] = []
         while isinstance(at, str) and at in nodes:
-            at, messages = nodes.pop(at)  # the pop ends a cycle
+            at, messages = nodes.pop(at)  # popping guards against cycles
             found += reversed(messages)
         why = "a prompt before a gap in the file" if at else TAKEN_BACK
         reader.kept += [Kept(why, text) for _, rest in nodes.values() for role, text in rest if role is Role.USER]
@@ -93,7 +93,7 @@ class Claude(Program):
                 message |= {"id": f"msg_{uuid4().hex}", "type": "message", "stop_reason": "end_turn", "usage": usage}
             node = {"parentUuid": records[-1]["uuid"] if records else None, "isSidechain": False, "type": kind}
             records.append(node | {"message": message, "uuid": uuid} | common)
-        if at_lender:  # or it would ask the model for a title
+        if at_lender:  # otherwise it would ask the model for a title
             records.append({"type": "custom-title", "customTitle": SESSION_TITLE, "sessionId": id_})
         return f"projects/{_folder(directory)}/{id_}.jsonl", json_lines(records)
 
@@ -103,7 +103,7 @@ def _folder(directory: Path) -> str:
 
 
 def _prompt(record: Record, content: object, reader: Reader) -> list[Message]:
-    """Return the texts that a person has typed. Tool results and notifications have the user's role too."""
+    """Return the messages that a person typed. Tool results and notifications also have the user role."""
     origin = record.get("origin") or {"kind": "human"}
     if record.get("isMeta") or not isinstance(origin, dict) or origin.get("kind") != "human":
         return []
@@ -116,7 +116,7 @@ def _prompt(record: Record, content: object, reader: Reader) -> list[Message]:
 
 
 def _as_typed(text: str) -> str:
-    """Return the call of a skill as `/NAME ARGUMENTS`, and any other text as it is."""
+    """Format a skill invocation as `/NAME ARGUMENTS`, and return any other text unchanged."""
     if (found := _SKILL.match(text)) is None:
         return text
     arguments = text.partition("<command-args>")[2].partition("</command-args>")[0]
@@ -124,7 +124,7 @@ def _as_typed(text: str) -> str:
 
 
 def _plans(content: object) -> list[str]:
-    """Return the plans that the agent proposes. It shows them through a tool, and never says them."""
+    """Return the plans that the agent proposed, which appear only in tool calls and never in its messages."""
     calls = (block.get("input") for block in _blocks(content) if block.get("name") == "ExitPlanMode")
     return [plan for call in calls if isinstance(call, dict) and isinstance(plan := call.get("plan"), str)]
 

@@ -24,7 +24,7 @@ def _choose(terms: Terms) -> Environment:
     if terms.context_window:
         config["model_context_window"] = terms.context_window
     config["tools"] = {"update_plan": {"enabled": True}}  # to-do lists
-    config["features"] = {"default_mode_request_user_input": True}  # else it asks only in plan mode
+    config["features"] = {"default_mode_request_user_input": True}  # otherwise it asks only in plan mode
     return {"CODEX_CONFIG": json.dumps(config)}
 
 
@@ -33,16 +33,19 @@ def _command(command: str) -> Json:
 
 
 def _command_in_javascript(command: str) -> Json:
-    """Its default model calls its tools from JavaScript."""
+    """Return the tool arguments that run `command` from JavaScript, as Codex's default model does."""
     return {"input": f"text(await tools.exec_command({json.dumps(_command(command))}))"}
 
 
 def _plain_form(message: str, form: Json) -> tuple[str, Json]:
-    """A field has its question as the title. The choice and the field for free text go: any answer may be free."""
+    """Normalize a Codex form: use each field's title as its question, and drop the free-text choice and field.
+
+    They are redundant because any answer may be free text.
+    """
     fields = {}
     for key, field in form.get("properties", {}).items():
         meta = field.get("_meta", {}).get("codex")
-        if meta is None:  # the form of an MCP server
+        if meta is None:  # a form from an MCP server
             return message, form
         if meta.get("role") != "user_note":
             choices = [row for row in field.get("oneOf", ()) if row["const"] != _OTHER]
@@ -52,7 +55,7 @@ def _plain_form(message: str, form: Json) -> tuple[str, Json]:
 
 
 def _has_failed(meta: Json) -> bool:
-    """It ends a failed turn like any other."""
+    """Detect a failed turn from its metadata, because Codex ends failed turns like successful ones."""
     match meta:
         case {"codex": {"threadStatus": {"type": "systemError"}}}:
             return True

@@ -1,8 +1,8 @@
-"""The transcripts of Codex: `sessions/YEAR/MONTH/DAY/rollout-TIME-ID.jsonl`.
+"""Read and write Codex transcripts: `sessions/YEAR/MONTH/DAY/rollout-TIME-ID.jsonl`.
 
-A file has what the model was sent, and the events that the user saw. Only the events tell a prompt from injected
-instructions, so only they are read. A fork or an edited prompt begins a new file, which names the part of an older
-file that comes before it.
+A file contains both the model's input and the events that the user saw. Only the events distinguish prompts from
+injected instructions, so only they are read. A fork or an edited prompt starts a new file, which refers to the
+preceding part of an older file.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from zenmesh.handover.messages import FORM, IMAGE, TAKEN_BACK, Kept, Message, Ro
 from zenmesh.handover.transcripts import Program, Reader, Record, Transcript, json_lines, newest_first, timestamp
 
 _NAME = re.compile(r"rollout-[\dT-]{19}-(?P<id>[0-9a-f-]{36})(_(?P<part>[0-9a-f-]{36}))?\.jsonl(\.zst)?")
-# An editor or the app puts open files and the selection before a heading. Without a known one, the whole text stays.
+# Editors and the app put open files and the selection before a heading. Without a known heading, keep all text.
 _CONTEXT = re.compile(r".*## My request(?: for \w+)?:|\s*# Context from my IDE.*|", re.DOTALL)
 _SYSTEM_CONFIG = Path("/etc/codex/config.toml")
-_MAX_FILES = 500  # of one conversation
+_MAX_FILES = 500  # per conversation
 
 
 class Codex(Program):
-    """Codex."""
+    """The transcript format of Codex."""
 
     preset = "codex"
     resume = "codex resume"
@@ -83,8 +83,8 @@ class Codex(Program):
         return found
 
     def _records(self, path: Path, reader: Reader) -> Iterator[Record]:
-        """Yield the records of a conversation from all its files, the oldest first."""
-        parts: list[tuple[Path, int | None]] = [(path, None)]  # each file, and the first ordinal that does not count
+        """Yield a conversation's records from all of its files, oldest first."""
+        parts: list[tuple[Path, int | None]] = [(path, None)]  # each file, and the ordinal to stop before
         while base := self._base_of(parts[-1][0]):
             if len(parts) == _MAX_FILES:
                 raise self.unknown_format(path)
@@ -93,13 +93,13 @@ class Codex(Program):
             yield from takewhile(partial(_is_before, end), reader.records(file))
 
     def _base_of(self, path: Path) -> tuple[Path, int] | None:
-        """Return the file that `path` continues, and the ordinal at which it leaves that file."""
+        """Return the file that `path` continues, and the ordinal at which it branches off."""
         match next(Reader().records(path), None):
             case {"payload": {"history_base": {"thread_id": str(id_), "end_ordinal_exclusive": int(end)}}}:
                 for other in (*self.home.glob("sessions/**/rollout-*"), *self.home.glob("archived_sessions/*")):
                     if (name := _NAME.fullmatch(other.name)) and (name["part"] or name["id"]) == id_:
                         return other, end
-                raise UsageError(f"{path.name} continues an earlier conversation, whose file is gone")
+                raise UsageError(f"{path.name} continues an earlier conversation whose file no longer exists")
             case {"type": "session_meta", "payload": dict(meta)} if meta.get("history_base") is None:
                 if meta.get("history_mode", "legacy") in ("legacy", "paginated"):
                     return None
@@ -111,7 +111,7 @@ class Codex(Program):
         now = timestamp()
         meta = {"id": id_, "session_id": id_, "timestamp": now, "cwd": str(directory), "history_mode": "paginated"}
         meta |= {"originator": "zenmesh", "cli_version": "0.0.0", "source": "cli"}
-        meta["model_provider"] = "zenmesh" if at_lender else self._provider()  # Codex resumes only with this one
+        meta["model_provider"] = "zenmesh" if at_lender else self._provider()  # must match for Codex to resume
         parts = [("session_meta", meta), *(part for turn in _turns(messages) for part in _turn_records(id_, turn))]
         records = (
             {"timestamp": now, "ordinal": ordinal, "type": kind, "payload": payload}
@@ -120,7 +120,7 @@ class Codex(Program):
         return time.strftime(f"sessions/%Y/%m/%d/rollout-%Y-%m-%dT%H-%M-%S-{id_}.jsonl"), json_lines(records)
 
     def _provider(self) -> str:
-        """Return the model provider of the user's new conversations."""
+        """Return the model provider that the user's Codex configuration selects for new conversations."""
         for path in (self.home / "config.toml", _SYSTEM_CONFIG):
             with suppress(OSError, ValueError):
                 config = tomllib.loads(path.read_text(encoding="utf-8"))
@@ -133,7 +133,7 @@ class Codex(Program):
 
 
 def _prompt(event: Record, content: object, reader: Reader) -> list[Message]:
-    """Return the typed words of a prompt, and note its other parts."""
+    """Return the typed text of a prompt, and record its other parts as not transferred."""
     typed = []
     for text in texts_of(content):
         typed.append(words := _CONTEXT.sub("", text, count=1))
