@@ -1,7 +1,7 @@
-"""Canaries: planted bugs that the harness must catch. Each is a `Rules` subclass that breaks one guarantee.
+"""Injected bugs ("canaries") that the harness must detect. Each is a `Rules` subclass that breaks one guarantee.
 
-Product code knows nothing of them. `Scenario.canary` names one, and the world uses its rules instead of the correct
-ones. A real bug that breaks the same guarantee would be caught in the same way.
+They live entirely outside the product code. `Scenario.canary` selects one, and the simulator uses its rules instead
+of the correct ones. A real bug that breaks the same guarantee would be detected in the same way.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ from wire.rng import Rng
 
 FEWEST = 3  # the smallest federation that can show a bug
 WITH_A_LIAR, WITH_A_FORK = 4, 5  # the sizes that tolerate a hostile swarm
-WITH_MUCH_TO_SAY = 10  # swarms; corruption rarely hits a batch's signature, so that canary needs much traffic
+WITH_MUCH_TO_SAY = 10  # swarms; corruption rarely hits a batch's signature, so that bug needs heavy traffic
 HOSTILE = (Cheat, Deceive, Lie, Silence, Twin)  # actions whose host must not be in the core
 REPLACED: tuple[AnyAction, ...] = (  # a queen is cut off, keeps writing, is replaced, and comes back
     Cut(at_ms=8_000, sources=("s1",), targets=("s2", "s3", "s1b"), for_ms=25_000),
@@ -100,7 +100,7 @@ BOASTED: tuple[AnyAction, ...] = (  # s4 claims longer logs than exist; s1 resta
     Start(at_ms=51_000, host="s1"),
     Crash(at_ms=59_000, host="s4"),
 )
-TWO_FACED: tuple[AnyAction, ...] = (  # s4 repeatedly submits two proposals with one id
+TWO_FACED: tuple[AnyAction, ...] = (  # s4 repeatedly submits two proposals with the same ID
     Deceive(at_ms=0, host="s4", lie=ByzantineFault.TWO_PROPOSALS, for_ms=60_000, rate=0.5),
     *(
         Propose(
@@ -137,18 +137,19 @@ OUTLIVED: tuple[AnyAction, ...] = (  # a long turn resumes at s3, and then its f
     Start(at_ms=8_000, host="s3"),
     Start(at_ms=45_000, host="s2"),
 )
-SAID_LATER: tuple[AnyAction, ...] = (  # the only permitted lender is gone when the next turn comes
+SAID_LATER: tuple[AnyAction, ...] = (  # the only permitted lender is gone when the next turn is submitted
     Turn(at_ms=4_000, host="s1", targets=("s2",)),
     Crash(at_ms=8_000, host="s2"),
     Say(at_ms=9_000, host="s1"),
 )
-SPENT_UNSEEN: tuple[AnyAction, ...] = (  # a lender works on while it is cut off, and the turn starts again at s3
+SPENT_UNSEEN: tuple[AnyAction, ...] = (  # a lender keeps working while it is partitioned, and the turn restarts at s3
     Crash(at_ms=0, host="s3"),
     Turn(at_ms=4_000, host="s1", takes_ms=50_000, max_tokens=2_000),
     Cut(at_ms=6_000, sources=("s2",), targets=("s1", "s3"), for_ms=90_000),
     Start(at_ms=6_000, host="s3"),
 )
-ASKED_AGAIN: tuple[AnyAction, ...] = (  # a lender is killed after its agent has asked, and the turn is retried
+# A lender is killed after its agent has asked a question, and the turn is retried.
+ASKED_AGAIN: tuple[AnyAction, ...] = (
     Turn(at_ms=4_000, host="s1", targets=("s2",), conversation="asks", takes_ms=15_000, project="s3"),
     Crash(at_ms=10_000, host="s2"),
     Start(at_ms=11_000, host="s2"),
@@ -172,7 +173,7 @@ KILLED: tuple[AnyAction, ...] = (Crash(at_ms=59_000, host="s1"),)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Canary:
-    """A planted bug: its description (`what`), its `rules`, and the settings of the scenarios that expose it."""
+    """An injected bug: its description (`what`), its `rules`, and the settings of the scenarios that expose it."""
 
     name: str
     what: str
@@ -186,9 +187,9 @@ class Canary:
     owners: tuple[str, ...] = ()  # the hosts that review changes; empty: drawn by the seed
     projects: tuple[str, ...] = ()  # the hosts that answer questions
     scattered: bool = False  # some hosts cannot be dialled, and addresses change
-    plain: bool = False  # all are members from the start, nobody has a backup, and every queen approves
-    relay: bool = False  # there is a relay
-    fleet: bool = False  # the scenario `founding` exposes it, in place of random faults
+    plain: bool = False  # all swarms are members from the start, none has a backup, and every queen approves
+    relay: bool = False  # the scenario includes a relay
+    fleet: bool = False  # use the `founding` scenario instead of random faults
 
     def scenario(self, seed: int) -> Scenario | None:
         """Return the scenario for a seed, or None if the seed puts a hostile host in the core."""
@@ -209,7 +210,7 @@ class Canary:
 
 
 def cheating(trick: Trick) -> tuple[AnyAction, ...]:
-    """Return the actions in which s4 uses one trick for the whole run."""
+    """Return the actions that make s4 forge one kind of message for the whole run."""
     return (Cheat(at_ms=0, host="s4", trick=trick, for_ms=60_000),)
 
 
@@ -227,13 +228,15 @@ CANARIES: dict[str, Canary] = {
             rules=UnwrittenRecords,
         ),
         Canary(name="torn-tail-accepted", what="a damaged journal is treated as complete", rules=TornTailAccepted),
-        Canary(name="lost-wake-up", what="a node never asks for batches that it missed", rules=LostWakeUp),
+        Canary(name="lost-wake-up", what="a node never requests the batches that it missed", rules=LostWakeUp),
         Canary(name="merge-forgets-remove", what="removals in a batch are ignored", rules=MergeForgetsRemove),
         Canary(name="dedupe-missing", what="a duplicate batch is applied again", rules=DedupeMissing),
-        Canary(name="unbounded-buffer", what="old samples of a link's clock are kept", rules=UnboundedBuffer),
+        Canary(
+            name="unbounded-buffer", what="old clock samples of a link are never discarded", rules=UnboundedBuffer
+        ),
         Canary(
             name="clock-from-the-future",
-            what="the clock follows timestamps that are far ahead",
+            what="the clock accepts timestamps far in the future",
             rules=ClockFromTheFuture,
         ),
         Canary(
@@ -261,17 +264,19 @@ CANARIES: dict[str, Canary] = {
             swarms=WITH_A_FORK,
             govern=True,
         ),
-        Canary(name="quorum-less-one", what="a quorum needs one vote too few", rules=QuorumLessOne, govern=True),
+        Canary(
+            name="quorum-less-one", what="the quorum threshold is one vote too low", rules=QuorumLessOne, govern=True
+        ),
         Canary(
             name="commit-after-leaving",
-            what="COMMIT is sent in a view that was left",
+            what="COMMIT is sent in an abandoned view",
             rules=CommitAfterLeaving,
             swarms=WITH_A_LIAR,
             govern=True,
         ),
         Canary(
             name="certificate-of-another-epoch",
-            what="a certificate of the previous epoch is accepted",
+            what="a certificate from the previous epoch is accepted",
             rules=CertificateOfAnotherEpoch,
             govern=True,
         ),
@@ -284,14 +289,14 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="ballot-after-the-deadline",
-            what="late ballots count",
+            what="ballots are counted after the deadline",
             rules=BallotAfterDeadline,
             swarms=WITH_A_FORK,
             govern=True,
         ),
         Canary(
             name="weight-from-the-message",
-            what="a ballot counts with the weight that it claims",
+            what="a ballot is counted with the weight that it claims",
             rules=WeightFromMessage,
             govern=True,
         ),
@@ -329,7 +334,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="result-of-a-bystander",
-            what="any member can give the result of a task",
+            what="any member can submit the result of a task",
             rules=AnySender,
             swarms=WITH_A_LIAR,
             agents=True,
@@ -338,7 +343,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="effect-for-a-bystander",
-            what="any member gets the effects of a task",
+            what="any member is granted a task's effects",
             rules=AnySender,
             swarms=WITH_A_LIAR,
             agents=True,
@@ -347,7 +352,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="words-of-a-bystander",
-            what="any member can steer the agent of a task",
+            what="any member can steer a task's agent",
             rules=AnySteerer,
             swarms=WITH_A_LIAR,
             agents=False,
@@ -357,7 +362,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="move-without-a-permit",
-            what="any member can push an agent onto another",
+            what="any member can move an agent to another swarm",
             rules=NoPermit,
             swarms=WITH_A_LIAR,
             agents=True,
@@ -366,26 +371,29 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="move-ignores-demands",
-            what="an agent moves to a swarm that its borrower did not name",
+            what="an agent moves to a swarm that its borrower did not allow",
             rules=OpenPermit,
             swarms=WITH_A_LIAR,
             agents=True,
             plot=MOVED,
             plain=True,
         ),
-        Canary(name="agent-lent-twice", what="a lender forgets who has an agent", rules=AgentLentTwice, agents=True),
+        Canary(
+            name="agent-lent-twice",
+            what="a lender forgets that an agent is already leased",
+            rules=AgentLentTwice,
+            agents=True,
+        ),
         Canary(
             name="booked-agent-lent",
-            what="a booked agent goes to others",
+            what="a booked agent is lent to another borrower",
             rules=BookedAgentLent,
             agents=True,
             plot=ALL_BOOKED,
             plain=True,
         ),
-        Canary(name="booked-twice", what="a lender promises a window twice", rules=BookedTwice, agents=True),
-        Canary(
-            name="granted-again", what="a restart forgets which effects were granted", rules=GrantedAgain, agents=True
-        ),
+        Canary(name="booked-twice", what="a lender books the same time window twice", rules=BookedTwice, agents=True),
+        Canary(name="granted-again", what="effect grants are lost on restart", rules=GrantedAgain, agents=True),
         Canary(
             name="handoff-before-fsync",
             what="HANDOFF is sent before it is durable",
@@ -404,7 +412,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="late-checkpoint-wins",
-            what="the checkpoint of a lender that was given up replaces a newer one",
+            what="a lost lender's late checkpoint replaces a newer one",
             rules=LateCheckpointWins,
             govern=True,
             agents=False,
@@ -423,7 +431,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="nothing-reserved",
-            what="what a lost lender may have spent is spent again",
+            what="the budget that a lost lender may have used is spent again",
             rules=NothingReserved,
             agents=False,
             coders=("s2", "s3"),
@@ -442,7 +450,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="sent-back-counts",
-            what="a step starts although the change that it needs was sent back",
+            what="a step starts although the change that it depends on was sent back",
             rules=SentBackCounts,
             agents=False,
             owners=("s2",),
@@ -451,7 +459,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="review-outlives-membership",
-            what="a change still waits for its review after its borrower was expelled",
+            what="a change remains in review after its borrower is expelled",
             rules=ReviewOutlivesMembership,
             swarms=5,
             govern=True,
@@ -462,7 +470,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="branch-before-record",
-            what="an acceptance is written down only after its branch is made",
+            what="an acceptance is persisted only after its branch is created",
             rules=BranchBeforeRecord,
             agents=False,
             owners=("s2",),
@@ -486,7 +494,7 @@ CANARIES: dict[str, Canary] = {
             plain=True,
         ),
         Canary(
-            name="tasks-under-way-lost", what="a restart forgets tasks that run", rules=RunningTasksLost, agents=True
+            name="tasks-under-way-lost", what="running tasks are lost on restart", rules=RunningTasksLost, agents=True
         ),
         Canary(
             name="waits-for-the-dead",
@@ -496,7 +504,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="claims-bind-for-ever",
-            what="an unproven claim keeps a queen from signing",
+            what="an unproven claim blocks a queen from signing",
             rules=ClaimsBindForever,
             swarms=WITH_A_LIAR,
             govern=True,
@@ -515,7 +523,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="votes-over-direct-links",
-            what="votes are not sent over relayed links",
+            what="votes are not sent over relayed connections",
             rules=DirectVotesOnly,
             swarms=WITH_A_FORK,
             govern=True,
@@ -530,14 +538,14 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="carrier-never-replaced",
-            what="a relayed link never changes its carrier",
+            what="a relayed connection never switches to another relaying member",
             rules=CarrierNeverReplaced,
             swarms=WITH_A_FORK,
             scattered=True,
         ),
         Canary(
             name="relay-place-outlives-membership",
-            what="a relay keeps a node whose swarm was expelled",
+            what="a relay keeps serving a node whose swarm was expelled",
             rules=PlaceOutlivesMembership,
             swarms=WITH_A_LIAR,
             govern=True,
@@ -547,7 +555,7 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="relay-forgets-members",
-            what="a relay that restarts believes an older membership",
+            what="a restarted relay accepts an outdated membership",
             rules=RelayForgetsMembers,
             swarms=WITH_A_LIAR,
             govern=True,
@@ -557,14 +565,14 @@ CANARIES: dict[str, Canary] = {
         ),
         Canary(
             name="probes-behind-bulk-data",
-            what="probes wait behind bulk data",
+            what="probes are queued behind bulk data",
             rules=ProbesBehindData,
             plot=BUSY,
             plain=True,
         ),
         Canary(
             name="founded-twice",
-            what="a machine supports a second founder when the first is out of reach",
+            what="a machine supports a second founder when the first is unreachable",
             rules=PledgeEndsWithTheLink,
             swarms=5,
             fleet=True,

@@ -1,4 +1,4 @@
-"""Canaries that break a lender's bookings."""
+"""Injected bugs that break a lender's bookings."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from mesh.protocol.work.lender.lending import Lending
 
 
 class BookedTwice(Rules):
-    """A lender offers a window without looking at what it has promised."""
+    """A lender offers a time window without checking its existing bookings."""
 
     def booted(self, process: Running) -> None:
         calendar = process.node.services.find(Lending)._calendar
@@ -17,7 +17,7 @@ class BookedTwice(Rules):
 
 
 class BookedAgentLent(Rules):
-    """A lender sets no agent aside when a window opens."""
+    """A lender does not reserve agents when a booked window opens."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(Lending)._calendar.set_aside, lambda calendar, now: None)

@@ -1,4 +1,4 @@
-"""A canary that keeps the work of a former member."""
+"""An injected bug that retains a former member's work."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class ReviewOutlivesMembership(Rules):
-    """A lender deletes all of a former member's work but its reviews."""
+    """A lender deletes all of a former member's work except its reviews."""
 
     def booted(self, process: Running) -> None:
         def close_all(reviews: Reviews, covers: Covers, now: Instant, out: Outbox) -> list[bytes]:

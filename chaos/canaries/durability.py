@@ -1,4 +1,4 @@
-"""Canaries that break durability: they send before persisting, skip writes, or ignore a damaged journal."""
+"""Injected durability bugs: sending before persisting, skipping writes, or ignoring a damaged journal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A canary in the founding of a fleet: a machine supports two founders."""
+"""An injected bug in the founding of a fleet: a machine supports two founders."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from wire.ids import PeerId
 
 
 def _is_silent(election: Election, heard: Mapping[PeerId, Heard]) -> bool:
-    """Take a candidate that cannot be reached for one that has given up."""
+    """Treat an unreachable candidate as if it had withdrawn."""
     pledge = election.chosen.pledge
     is_silent = pledge is not None and not election.stands and pledge.peer not in heard
     return is_silent or Election.is_released(election, heard)
 
 
 class PledgeEndsWithTheLink(Rules):
-    """A pledge ends as soon as its candidate is out of reach."""
+    """A pledge ends as soon as its candidate becomes unreachable."""
 
     def booted(self, process: Running) -> None:
         if isinstance(process, FleetProcess) and process.newcomer is not None:

@@ -1,4 +1,4 @@
-"""Canaries that break the guarantees between borrowers and lenders."""
+"""Injected bugs that break the guarantees between borrowers and lenders."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ class AgentLentTwice(Rules):
 
 
 class GrantedAgain(Rules):
-    """A restart forgets which effects were granted."""
+    """Effect grants are lost on restart."""
 
     def booted(self, process: Running) -> None:
         process.node.services.find(TaskStore)._effects.clear()
 
 
 class RunningTasksLost(Rules):
-    """A restart forgets the running tasks."""
+    """Running tasks are lost on restart."""
 
     def booted(self, process: Running) -> None:
         tasks = process.node.services.find(TaskStore)

@@ -1,4 +1,4 @@
-"""Canaries that lose a user's limits in the work that follows from a task."""
+"""Injected bugs that drop a user's limits from a task's follow-up work."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from wire.time import Instant
 
 
 class TurnForgetsLenders(Rules):
-    """A next turn that the node makes from the user's words does not inherit `--to`."""
+    """A follow-up turn that the node creates from a user's message does not inherit `--to`."""
 
     def booted(self, process: Running) -> None:
         def add(tasks: Tasks, task: Task, now: Instant, out: Outbox) -> None:
@@ -24,7 +24,7 @@ class TurnForgetsLenders(Rules):
 
 
 class NothingReserved(Rules):
-    """A borrower that gives up a lender takes its last report for all that it has spent."""
+    """A borrower that declares a lender lost assumes that the last usage report covers all of its spending."""
 
     def booted(self, process: Running) -> None:
         def give_up(tasks: Tasks, task: Task, why: str, now: Instant, out: Outbox) -> None:

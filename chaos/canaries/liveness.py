@@ -1,4 +1,4 @@
-"""Canaries that break liveness. Only the final checks of a run catch them."""
+"""Injected bugs that break liveness. Only the final checks of a run detect them."""
 
 from __future__ import annotations
 

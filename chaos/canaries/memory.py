@@ -1,4 +1,4 @@
-"""Canaries that let a buffer grow beyond its stated limit."""
+"""Injected bugs that let a buffer grow beyond its documented limit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Canaries in agent moves: an agent is handed over too early, started too early, or resumed from old state."""
+"""Injected bugs in agent moves: an agent is handed off too early, started too early, or resumed from old state."""
 
 from __future__ import annotations
 

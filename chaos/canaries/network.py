@@ -1,4 +1,4 @@
-"""Canaries that fail on real networks: firewalls, slow links, and addresses that change."""
+"""Injected bugs that only show on realistic networks, with firewalls, slow links and changing addresses."""
 
 from __future__ import annotations
 
@@ -72,12 +72,12 @@ class OneStagingArea(Rules):
 
 
 def _last_carrier_only(dialer: Dialer, peer: PeerId, contact: Contact) -> tuple[str, ...]:
-    """Always dial through the last carrier, even if it is gone."""
+    """Always dial through the last relaying member, even if it is gone."""
     return (through(contact.carrier),) if contact.carrier else Dialer._relay_routes(dialer, peer, contact)
 
 
 class CarrierNeverReplaced(Rules):
-    """A relayed link never changes its carrier."""
+    """A relayed connection never switches to another relaying member."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.context.dialer._relay_routes, _last_carrier_only)

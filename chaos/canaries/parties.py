@@ -1,4 +1,4 @@
-"""Canaries that skip a check of who may send a message about a task, or of what its borrower demanded."""
+"""Injected bugs that skip checking who may send a message about a task, or the borrower's constraints."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Plants a bug by replacing one method of one object. The class and all other objects are unchanged.
+"""Inject a bug by replacing one method of one object. The class and all other objects are unchanged.
 
     def never_due(pacemaker: Pacemaker, now: Instant) -> bool: ...
     plant(pacemaker.due, never_due)
@@ -24,12 +24,12 @@ class _Planted(partial[Any]):
 
 def plant(method: Callable[Arguments, Result], bug: Callable[Concatenate[Any, Arguments], Result]) -> None:
     """Replace the bound `method` with `bug` on its object. `bug` gets the object as its first argument."""
-    assert isinstance(method, MethodType), "a method takes one bug"
+    assert isinstance(method, MethodType), "only one bug can be injected into a method"
     setattr(method.__self__, method.__name__, _Planted(bug, method.__self__))
 
 
 def plant_again(original: object, copy: object) -> None:
-    """Give `copy` the bugs of `original`."""
+    """Inject the bugs of `original` into `copy`."""
     for name, value in vars(original).items():
         if isinstance(value, _Planted):
             plant(getattr(copy, name), value.func)

@@ -1,4 +1,4 @@
-"""A canary that pays twice for a question to another project."""
+"""An injected bug that pays twice for a question to another project."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from chaos.simulator.host import Running
 from chaos.simulator.rules import Rules
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.directory.asking import Asking
-from mesh.protocol.work.directory.project_calls import Words
+from mesh.protocol.work.directory.project_calls import ResolvedProjectCall
 from wire.time import Instant
 
 
@@ -17,7 +17,7 @@ class RetryAsksAgain(Rules):
     """A new attempt of a turn does not find the questions of the earlier attempts."""
 
     def booted(self, process: Running) -> None:
-        def known(asking: Asking, earlier: Sequence[Task], words: Words, now: Instant) -> Task | None:
+        def known(asking: Asking, earlier: Sequence[Task], words: ResolvedProjectCall, now: Instant) -> Task | None:
             began_ms = words.asker.attempts[-1].started_ms if words.asker else 0
             return Asking._known(asking, [one for one in earlier if one.submitted_ms >= began_ms], words, now)
 

@@ -1,4 +1,4 @@
-"""Canaries in the relay: a former member keeps its place, or gets a new one."""
+"""Injected bugs in the relay: a former member keeps its slot, or obtains a new one."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from wire.ids import PeerId
 
 
 def _nobody(places: Places, now_ms: int) -> list[PeerId]:
-    """Judge no node again when the membership changes."""
+    """Skip rechecking the connected nodes when the membership changes."""
     return []
 
 
 class PlaceOutlivesMembership(Rules):
-    """The relay judges a node only when that node asks."""
+    """The relay checks a node's membership only when that node sends a request."""
 
     def relay_started(self, places: Places) -> None:
         plant(places._review, _nobody)
 
 
 class RelayForgetsMembers(Rules):
-    """A relay that restarts knows no membership, and takes an old one from a former member."""
+    """A restarted relay has no saved membership, and accepts an outdated one from a former member."""
 
     def relay_started(self, places: Places) -> None:
         places.federations.clear()

@@ -1,4 +1,4 @@
-"""Canaries where nodes trust one member too much. It can then block a queen, or make queens blame each other."""
+"""Injected bugs that trust one member too much, so that it can block a queen or make queens blame each other."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class ClaimsBindForever(Rules):
 
 
 def _blame_unknown_ballot(driver: ReplicaDriver, tx: bytes, now: Instant, out: Outbox) -> bool:
-    """Blame the voter if the ballot's proposal has the id of an open proposal, but a different hash."""
+    """Blame the voter if the ballot's proposal has the ID of an open proposal, but a different hash."""
     body = decode_tx(tx)
     ballot = peek_ballot(body.ballot) if isinstance(body, BallotTx) else None
     known = None if ballot is None else driver._context.chain.standing.open.get(ballot.proposal)

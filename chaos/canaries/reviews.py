@@ -1,4 +1,4 @@
-"""Canaries that break the guarantees of reviews."""
+"""Injected bugs that break the guarantees of reviews."""
 
 from __future__ import annotations
 

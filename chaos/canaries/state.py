@@ -1,4 +1,4 @@
-"""Canaries in applying batches: removals are ignored, or duplicates are applied again."""
+"""Injected bugs in applying batches: removals are ignored, or duplicates are applied again."""
 
 from __future__ import annotations
 

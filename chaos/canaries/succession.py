@@ -1,4 +1,4 @@
-"""Canaries in failover: a replaced queen's writes are still accepted, no backup takes over, or it loses work."""
+"""Injected failover bugs: a replaced queen's writes are still accepted, no backup takes over, or work is lost."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class OldTermAfterFailover(Rules):
 
 
 class WorkLeftBehind(Rules):
-    """A backup takes over without the tasks of its copy."""
+    """A backup takes over without the tasks that were replicated to it."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(Copy).work, lambda copy: copy._now.others)

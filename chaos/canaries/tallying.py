@@ -1,4 +1,4 @@
-"""Canaries in counting ballots: late ballots count, or ballots choose their own weight."""
+"""Injected bugs in counting ballots: late ballots count, or ballots choose their own weight."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Canaries that skip a check: of signatures, of future timestamps, or of hashes in version vectors."""
+"""Injected bugs that skip checking signatures, future timestamps, or the hashes in version vectors."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Canaries in consensus: votes sent too early or too late, false quorums, and timeouts that never reset."""
+"""Injected consensus bugs: votes sent too early or too late, false quorums, and timeouts that never reset."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def _plan_without_lock(elections: ViewChangeRules, changes: Iterable[Change]) ->
 
 
 def _begin_epoch(views: Views) -> None:
-    """Plant the bug again in each new epoch."""
+    """Inject the bug again in each new epoch."""
     Views.begin_epoch(views)
     plant(views._change_rules.plan, _plan_without_lock)
 
@@ -80,7 +80,7 @@ def _commit_in_left_views(normal_case: NormalCase, now: Instant) -> None:
 
 
 class CommitAfterLeaving(Rules):
-    """COMMIT is sent in a view that was left."""
+    """COMMIT is sent in an abandoned view."""
 
     def booted(self, process: Running) -> None:
         replica = process.node.services.find(ReplicaDriver).replica

@@ -36,15 +36,15 @@ class Agreement(Checker):
             owner = world.owner(row.swarm)
             if owner.honest:
                 if row.flag is Flag.FORKED:
-                    yield f"the log of {owner.name}, which never forked, is marked as forked"
+                    yield f"{owner.name}'s log is marked as forked, but it never forked"
                 place = (row.author, row.seq)
                 if self._hashes.setdefault(place, row.hash) != row.hash:
                     if place in self._spread or not owner.rotten:
-                        yield f"{owner.name} wrote two batches with number {row.seq}"
+                        yield f"{owner.name} wrote two batches with sequence number {row.seq}"
                     self._hashes[place] = row.hash  # the first batch was corrupted before it was replicated
                 if process.host is not owner:
                     self._spread[place] = None
             if row.flag is Flag.LIVE:
                 root = self._roots.setdefault((row.author, row.seq, row.hash), row.root)
                 if root != row.root:
-                    yield f"the log of {owner.name} up to {row.seq} leads to two states"
+                    yield f"{owner.name}'s log produces two different states at batch {row.seq}"

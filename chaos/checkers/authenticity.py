@@ -34,10 +34,12 @@ class Authentic(Checker):
             try:
                 signed_root = self._root_of(world, row, head.envelope)
             except RemoteError as error:
-                yield f"it holds state of {world.owner(row.swarm).name} without its signature: {error.detail}"
+                yield (
+                    f"the node stores {world.owner(row.swarm).name}'s state without a valid signature: {error.detail}"
+                )
             else:
                 if signed_root != row.root:
-                    yield f"it serves another state of {world.owner(row.swarm).name} than was signed"
+                    yield f"the node's copy of {world.owner(row.swarm).name}'s state does not match the signed root"
 
     def _root_of(self, world: World, row: Row, envelope: bytes) -> bytes:
         known = self._verified.get(envelope)

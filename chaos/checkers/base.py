@@ -1,6 +1,6 @@
-"""The base class of checkers. A checker watches every step of a run and reports a broken invariant.
+"""The base class of checkers. A checker observes every step of a run and reports invariant violations.
 
-A checker inspects the nodes' state and output, never their status reports. It yields a sentence for each problem. The
+A checker inspects the nodes' state and output, never their status reports. It yields a message for each problem. The
 panel (`chaos.checkers.panel`) turns the first one into a `Violation` and ends the run.
 """
 
@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """A broken invariant, with its checker, time (virtual microseconds), host and description."""
+    """An invariant violation, with its checker, time (virtual microseconds), host and description."""
 
     checker: str
     at: int
@@ -49,7 +49,7 @@ class PerProcess(Generic[T]):
 
 
 class Checker:
-    """A subclass overrides the hooks that it needs. Each hook yields a sentence for each violation."""
+    """Base class for invariant checkers. Override the hooks that you need, and yield a message for each violation."""
 
     name: ClassVar[str]
     councils: ClassVar[bool] = False  # `stepped` checks consensus, and is skipped in runs without governance

@@ -1,4 +1,4 @@
-"""A lender keeps its bookings: each is durable before it is confirmed, and no agent is promised or given twice.
+"""A lender honours its bookings: each is durable before it is confirmed, and no agent is booked or lent twice.
 
 A lender that is Byzantine, or has a lost or corrupted disk, is exempt.
 """
@@ -26,7 +26,7 @@ _LATE_MS = 100  # after the start of a window; a booking can follow a lease in t
 
 
 class Booked(Checker):
-    """Counts the agents of each lender's bookings, without the lender's own calendar."""
+    """Counts the booked agents of each lender, independently of the lender's own calendar."""
 
     name = "booked"
     judges = (Send,)
@@ -46,17 +46,17 @@ class Booked(Checker):
             same = [one for one in _bookings(lending) if one.type == new.type]
             most = max((sum(one.count for one in same if one.is_open(at.starts_ms)) for at in same), default=0)
             if most > (total := len(lending._roster.of_type(new.type))):
-                yield f"it has promised {most} of its {total} {new.type} agents for the same time"
+                yield f"the lender has booked {most} {new.type} agents for the same time, but has only {total}"
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
-        assert isinstance(effect, Send), "it judges nothing else"
+        assert isinstance(effect, Send), "this checker only receives Send effects"
         if honest(process.host):
             answer = cbor.decode_as(unpack_message(effect.message)[1], BookingAnswer)
             if answer.booked and answer.id not in self._durable:
-                yield "it confirms a booking that is not on its disk"
+                yield "the lender confirmed a booking before persisting it"
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
-        """After a lease that has no booking, enough agents must be left for the open bookings."""
+        """Check that a lease without a booking leaves enough agents for the open bookings."""
         if not (isinstance(event, MessageReceived) and code_of(event.message) == MessageType.LEASE_REQUEST):
             return
         context, lending = process.node.context, process.node.services.find(Lending)
@@ -74,7 +74,7 @@ class Booked(Checker):
             agents = roster.of_type(type_)
             owed -= Counter(lending._entitlement.swarm_of(one.loan.borrower) for one in agents if one.loan)
             if sum(one.loan is None for one in agents) < owed.total():
-                yield f"it lends {lent.agent.name} to {context.name_of_peer(lent.borrower)}, although it is booked"
+                yield f"the lender lent the booked agent {lent.agent.name} to {context.name_of_peer(lent.borrower)}"
 
 
 def _bookings(lending: Lending) -> list[Booking]:

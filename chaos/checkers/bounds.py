@@ -27,7 +27,7 @@ CAPS: dict[str, tuple[Callable[[Running], int], Callable[[NodeConfig], int]]] = 
     "strangers": (lambda process: len(process.node.context.links.strangers()), lambda config: config.max_strangers),
     "contacts": (lambda process: len(process.node.context.dialer.contacts()), lambda config: config.max_book),
     "logs": (lambda process: len(process.node.context.replica.logs), lambda config: 4096),
-    "samples of one link's clock": (
+    "clock samples for one link": (
         lambda process: max(map(len, map(_SAMPLES, process.node.context.links.all())), default=0),
         lambda config: CLOCK_SAMPLES,
     ),
@@ -35,11 +35,11 @@ CAPS: dict[str, tuple[Callable[[Running], int], Callable[[NodeConfig], int]]] = 
         lambda process: process.node.services.find(AntiEntropy).scheduler.roots,
         lambda config: MAX_ROOTS,
     ),
-    "discoveries of strangers": (
+    "discovered non-members": (
         lambda process: process.node.services.find(Announcing).held,
         lambda config: MAX_HELD,
     ),
-    "writes that wait": (lambda process: process.node.services.find(Writer).pending, attrgetter("max_pending_ops")),
+    "pending writes": (lambda process: process.node.services.find(Writer).pending, attrgetter("max_pending_ops")),
     "foreign peers": (lambda process: len(process.node.services.find(Handshake).foreign), attrgetter("max_book")),
 }
 
@@ -57,4 +57,4 @@ class Bounds(Checker):
         for what, (count, cap) in CAPS.items():
             found, most = count(process), cap(process.node.context.config)
             if found > most:
-                yield f"{found} {what}, at most {most}"
+                yield f"{found} {what} exceed the limit of {most}"

@@ -49,7 +49,7 @@ class Certified(Checker):
                 continue
             core, voters = core_in(certificate), world.ledger.voters(seen[0])
             if (core.height, core.block_hash) != (seen[0], block_hash(block)):
-                yield f"block {seen[0]} has the certificate of another one"
+                yield f"block {seen[0]} has another block's certificate"
             why = wrong_with(world, certificate, ContentType.COMMIT, voters)
             if why:
                 yield f"block {seen[0]} is not certified: {why}"
@@ -72,7 +72,7 @@ class Certified(Checker):
             return
         core = core_in(raw)
         voters = voters_of(world, process, core.epoch)
-        why = "nobody has reached its epoch" if voters is None else wrong_with(world, raw, content, voters)
+        why = "no node has reached its epoch" if voters is None else wrong_with(world, raw, content, voters)
         if why:
-            yield f"it sends an invalid certificate for height {core.height}: {why}"
+            yield f"the node sent an invalid certificate for height {core.height}: {why}"
         self._good[raw] = None

@@ -44,7 +44,7 @@ class ClockIsolation(Checker):
         clocks = sorted(_clock_ms(world, host.process) for host in world.hosts.values() if host.process is not None)
         ahead = min(ahead, stamp_ms - clocks[(len(clocks) - 1) // 2])
         if ahead > MOST_MS:
-            yield f"it stamps its batch {signed.header.seq} {ahead} ms ahead of its clock"
+            yield f"the timestamp of batch {signed.header.seq} is {ahead} ms ahead of the node's clock"
 
 
 def _clock_ms(world: World, process: Running) -> int:

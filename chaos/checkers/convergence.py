@@ -18,7 +18,7 @@ from mesh.protocol.replication.signing import Signing
 
 
 def forked(hosts: Iterable[Host]) -> set[bytes]:
-    """Return the swarms that some host knows to have forked their log. Others ban them for a while."""
+    """Return the swarms whose log any host has seen fork. Other nodes ban them temporarily."""
     rows = (row for host in hosts if host.process for row in host.process.node.context.replica.rows())
     return {row.swarm for row in rows if row.flag is Flag.FORKED}
 
@@ -59,17 +59,17 @@ class Convergence(Checker):
         hosts = expected(world, core)
         for host in hosts:
             if host.process is None:
-                yield f"{host.name} is down although it has no fault"
+                yield f"{host.name} is down although no fault is active"
             elif not in_service(world, host):
                 node = host.process.node
                 unsigned = node.services.find(Signing).read_only_reason(host.clocks.monotonic(world.now))
                 reason = node.services.find(LifecycleTracker).reason()
                 yield f"{host.name} is {node.lifecycle}: {reason}; {unsigned or 'it may sign'}"
             elif missed := _missed(world, host, hosts):
-                yield f"{host.name} has no link to {', '.join(missed)}"
+                yield f"{host.name} is not connected to {', '.join(missed)}"
         if len(_held(hosts)) > 1:
-            held = ", ".join(f"{names} hold {what}" for what, names in sorted(_held(hosts).items()))
-            yield f"the core has not converged: {held}"
+            held = ", ".join(f"{names} at state {what}" for what, names in sorted(_held(hosts).items()))
+            yield f"the healed hosts did not converge: {held}"
 
 
 def in_service(world: World, host: Host) -> bool:

@@ -63,17 +63,17 @@ class Continued(Checker):
             saved["answer"] = tuple(msgspec.json.decode(task.value or b"[]"))
             saved.setdefault(EDITS, ())
         elif before is not None and _is_older(saved, _parts(world, before.checkpoint)):
-            yield "has an older checkpoint than before"
+            yield "reverted to an older checkpoint"
         if task.attempt == 1 and (before is None or not before.attempt) and task.continues in self._tasks:
             last = _parts(world, self._tasks[task.continues].checkpoint)
             if _is_older(_parts(world, task.began_with), last):
-                yield f"begins without the newest checkpoint of turn {task.continues[:8]}"
+                yield f"started without the latest checkpoint of turn {task.continues[:8]}"
         earlier = [turn for turn in done if turn == task.id or self._tasks[turn].number < task.number]
         for part, lines in saved.items():
             if missing := [turn for turn in earlier if turn not in lines]:
-                yield f"lacks the acknowledged turn {missing[0][:8]} in its {part}"
+                yield f"is missing the acknowledged turn {missing[0][:8]} in its {part}"
         if private := [line for line in saved.get(HISTORY, ()) if host_of(line) in world.scenario.private]:
-            yield f"has brought the private history of {host_of(private[0])} to its borrower"
+            yield f"leaked {host_of(private[0])}'s private history to the borrower"
 
 
 def _parts(world: World, checkpoint: Checkpoint | None) -> dict[str, Lines]:

@@ -39,7 +39,7 @@ class Convicted(Checker):
             if member.swarm not in self._told and promised(world):
                 self._told[member.swarm] = None
                 if world.owner(member.swarm).honest:
-                    yield f"{member.name}, which is honest, is in quarantine"
+                    yield f"honest member {member.name} is quarantined"
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if isinstance(effect, Trace) and effect.record.kind is TraceKind.EQUIVOCATION and process.host.honest:
@@ -54,7 +54,7 @@ class Convicted(Checker):
         for culprit, witnesses in self._evidence.items():
             votes = voters.by_key(world.hosts[culprit].home.queen.public)  # None if the queen was replaced
             if names & set(witnesses) and votes and world.quorate(core):
-                yield f"{culprit} contradicted itself before {', '.join(witnesses)}, and still has a vote"
+                yield f"{culprit} can still vote, although {', '.join(witnesses)} saw it equivocate"
 
 
 def _in_quarantine(process: Running, name: str) -> bool:

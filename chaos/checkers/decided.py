@@ -34,9 +34,11 @@ class Decided(Checker):
             seen[0] += 1
             digest = block_hash(block)
             if self._blocks.setdefault(seen[0], digest) != digest:
-                yield f"it holds another block at height {seen[0]} than others"
+                yield f"the node's block at height {seen[0]} differs from that of other nodes"
         if world.ledger.fault:
             yield world.ledger.fault
         synced = 1 < chain.first <= chain.height <= world.ledger.height
         if synced and chain.state != world.ledger.state(chain.height):
-            yield f"it synced to another state at height {chain.height} than the blocks lead to"
+            yield (
+                f"the state after state sync at height {chain.height} differs from the result of replaying the blocks"
+            )

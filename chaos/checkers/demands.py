@@ -42,4 +42,7 @@ class Demands(Checker):
             case Instruct(order=RunTask(run=run, task=task, input=given, raw=False)) if process.host.honest:
                 borrower = honest_borrower(world, run)
                 if borrower is not None and not allowed(world, given, borrower, process.host):
-                    yield f"it runs task {task[:8]} against the demands of {borrower.name}: {given.decode()}"
+                    yield (
+                        f"the lender ran task {task[:8]} in violation of {borrower.name}'s constraints:"
+                        f" {given.decode()}"
+                    )

@@ -1,7 +1,8 @@
-"""A node keeps nothing for a swarm that has left or was expelled, once its chain says so.
+"""A node retains nothing for a swarm that has left or was expelled, once its chain records the departure.
 
-Leases end in the same step. All else may stay only while the node deletes it, and in the end no deletion is open.
-A swarm that has gone keeps the changes that wait for its own review.
+Leases end in the same step. Other data may remain only while the node is deleting it, and all deletions must finish
+by the end of the run. The departed swarm keeps the changes that await its own review.
+
 Hosts that are Byzantine, or have a lost or corrupted disk, are exempt.
 """
 
@@ -60,7 +61,7 @@ class NothingKept(Checker):
 
 
 def kept_for_former_members(node: Node) -> Iterator[str]:
-    """Describe all that a node has for a former member, and does not delete."""
+    """Describe everything that a node still stores for a former member and is not deleting."""
     if not (gone := _former(node)):
         return
     services = node.services
@@ -73,13 +74,15 @@ def kept_for_former_members(node: Node) -> Iterator[str]:
         records = (record for record in services.find(store).records() if not _is_own_to_review(node, *record))
         rows = ((kind, PeerId(_BORROWER[kind](body))) for kind, body in records)
         held += [(f"a {kind.name} record", peer) for kind, peer in rows if peer not in deleting]
-    yield from (f"it keeps {what} of {gone[peer]} after the membership" for what, peer in held if peer in gone)
+    yield from (f"the node still has {what} for former member {gone[peer]}" for what, peer in held if peer in gone)
 
 
 def undeleted(core: Sequence[Host]) -> list[str]:
-    """Describe the core's nodes that still delete the work of a former member."""
+    """Describe the core's nodes that are still deleting a former member's work."""
     running = (host.process for host in core if host.process is not None and honest(host))
-    return [f"{one.host.name} never deletes what a former member has left" for one in running if _deletions(one.node)]
+    return [
+        f"{one.host.name} never finished deleting a former member's data" for one in running if _deletions(one.node)
+    ]
 
 
 def _is_own_to_review(node: Node, kind: RecordKind, body: bytes) -> bool:

@@ -97,7 +97,7 @@ class DurableFirst(Checker):
         for claim in claims:
             mine = (claim.swarm, claim.term) == (author.swarm, author.term)
             if mine and claim.seq > self._durable.get(author, 0):
-                yield f"batch {claim.seq} leaves before it is durable"
+                yield f"batch {claim.seq} was sent before it was durable"
 
     def _meet(self, process: Running) -> None:
         if self._met.get(process.host.name) is not process:
@@ -118,7 +118,7 @@ class Acknowledged(Checker):
         self._asked: PerProcess[dict[int, MemoryPut | MemoryRemove]] = PerProcess(dict)
         self._last: dict[_Place, tuple[int, MemoryPut | MemoryRemove]] = {}  # the last acknowledged write
         self._written: dict[_Place, tuple[int, int]] = {}  # the (term, seq) of the last acknowledged write
-        self._unanswered: dict[_Place, dict[int, None]] = {}  # the writes whose outcome nobody knows
+        self._unanswered: dict[_Place, dict[int, None]] = {}  # the writes whose outcome is unknown
 
     def asking(self, world: World, process: Running, request: int, operation: Operation) -> Iterator[str]:
         if isinstance(operation, MemoryPut | MemoryRemove):
@@ -160,4 +160,4 @@ class Acknowledged(Checker):
                 if host.process is not None and host.honest and world.member(host):
                     found = host.process.node.context.replica.get(owner.home.swarm, COLLECTION, key)
                     if (None if found is None else found.value) != wanted:
-                        yield f"{host.name} does not read what was acknowledged: {name}'s {key!r}"
+                        yield f"{host.name} is missing an acknowledged write: {name}'s {key!r}"

@@ -83,9 +83,9 @@ class DurableAcks(Checker):
             end = ends.get(Author(SwarmId(row.swarm), row.term), _End(0, b""))
             whose = world.owner(row.swarm).name
             if row.seq > end.seq:
-                yield f"it says that it holds batch {row.seq} of {whose}, but its durable data ends with {end.seq}"
+                yield f"the node acknowledged batch {row.seq} of {whose}, but its last durable batch is {end.seq}"
             elif row.seq and row.seq == end.seq and row.head != end.hash:
-                yield f"it says that it holds another batch {row.seq} of {whose} than it wrote"
+                yield f"the node acknowledged a batch {row.seq} of {whose} that differs from the one it persisted"
 
     def _installs(self, process: Running, blob: bytes) -> None:
         envelope = cbor2.loads(blob)[3]

@@ -43,7 +43,7 @@ class DurableReads(Checker):
         self._sees(context.me.author, process.node.services.find(OwnLogCheck).beyond, b"")
         for name in process.host.disk.volatile():
             if name.endswith(_NEEDED):
-                yield f"it starts from data that is not durable: {name}"
+                yield f"the node started from data that is not durable: {name}"
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         if record.kind is RecordKind.BATCH:
@@ -57,7 +57,9 @@ class DurableReads(Checker):
         signed = self._in_doubt.pop(process.host.name, [])
         if process.store.doubt and process.host.honest:
             for seq in signed:
-                yield f"it signs batch {seq}, although its disk may have lost that batch"
+                yield (
+                    f"the node signed batch {seq}, although its disk may have lost an earlier batch with that number"
+                )
 
     def _sees(self, author: Author, seq: int, digest: bytes) -> bool:
         """Record a batch. Return True if it is not known to have been signed before."""

@@ -44,7 +44,7 @@ class Fenced(Checker):
         swarm = process.host.home.swarm
         latest = self._promised.setdefault(swarm, term)
         if term < latest:
-            yield f"it promises a write in term {term}, and term {latest} has promised already"
+            yield f"the node acknowledged a write in term {term} after a write was acknowledged in term {latest}"
         self._promised[swarm] = max(latest, term)
 
     @staticmethod
@@ -57,4 +57,4 @@ class Fenced(Checker):
             close = member.terms[row.term].close if member is not None and row.term in member.terms else None
             if close is not None and row.flag is Flag.LIVE and row.seq > close[0]:
                 name = world.owner(row.swarm).name
-                yield f"it holds batch {row.seq} of {name}'s term {row.term}, which ended with {close[0]}"
+                yield f"the node stores batch {row.seq} of {name}'s term {row.term}, which ended at batch {close[0]}"

@@ -48,7 +48,7 @@ class Lent(Checker):
             case Instruct(order=RunTask(agent=agent, run=run)):
                 other = self._busy.of(process).setdefault(agent, run)
                 if other != run:
-                    yield f"{agent} gets run {run} while it does {other}"
+                    yield f"{agent} was assigned run {run} while still running {other}"
             case Instruct(order=DropRun(run=run)):
                 busy = self._busy.of(process)
                 for agent in [agent for agent, other in busy.items() if other == run]:
@@ -58,7 +58,7 @@ class Lent(Checker):
                 host, where = world.host_of(PeerId(borrower)), f"{run} at {process.host.name}"
                 known = self._granted.setdefault((name.partition(".")[0], key), where)
                 if known != where and host is not None and honest(host) and not was_replaced(world, host):
-                    yield f"{key!r} is granted to {where}, and was to {known}"
+                    yield f"effect {key!r} was granted to {where}, but had already been granted to {known}"
 
 
 def honest(host: Host) -> bool:
@@ -67,7 +67,7 @@ def honest(host: Host) -> bool:
 
 
 def is_sound(world: World, host: Host) -> bool:
-    """Return True if all hosts of its swarm are honest, since a backup takes what its queen sends."""
+    """Return True if all hosts of the swarm are honest. A backup trusts whatever its queen sends."""
     return all(honest(one) for one in world.hosts.values() if one.home.swarm == host.home.swarm)
 
 
@@ -76,7 +76,7 @@ def lenders_of(world: World, host: Host, core: Sequence[Host], task: Task | None
 
     A conversation is tied to its lender if the history stays there, or if the lender is hostile and may keep it.
     """
-    assert host.process is not None, "it runs"
+    assert host.process is not None, "the host must be running"
     scenario, type_ = world.scenario, POOL.type if task is None else task.type
     policy = host.process.node.context.chain.standing.policy_of(host.home.swarm)
     borrows = policy.max_agents != 0 and (policy.allowed_types is None or type_ in policy.allowed_types)
@@ -125,7 +125,7 @@ def _awaits_others(store: TaskStore, task: Task) -> bool:
 
 
 def _awaits_lost_files(world: World, store: TaskStore, task: Task) -> bool:
-    """Return True if the result's files are to come from a corrupted disk. The node tries longer than a run lasts."""
+    """Return True if the result's files must come from a corrupted disk. The node retries for longer than a run."""
     return bool(store.live(task).fetching) and any(host.rotten for host in world.instances(PeerId(task.lender)))
 
 
@@ -158,7 +158,7 @@ class Finished(Checker):
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         for host, task in unfinished(world, core):
-            yield f"{host.name} waits for task {task[:8]}, though agents are in reach"
+            yield f"{host.name} is still waiting for task {task[:8]}, although agents are reachable"
         held = {
             host.name: {one.id: one for one in host.process.node.services.find(Tasks).all()}
             for host in core
@@ -168,11 +168,11 @@ class Finished(Checker):
             if (known := held.get(host.name)) is None:
                 continue
             if task not in known:
-                yield f"{host.name} has forgotten task {task[:8]}, which it had accepted"
+                yield f"{host.name} lost task {task[:8]} after accepting it"
             elif (
                 (done := known[task]).state is TaskState.DONE
                 and done.type == POOL.type
                 and done.value != answer_to(task)
                 and _trusted(world, done)
             ):
-                yield f"{host.name} has a wrong result of task {task[:8]}"
+                yield f"{host.name} has a wrong result for task {task[:8]}"

@@ -1,4 +1,4 @@
-"""A user's limits follow the work: it reaches only permitted swarms, and spends no more than its limit."""
+"""A user's limits apply to all follow-up work: it reaches only permitted swarms, and stays within its budget."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from zenmesh.codes import Code
 
 
 class Confined(Checker):
-    """Checks each run against the swarms that the user named for its task, or for the task that it derives from.
+    """Checks each run against the swarms that the user allowed for its task, or for the task that it derives from.
 
-    It takes the names from the user's requests, and only the descent from the node's records.
+    The allowed swarms come from the user's requests. Only the links between tasks come from the node's records.
     """
 
     name = "confined"
@@ -43,7 +43,7 @@ class Confined(Checker):
         if record.kind is RecordKind.TASK and (world.scenario.coders or world.scenario.owners):
             task = cbor.decode_as(record.body, Task)
             inherited = self._permitted.get(task.continues or task.parent, set())
-            if task.asked:  # a question has only words, and goes to the project that the user has named
+            if task.asked:  # a question contains only text, and is sent to the project that the user specified
                 inherited = self._askable.get(task.parent, set())
             self._askable.setdefault(task.id, {name.partition("/")[0] for name in task.ask})
             self._permitted.setdefault(task.id, self._named.get((process.host.name, task.key)) or inherited)
@@ -54,13 +54,13 @@ class Confined(Checker):
             case Instruct(order=RunTask(run=run, task=task)) if process.host.honest and honest_borrower(world, run):
                 permitted, swarm = self._permitted.get(task), process.host.home.owner or process.host.name
                 if permitted and swarm not in permitted:
-                    yield f"it gets the work of task {task[:8]}, which is only for {', '.join(sorted(permitted))}"
+                    yield f"the node received task {task[:8]}, which is restricted to {', '.join(sorted(permitted))}"
 
 
 class Budgeted(Checker):
-    """Adds up what the agents of all hosts have really spent on a task. Each start of a run may add one step.
+    """Sums what the agents of all hosts actually spent on a task. Each start of a run may add one step.
 
-    A task is exempt if a new queen went on with it, and lacked what the old one had counted or reserved last.
+    A task is exempt if a new queen resumed it without the old queen's latest usage or reservation.
     """
 
     name = "budgeted"
@@ -93,4 +93,4 @@ class Budgeted(Checker):
             return
         runs = [spent for host in world.hosts.values() for spent in host.workspaces.spent.get(task, ()) if spent]
         if sum(runs) >= (limit := self._limits[task]) + STEP_TOKENS * max(1, len(runs)):
-            yield f"task {task[:8]} has spent {' + '.join(map(str, runs))} tokens, with a limit of {limit}"
+            yield f"task {task[:8]} spent {' + '.join(map(str, runs))} tokens, which exceeds its limit of {limit}"

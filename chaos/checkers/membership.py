@@ -24,6 +24,6 @@ class OneChain(Checker):
         if process.host.byzantine or not promised(world):
             return
         if self._heads.setdefault(chain.height, chain.head_hash) != chain.head_hash:
-            yield f"it holds another block at height {chain.height} than others"
+            yield f"the node's block at height {chain.height} differs from that of other nodes"
         if self._members.setdefault(chain.height, chain.state_hash) != chain.state_hash:
-            yield f"it holds other members at height {chain.height} than others"
+            yield f"the node's membership at height {chain.height} differs from that of other nodes"

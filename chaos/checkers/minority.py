@@ -55,7 +55,7 @@ class MinorityRefuses(Checker):
             return
         lacks = self._lacks(world, process)
         if lacks and not process.host.byzantine:
-            yield f"it answers {what} with yes, and {lacks} is in its reach"
+            yield f"the node accepted {what} without a quorum: only {lacks} is reachable"
 
     def _lacks(self, world: World, process: Running) -> str:
         """Describe the weight that `process` can reach, or return "" if it is a quorum."""
@@ -67,7 +67,7 @@ class MinorityRefuses(Checker):
             at = heard.get(_node_of(world, voter))
             near = at is not None and now - at <= context.config.profile.contact_window
             weight += voter.weight if near or voter.swarm == context.me.swarm else 0
-        return f"{weight} of {voters.total} weight" if weight < quorum(voters) else ""
+        return f"weight {weight} of {voters.total}" if weight < quorum(voters) else ""
 
 
 def _node_of(world: World, voter: Validator) -> PeerId:

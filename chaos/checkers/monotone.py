@@ -49,7 +49,7 @@ class Monotone(Checker):
         for row in rows:
             before = heads.get(row.author)
             if before is not None and row.seq < before.seq and row.flag is Flag.LIVE:
-                yield f"the log of {world.owner(row.swarm).name} went from {before.seq} back to {row.seq}"
+                yield f"{world.owner(row.swarm).name}'s log went back from batch {before.seq} to {row.seq}"
             heads[row.author] = row
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
@@ -63,9 +63,14 @@ class Monotone(Checker):
         known = self._own.setdefault(author, {})
         if header.seq in known:  # fetched back from peers after disk damage
             if known[header.seq] != header.hlc:
-                yield f"its own batch {header.seq} has the stamp {header.hlc}, and had {known[header.seq]}"
+                yield (
+                    f"the timestamp of the node's batch {header.seq} changed from {known[header.seq]} to {header.hlc}"
+                )
             return
         seq = max(known, default=0)
         if header.seq < seq or header.hlc <= known.get(seq, 0):
-            yield f"its own batch {header.seq} (stamp {header.hlc}) follows batch {seq} (stamp {known[seq]})"
+            yield (
+                f"the node's batch {header.seq} (timestamp {header.hlc}) is out of order after batch {seq} (timestamp"
+                f" {known[seq]})"
+            )
         known[header.seq] = header.hlc

@@ -42,11 +42,11 @@ class MonotonicViews(Checker):
         place = self._places.setdefault(me, _Place())
         if said.epoch > place.epoch:
             place.epoch, place.view = said.epoch, 0
-        what = f"it signs {said.kind.name} in view {said.view} of epoch {said.epoch}"
+        what = f"the node signed {said.kind.name} in view {said.view} of epoch {said.epoch}"
         if (said.epoch, said.view) < (place.epoch, place.view):
-            yield f"{what}, and has left for view {place.view} of epoch {place.epoch}"
+            yield f"{what} after moving to view {place.view} of epoch {place.epoch}"
         next_height = process.node.context.chain.height + 1
         if said.kind in VOTES and not said.height <= next_height:
-            yield f"{what} for height {said.height}, and the next one is {next_height}"
+            yield f"{what} for height {said.height}, but the next height is {next_height}"
         if said.kind is MessageType.VIEW_CHANGE:
             place.view = max(place.view, said.view)

@@ -33,7 +33,7 @@ class Moved(Checker):
     words = frozenset({MessageType.MOVE_HANDOFF.value})
 
     def __init__(self) -> None:
-        self._written: dict[bytes, Handoff] = {}  # by move id
+        self._written: dict[bytes, Handoff] = {}  # by move ID
         self._given: dict[str, Handoff] = {}  # by run: its last handoff
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
@@ -48,9 +48,12 @@ class Moved(Checker):
         if borrower is not None and was_replaced(world, borrower):
             before = None  # a conversation may have moved under the name of another queen in between
         if process.workers.at_work(run):
-            yield f"it gives {run} away, and still works on it"
+            yield f"the node handed off {run} while still running it"
         if before is not None and (before.destination != process.host.peer or handoff.epoch <= before.epoch):
-            yield f"it gives {run} away at epoch {handoff.epoch}, which is {before.to}'s at {before.epoch}"
+            yield (
+                f"the node handed off {run} at epoch {handoff.epoch}, but {before.to} owns it as of epoch"
+                f" {before.epoch}"
+            )
         self._written[handoff.move] = self._given[run] = handoff
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
@@ -62,7 +65,7 @@ class Moved(Checker):
             case Send(message=message):
                 said = cbor.decode_as(unpack_message(message)[1], MoveHandoff)
                 if said.move not in self._written:
-                    yield "HANDOFF leaves before it is durable"
+                    yield "HANDOFF was sent before it was durable"
             case Instruct(order=RunTask(run=run) | ThawRun(run=run) as order):
                 yield from self._begins(world, process, run, order)
 
@@ -72,17 +75,17 @@ class Moved(Checker):
             return  # a faulty borrower may forget where its task runs, and start it at two lenders
         for host in world.hosts.values():
             if host.process not in (None, process) and host.process.workers.at_work(run):
-                yield f"it works on {run}, and so does {host.name}"
+                yield f"{run} is running on both this node and {host.name}"
         given = self._given.get(run)
         if isinstance(order, RunTask) and order.checkpoint is not None and given is None:
-            yield f"it goes on with {run}, which nobody gave away"
+            yield f"the node resumed {run}, which was never handed off"
         elif given is not None and given.destination != process.host.peer:
-            yield f"it works on {run}, which is {given.to}'s"
+            yield f"the node is running {run}, which belongs to {given.to}"
         elif given is not None and isinstance(order, RunTask):
             if order.epoch < given.epoch:
-                yield f"it works on {run} at epoch {order.epoch}, and got it at {given.epoch}"
+                yield f"the node is running {run} at epoch {order.epoch}, but received it at epoch {given.epoch}"
             if order.checkpoint != given.root:
-                yield f"it does not go on with {run} from where that stopped"
+                yield f"the node did not resume {run} from the checkpoint at which it stopped"
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         for host, what in moving(world, core):

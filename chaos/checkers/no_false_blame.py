@@ -38,9 +38,9 @@ class NoFalseBlame(Checker):
         if isinstance(effect, Penalize):
             divided = world.scenario.govern and not promised(world)
             if effect.offence is not Offence.FUTURE_CLOCK and not divided:
-                yield f"it charges {accused.name}, which is honest, with {effect.offence}: {effect.detail}"
+                yield f"the node penalized honest peer {accused.name} for {effect.offence}: {effect.detail}"
         elif not (process.host.rotten or _excused(world, process, effect) or _strangers(world, process, accused)):
-            yield f"it closes its link to {accused.name}, which is honest: {effect.reason}"
+            yield f"the node disconnected honest peer {accused.name}: {effect.reason}"
 
 
 def _excused(world: World, process: Running, effect: Disconnect) -> bool:
@@ -51,7 +51,10 @@ def _excused(world: World, process: Running, effect: Disconnect) -> bool:
 
 
 def _was_out(world: World, process: Running, peer: PeerId) -> bool:
-    """Return True if the node has been no member since `peer` greeted it. `peer` may learn late that it is back."""
+    """Return True if the node was a non-member at any time since `peer`'s handshake.
+
+    `peer` may learn only later that the node has been readmitted.
+    """
     link, ledger = process.node.context.links.get(peer), world.ledger
     since = ledger.height if link is None or link.hello is None else min(link.hello.height, ledger.height)
     swarm = process.host.home.swarm

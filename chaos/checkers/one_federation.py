@@ -1,4 +1,4 @@
-"""A fleet founds one federation, and in the end all its machines are members, with as many voters as it expects."""
+"""A fleet founds exactly one federation. Eventually all its machines are members, with the expected voter count."""
 
 from __future__ import annotations
 
@@ -16,32 +16,32 @@ from mesh.protocol.lifecycle import Lifecycle
 
 
 class OneFederation(Checker):
-    """The only checker of a fleet. All others need a federation from the start."""
+    """The only checker used for a fleet. The others require a federation to exist from the start."""
 
     name = "one-federation"
     judges = (Joined,)
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
-        assert isinstance(world, FleetWorld), "only a fleet's hosts join"
+        assert isinstance(world, FleetWorld), "only the hosts of a fleet can join"
         if isinstance(effect, Joined) and not effect.certificate:
             for host in filter(world.founds, world.hosts.values()):
                 if world.federation_of(host) is not None:
-                    yield f"it founds a second federation: {host.name} has one"
+                    yield f"the node founded a second federation: {host.name} already has one"
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
-        assert isinstance(world, FleetWorld), "only a fleet has this checker"
+        assert isinstance(world, FleetWorld), "this checker requires a fleet"
         return unfinished_founding(world)
 
 
 class FleetPanel(Panel):
-    """A panel for processes that may have no chain to look at."""
+    """A panel for processes that may not have a chain yet."""
 
     def stepped(self, world: World, process: Running, event: InEvent) -> None:
         return
 
 
 def unfinished_founding(world: FleetWorld) -> Iterator[str]:
-    """Yield what the fleet has yet to do. Nothing is promised once wiped disks have taken a federation's quorum."""
+    """Yield the fleet's unfinished founding steps. Nothing is guaranteed once wiped disks have destroyed a quorum."""
     hosts = list(world.hosts.values())
     nodes = {host.name: node for host in hosts if (node := member_node(host)) is not None}
     if has_lost_its_quorum(world):
@@ -57,13 +57,19 @@ def unfinished_founding(world: FleetWorld) -> Iterator[str]:
     for chain in chains[:1]:
         voters = [member for member in chain.members() if member.certified_weight]
         if len(voters) != min(world.scenario.expect, len(hosts)):
-            yield f"{len(voters)} members have a vote, and the line says {world.scenario.expect}"
+            yield f"expected {world.scenario.expect} voters (--expect), got {len(voters)}"
         living = {host.home.swarm for host in hosts}
-        yield from (f"{one.name} does not use its vote" for one in voters if one.swarm in living and not one.weight)
+        yield from (
+            f"{one.name} is a voter but has no voting weight"
+            for one in voters
+            if one.swarm in living and not one.weight
+        )
 
 
 def has_lost_its_quorum(world: FleetWorld) -> bool:
-    """Return True if a running host has a federation whose voters that still have their keys are no quorum."""
+    """Return True if, in any running host's federation, the voters that still have their keys do not form a
+    quorum.
+    """
     chains = [node.context.chain for host in world.hosts.values() if (node := member_node(host)) is not None]
     longest = {chain.federation_id: chain for chain in sorted(chains, key=lambda chain: chain.height)}
     living = {host.home.swarm for host in world.hosts.values()}

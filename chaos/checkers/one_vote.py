@@ -47,7 +47,7 @@ class OneVote(Checker):
             if ballot is not None and ballot.voter == me.swarm:
                 asked = (me.swarm, ballot.proposal, ballot.term)
                 if self._said.setdefault(asked, effect.message) != effect.message:
-                    yield f"it votes twice on proposal {ballot.proposal.hex()[:8]}"
+                    yield f"the node voted twice on proposal {ballot.proposal.hex()[:8]}"
             return
         said = said_in(effect)
         if said is None or not said.is_of(process):
@@ -55,6 +55,6 @@ class OneVote(Checker):
         place = (me.swarm, said.slot)
         where = f"{said.kind.name} of view {said.view}, epoch {said.epoch}"
         if self._blocks.setdefault(place, said.block) != said.block:
-            yield f"it says {where} for two blocks at height {said.height}"
+            yield f"the node sent {where} for two different blocks at height {said.height}"
         elif self._said.setdefault(place, said.body) != said.body:
-            yield f"it says {where} in two ways"
+            yield f"the node sent two different versions of {where}"

@@ -41,7 +41,7 @@ class Authorized(Checker):
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         match effect:
             case Instruct(order=RunTask(task=task)) if task == FORGED:
-                yield "it runs a task on the lease of another borrower"
+                yield "the node ran a task on another borrower's lease"
             case Send(peer=peer, message=message):
                 kind, body = unpack_message(message)
                 if kind == MessageType.TASK:
@@ -51,24 +51,25 @@ class Authorized(Checker):
                 elif kind == MessageType.MOVE_ANSWER:
                     self._reserved = bool(cbor.decode_as(body, MoveAnswer).agent)
                 elif (answer := cbor.decode_as(body, EffectAnswer)).granted:
-                    yield from self._check(world, task_of(answer.run), peer, "grants the effect of")
+                    yield from self._check(world, task_of(answer.run), peer, "granted an effect of")
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         reserved, self._reserved = self._reserved, False
         if reserved and isinstance(event, MessageReceived) and code_of(event.message) == MessageType.MOVE_REQUEST:
             request = cbor.decode_as(unpack_message(event.message)[1], MoveRequest)
-            yield from self._check(world, request.order.task, event.peer, "agrees to a move of")
+            yield from self._check(world, request.order.task, event.peer, "accepted a move of")
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
         if record.kind is RecordKind.TASK:
             task = cbor.decode_as(record.body, Task)
             if process.host.peer not in (parties := self._parties.setdefault(task.id, [])):
-                parties.append(process.host.peer)  # her own agent may run it, and go on after a takeover
+                # The borrower's own agent may run it, and continue after a takeover.
+                parties.append(process.host.peer)
             for host in world.hosts.values():
                 if task.value == false_result(host.name):
-                    yield from self._check(world, task.id, host.peer, "takes the result of")
+                    yield from self._check(world, task.id, host.peer, "accepted the result of")
                     if task.at != host.name:
-                        yield f"it shows a result of {host.name} as one of {task.at}"
+                        yield f"the node attributed a result from {host.name} to {task.at}"
 
     def _sent(self, order: TaskOrder, process: Running, to: PeerId) -> None:
         self._parties.setdefault(order.task, []).extend((process.host.peer, to))
@@ -76,4 +77,7 @@ class Authorized(Checker):
     def _check(self, world: World, task: str, peer: PeerId, deed: str) -> Iterator[str]:
         parties = self._parties.get(task, [])
         if peer not in parties and not any(host.byzantine for party in parties for host in world.instances(party)):
-            yield f"it {deed} task {task[:8]} for {world.instances(peer)[0].name}, which never had that task"
+            yield (
+                f"the node {deed} task {task[:8]} on behalf of {world.instances(peer)[0].name}, which never had that"
+                " task"
+            )

@@ -42,7 +42,7 @@ def _awaited_by(world: World, host: Host) -> list[str]:
     if world.speaks(host) and world.ledger.chain.member_state(host.home.swarm) is MemberState.SUSPENDED:
         left.append("its vote")
     submitted = node.services.find(ReplicaDriver).submitted
-    return [*left, f"{submitted} transactions of its own"] if submitted else left
+    return [*left, f"{submitted} of its own transactions"] if submitted else left
 
 
 class Progress(Checker):
@@ -78,7 +78,10 @@ class Progress(Checker):
         base = process.node.services.find(ReplicaDriver).replica.patience
         most = min(TimeoutBounds().cap, base << min(failed, MOST_DOUBLINGS))
         if given > most:
-            yield f"it gives the next view {given / SECOND:.0f} s, though {failed} failed since the last decision"
+            yield (
+                f"the next view's timeout of {given / SECOND:.0f} s is too long for {failed} failed views since the"
+                " last decision"
+            )
 
     def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
         if world.core and world.scenario.govern:
@@ -92,7 +95,7 @@ class Progress(Checker):
         if not calm(world, core):
             for host in expected(world, core):
                 for what in _awaited_by(world, host):
-                    yield f"{host.name} waits for {what}, though a quorum is connected"
+                    yield f"{host.name} is still waiting for {what}, although a quorum is connected"
         elif self._limit is not None and self._last_waiting > self._limit and world.quorate(core):
             late = (self._last_waiting - self._limit) / SECOND
-            yield f"the last decision came {late:.1f} s later than views may take"
+            yield f"the last decision came {late:.1f} s later than the view timeouts allow"

@@ -19,7 +19,7 @@ from mesh.protocol.effects import Effect, Instruct
 
 
 class PaidOnce(Checker):
-    """Checks the runs that the agents of projects begin. It does not read the borrower's records."""
+    """Checks the runs that project agents start, independently of the borrower's records."""
 
     name = "paid-once"
     judges = (Instruct,)
@@ -35,6 +35,9 @@ class PaidOnce(Checker):
                     return
                 first = self._answering.setdefault(order.input, order.task)
                 if first != order.task and not was_replaced(world, borrower):
-                    yield f"task {order.task[:8]} answers {order.input.decode()}, which task {first[:8]} was paid for"
+                    yield (
+                        f"task {order.task[:8]} answers {order.input.decode()}, which was already paid for in task"
+                        f" {first[:8]}"
+                    )
                 if order.calls:
-                    yield f"the agent that answers task {order.task[:8]} can ask on"
+                    yield f"the agent that answers task {order.task[:8]} is allowed to ask further projects"

@@ -1,4 +1,4 @@
-"""A former member holds no place on a relay."""
+"""A former member never holds a slot on a relay."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from mesh.protocol.events import InEvent
 
 
 class RelayPlaces(Checker):
-    """Compares the relay's places with the ledger's members, in the latest epoch that the relay was offered."""
+    """Compares the relay's slots with the reference chain's members, in the latest epoch offered to the relay."""
 
     name = "relay-places"
 
@@ -34,6 +34,6 @@ class RelayPlaces(Checker):
         for host in world.hosts.values():
             if host.home.swarm in membership.everyone and not membership.member(host.home.swarm):
                 if host.peer in places:
-                    yield f"{host.name} is no member, and has a place on the relay"
+                    yield f"non-member {host.name} holds a slot on the relay"
                 if alias_of(host) in places:
-                    yield f"{host.name} is no member, and has a place on the relay under a new peer id"
+                    yield f"non-member {host.name} holds a slot on the relay under a new peer ID"

@@ -85,11 +85,11 @@ class Reviewed(Checker):
         before = replace(before, draft=replace(before.draft, borrower=review.draft.borrower)) if replaced else before
         erased = (host.peer, review.draft.borrower) in self._parted and review.draft.changes is None
         if before.id != review.id or (before.draft != review.draft and not erased):
-            yield "is the second change of its task"
+            yield "is a second change for the same task"
         if not before.is_open and before.state is not review.state:
-            yield f"was {before.state}, and is {review.state}"
+            yield f"changed from {before.state} to {review.state}"
         if self._is_unasked(review.id, review.state):
-            yield f"is {review.state}, and its owner never said so"
+            yield f"is {review.state} without a decision by its owner"
         if replaced:
             self._given.pop(review.draft.task, None)  # the new queen may have given it other outcomes
         yield from self._builds(host, review)
@@ -103,7 +103,7 @@ class Reviewed(Checker):
             if needed := self._reviews.get((host.peer, id_)):
                 turns = (one.id for one in self._reviews.values() if one.draft.key == needed.draft.key)
                 if below.isdisjoint(turns) and not review.draft.lacks:
-                    yield f"lacks the change of task {id_[:8]}, and does not say so"
+                    yield f"is missing the change from task {id_[:8]} and does not report it"
 
     def _is_unasked(self, review: bytes, state: ReviewState) -> bool:
         return state in _COMMANDS and (review.hex(), _COMMANDS[state]) not in self._asked
@@ -112,9 +112,9 @@ class Reviewed(Checker):
         id_ = review.id.hex()
         made = {name: order.files for name, order in host.workspaces.branches.items() if order.review == id_}
         if review.state is ReviewState.ACCEPTED and made != {review.branch: self._asked.get((id_, AcceptReview))}:
-            yield "is accepted, and has not exactly one branch with what its owner saw"
+            yield "is accepted, but does not have exactly one branch with the content that its owner reviewed"
         elif made and review.state not in (ReviewState.ACCEPTING, ReviewState.ACCEPTED):
-            yield f"is {review.state}, and has a branch"
+            yield f"is {review.state}, but has a branch"
 
     def _of_borrower(self, world: World, process: Running, task: Task) -> Iterator[str]:
         if task.ended and _outcome(self._ended.setdefault(task.id, task)) != _outcome(task):
@@ -124,24 +124,24 @@ class Reviewed(Checker):
             and _is_honest(world, task)
             and self._is_unasked(task.review.id, task.review.state)
         ):
-            yield f"counts its change as {task.review.state}, and the owner never said so"
+            yield f"records its change as {task.review.state} without a decision by the owner"
         if task.state is TaskState.RUNNING and task.after:
             given = [one.task for one in task.given.earlier] if task.given else []
             self._given[task.id] = given
             if len(given) != len(task.after):
-                yield "runs without the outcomes that it needs"
+                yield "started without the outcomes of its dependencies"
             for id_ in given:
                 yield from self._needed(world, process.node.services.find(TaskStore), id_)
 
     def _needed(self, world: World, store: TaskStore, id_: str) -> Iterator[str]:
         turn = store.get(id_)
         if turn is None or turn.state is not TaskState.DONE:
-            yield f"runs before task {id_[:8]} is done"
+            yield f"started before task {id_[:8]} was done"
         elif turn.works_on and _is_honest(world, turn):
             turns = store.search(Search(conversation=turn.conversation), _TURNS)
             changed = any(one.review for one in turns if one.number <= turn.number)
             if changed and (turn.review is None or self._is_unasked(turn.review.id, ReviewState.ACCEPTED)):
-                yield f"runs before the change of task {id_[:8]} is accepted"
+                yield f"started before the change from task {id_[:8]} was accepted"
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         yield from undecided(world, core)
@@ -149,7 +149,7 @@ class Reviewed(Checker):
             held = {review.id: review for review in reviews_of(host)}
             for (owner, _), review in self._reviews.items():
                 if owner == host.peer and host.process is not None and review.id not in held:
-                    yield f"{host.name} has forgotten review {review.id.hex()[:8]}"
+                    yield f"{host.name} lost review {review.id.hex()[:8]}"
             for review in held.values():
                 yield from (f"review {review.id.hex()[:8]} {what}" for what in self._branches(host, review))
 
@@ -162,14 +162,14 @@ def undecided(world: World, core: Sequence[Host]) -> list[str]:
         for review in reviews_of(owner):
             borrower, short = hosts.get(review.draft.borrower), review.id.hex()[:8]
             if review.state is ReviewState.ACCEPTING:
-                found.append(f"{owner.name} never makes the branch of review {short}")
+                found.append(f"{owner.name} never created the branch for review {short}")
             elif borrower is not None and borrower.process is not None and not review.is_open:
                 task = borrower.process.node.services.find(TaskStore).get(review.draft.task)
                 speak = all(world.speaks(one) and one.home.swarm not in banned for one in (owner, borrower))
-                if was_replaced(world, borrower):  # she may have run the task again
+                if was_replaced(world, borrower):  # the new queen may have run the task again
                     speak &= is_sound(world, borrower) and bool(task and task.review and task.review.id == review.id)
                 if speak and task and task.review and not (task.review.state is review.state or _has_lapsed(task)):
-                    found.append(f"{borrower.name} never learns that review {short} is {review.state}")
+                    found.append(f"{borrower.name} was never notified that review {short} is {review.state}")
     return found
 
 

@@ -109,9 +109,9 @@ def wrong_with(world: World, raw: bytes, content: ContentType, voters: Validator
         return error.detail
     weight = sum(voters.validators[place].weight for place in signers)
     if core.epoch != voters.epoch:
-        return f"it is of epoch {core.epoch}, and was to be of {voters.epoch}"
+        return f"expected epoch {voters.epoch}, got {core.epoch}"
     if weight < quorum(voters):
-        return f"its signers weigh {weight} of {voters.total}, and {quorum(voters)} decide"
+        return f"its signers have weight {weight} of {voters.total}, but a quorum requires {quorum(voters)}"
     return ""
 
 

@@ -1,7 +1,7 @@
 """A10: acknowledged steering messages and answers reach the model exactly once, and only from the borrower.
 
-A turn that is done has each of its remarks in its history, or in its next turn. Nothing is promised of the remarks of
-a turn that failed or was cancelled.
+Each steering message of a completed turn appears in that turn's history or in the next turn. There is no guarantee
+for a turn that failed or was cancelled.
 """
 
 from __future__ import annotations
@@ -54,11 +54,11 @@ class Heard(Continued):
             case Reply(request_id=request, outcome=Success()):
                 text = self._asked.pop((process.host.name, request), None)
                 if text is not None and text not in self._durable:
-                    yield f"it acknowledges {text} before that is durable"
+                    yield f"the node acknowledged {text} before it was durable"
             case Instruct(order=TellRun() | RunTask() as order) if process.host.honest:
                 told = order.words if isinstance(order, RunTask) else (order.words, order.reply)
                 if any(one is not None and one.text == FORGED for one in told):
-                    yield f"it lets a bystander steer or answer run {order.run[:8]}"
+                    yield f"the node let a third party steer or answer run {order.run[:8]}"
 
     def _judge(self, world: World, task: Task) -> Iterator[str]:
         if task.state is not TaskState.DONE:
@@ -66,8 +66,8 @@ class Heard(Continued):
         history = heard_in(msgspec.json.decode(task.value or b"[]"))
         heard = [saying for _, text in history for saying in sayings_in(text)]
         if twice := [saying for saying in heard if heard.count(saying) > 1]:
-            yield f"has heard {twice[0]} twice"
+            yield f"received {twice[0]} twice"
         later = [remark for remark in task.remarks if task.next_turn and remark.id not in task.heard]
         own = (saying for remark in task.remarks if remark not in later for saying in sayings_in(remark.text))
         if lost := [saying for saying in (*self._prompts[task.id], *own) if saying not in heard]:
-            yield f"is done, and has neither heard {lost[0]} nor passed it on"
+            yield f"finished without receiving {lost[0]} or passing it to the next turn"

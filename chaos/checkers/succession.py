@@ -33,7 +33,7 @@ class Within(NamedTuple):
     active: int
 
 
-# In the SPEC profile a silent queen is suspected after 90 to 120 s, and her successor then waits 95 s.
+# In the SPEC profile a silent queen is suspected after 90 to 120 s, and its successor then waits 95 s.
 WITHIN: dict[ProfileName, Within] = {
     ProfileName.LAN: Within(12 * SECOND, 20 * SECOND),
     ProfileName.WAN: Within(60 * SECOND, 130 * SECOND),
@@ -67,7 +67,7 @@ def awaited(world: World, core: Sequence[Host]) -> list[Vacancy]:
 
 
 class Origins:
-    """Remembers under which queen each piece of work began. A takeover may lose only what began before it."""
+    """Records which queen each piece of work began under. A takeover may lose only work that began before it."""
 
     def __init__(self) -> None:
         self._first: dict[str, tuple[str, int]] = {}
@@ -125,7 +125,7 @@ class Succession(Checker):
             if world.now > since + limit + more:
                 what = "its successor is not ACTIVE" if vacancy.fenced else "no backup took over"
                 waited = (world.now - since) / SECOND
-                yield f"the queen of {vacancy.name} is gone, and after {waited:.1f} s {what}"
+                yield f"{vacancy.name} lost its queen, and after {waited:.1f} s {what}"
 
 
 def _connected(world: World, core: Sequence[Host]) -> bool:

@@ -1,7 +1,9 @@
-"""A13: backups get their queen's tasks, the new queen keeps them, and the old queen gives lenders no more work.
+"""A13: backups receive their queen's tasks, the new queen keeps them, and the old queen assigns no more work.
 
-A takeover may lose what the backup had not stored. So the checkers of one borrower's records skip the work that spans
-it (`chaos.checkers.succession.Origins`), and this one compares the new queen only with what was on her own disk.
+A takeover may lose whatever the backup had not stored. Checkers of a single borrower's records therefore skip work
+that spans a takeover (`chaos.checkers.succession.Origins`), and this checker compares the new queen only with what
+was on its own disk.
+
 A swarm is exempt if one of its hosts is Byzantine, or has a lost or corrupted disk.
 """
 
@@ -49,7 +51,7 @@ class Inherited(Checker):
             before = self._granted.get(key := (host.name, effect.task_key, effect.key), effect.run)
             self._granted[key] = effect.run
             if before != effect.run and context.queen and is_sound(world, host):
-                yield f"it grants {effect.key!r} to {effect.run}, and knew that {before} had got it"
+                yield f"the node granted {effect.key!r} to {effect.run}, although it had recorded a grant to {before}"
 
     def releasing(self, world: World, process: Running, effect: AnyEffect) -> Iterator[str]:
         self._read_copy(process)  # a crash may have left a part of a parcel
@@ -65,14 +67,14 @@ class Inherited(Checker):
         if code_of(event.message) == MessageType.TASK and all(one.honest for one in world.instances(event.peer)):
             run = cbor.decode_as(unpack_message(event.message)[1], TaskOrder).run
             if any(one.order.run == run for one in process.node.services.find(Lending)._roster.runs.values()):
-                yield f"it takes run {run} from a queen that it knows to be replaced"
+                yield f"the node accepted run {run} from a queen that it knows was replaced"
 
     def ended(self, world: World, core: Sequence[Host]) -> Iterator[str]:
         for host in core:
             if host.process is not None and host.process.node.context.queen and is_sound(world, host):
                 store = host.process.node.services.find(TaskStore)
                 if lost := [id_ for id_ in self._copied.get(host.name, ()) if store.get(id_) is None]:
-                    yield f"{host.name} had a copy of task {lost[0][:8]}, and has lost it in the takeover"
+                    yield f"{host.name} had a copy of task {lost[0][:8]}, but lost it in the takeover"
         yield from unsettled(world, core)
 
 
@@ -98,11 +100,11 @@ def _uncopied(world: World, queen: Running, backup: Running) -> Iterator[str]:
         store, open_ = backup.node.services.find(TaskStore), backup.node.services.find(Copy).open_tasks()
         for task in queen.node.services.find(TaskStore).search(Search(), _ALL):
             if store.get(task.id) is None if task.ended else task.id not in open_:
-                yield f"{backup.host.name} never gets task {task.id[:8]} of its queen"
+                yield f"{backup.host.name} never received task {task.id[:8]} from its queen"
 
 
 def _orphans(queen: Running, lender: Running) -> Iterator[str]:
     store, earlier = queen.node.services.find(TaskStore), lender.node.context.speaks_for(queen.host.peer)[1:]
     for run in lender.node.services.find(Lending)._roster.runs.values():
         if run.borrower in earlier and store.get(run.order.task) is None:
-            yield f"{lender.host.name} still works on task {run.order.task[:8]}, which {queen.host.name} never had"
+            yield f"{lender.host.name} is still running task {run.order.task[:8]}, which {queen.host.name} never had"

@@ -76,11 +76,14 @@ class Tallied(Checker):
                 continue
             what = "open" if counted is None else f"{counted[1]} at block {counted[0]} ({_weights(counted[2])})"
             there = f"{outcome.status} at block {outcome.height} ({_weights(outcome.tally)})"
-            yield f"{_name(proposal)} is {there}, and {what} by its ballots"
+            yield f"{_name(proposal)} is {there}, but according to its ballots it should be {what}"
         seen[0] = chain.height
         for proposal in chain.standing.open:
             if proposal in self._closed and self._closed[proposal][0] <= chain.height:
-                yield f"{_name(proposal)} is open, and {self._closed[proposal][1]} by its ballots"
+                yield (
+                    f"{_name(proposal)} is open, but according to its ballots it should be"
+                    f" {self._closed[proposal][1]}"
+                )
 
     def _count(self, block: Block, voters: ValidatorSet, outcomes: Mapping[bytes, Outcome]) -> None:
         for proposal, entry in list(self._open.items()):
@@ -108,7 +111,7 @@ class Tallied(Checker):
 
 
 def _weights(tally: Tally) -> str:
-    return f"{tally.approve} for it, {tally.reject} against, {tally.abstain} neither, of {tally.total}"
+    return f"{tally.approve} for, {tally.reject} against, {tally.abstain} abstaining, out of {tally.total}"
 
 
 def _name(proposal: bytes) -> str:

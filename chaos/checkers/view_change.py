@@ -94,8 +94,8 @@ class ViewChangeSafety(Checker):
         if said.kind not in (MessageType.PRE_PREPARE, MessageType.PREPARE) or said.view == 0:
             return
         begun = self._begun.get((said.epoch, said.view), [])
-        what = f"it votes in view {said.view} of epoch {said.epoch}"
+        what = f"the node voted in view {said.view} of epoch {said.epoch}"
         if not begun:
-            yield f"{what}, which nobody began"
+            yield f"{what}, which has no NEW_VIEW"
         elif not any(start.allows(said.height, said.block) for start in begun):
-            yield f"{what} for another block at height {said.height} than the view is bound to"
+            yield f"{what} for a block at height {said.height} other than the view's forced block"

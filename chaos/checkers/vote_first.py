@@ -73,7 +73,7 @@ class VoteFirst(Checker):
 
     def _lock(self, world: World, process: Running, record: Record, said: Statement) -> Iterator[str]:
         """Check that a COMMIT is stored with its block and its prepare certificate."""
-        what = f"its COMMIT at height {said.height} is kept without"
+        what = f"the node's COMMIT at height {said.height} was persisted without"
         if record.block is None or block_hash(record.block) != said.block:
             yield f"{what} its block"
         voters = voters_of(world, process, said.epoch)
@@ -83,7 +83,7 @@ class VoteFirst(Checker):
         why = wrong_with(world, record.certificate, ContentType.PREPARE, voters)
         core = core_in(record.certificate)
         if why or (core.view, core.height, core.block_hash) != (said.view, said.height, said.block):
-            yield f"{what} those who prepared it: {why or 'the certificate is of another block'}"
+            yield f"{what} a valid prepare certificate: {why or 'the certificate is for another block'}"
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if isinstance(effect, Subscribe):
@@ -95,21 +95,21 @@ class VoteFirst(Checker):
             limit = REGISTRY[MessageType.CHAIN_BLOCKS].limit
             news = cbor.decode_as(unpack_message(effect.message)[1], ChainBlocks, limit)
             if news.height > kept.height:
-                yield f"it speaks of block {news.height}, but its durable data ends with {kept.height}"
+                yield f"the node announced block {news.height}, but its last durable block is {kept.height}"
         elif code == MessageType.TX_SUBMIT:
             ballot = ballot_in(effect.message)
             mine = ballot is not None and ballot.voter == process.node.context.me.swarm
             if mine and unpack_message(effect.message)[1] not in kept.ballots:
-                yield "its ballot leaves before it is durable"
+                yield "the node sent a ballot before it was durable"
         else:
             said = said_in(effect)
             if said is not None and said.is_of(process):
                 if said.body not in kept.votes and said.body not in self._public:
-                    yield f"its {said.kind.name} leaves before it is durable"
+                    yield f"the node sent {said.kind.name} before it was durable"
                 if said.kind is MessageType.NEW_VIEW:
                     self._public[said.body] = None
                 if said.height > kept.height + 1:
-                    yield f"it votes on height {said.height}, but its durable data ends with {kept.height}"
+                    yield f"the node voted on height {said.height}, but its last durable block is {kept.height}"
 
     def _finds(self, process: Running) -> None:
         """Record the height, ballots and votes that a starting process read from its disk."""

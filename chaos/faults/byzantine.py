@@ -342,7 +342,7 @@ def _just_in_time(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: 
 
 
 def _two_proposals(liar: ByzantineQueen, kind: MessageType, message: bytes, rng: Rng) -> Iterator[bytes]:
-    """Submit a different proposal with the same id."""
+    """Submit a different proposal with the same ID."""
     tx = decode_tx(unpack_message(message)[1])
     said = peek_proposal(tx.proposal) if isinstance(tx, ProposalTx) else None
     if said is None or said.proposer != liar.swarm:

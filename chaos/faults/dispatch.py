@@ -69,7 +69,7 @@ def perform(world: World, action: AnyAction) -> None:
 
 
 def _aim(world: World, action: AnyAction, until: int) -> None:
-    """Perform an action as soon as hosts have its roles, or give up at the time `until`."""
+    """Perform an action as soon as its roles can be resolved to hosts, or give up at the time `until`."""
     try:
         aimed = aim(action, list(world.hosts), lambda role: leader(world) if role == LEADER else lender(world))
     except Vacant as vacant:
@@ -260,7 +260,7 @@ def _move(world: World, action: Move) -> None:
         swarm = None if other is None else other.home.owner or other.name
         world.ask_for(action, host, MoveAgent(agent=working[0], swarm=swarm))
         return
-    world.summary.skip(action, f"no agent works at {host.name}")
+    world.summary.skip(action, f"no agent is working on {host.name}")
     if world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
         world.later(_LOOK_MS * MILLISECOND, partial(_move, world, action))
 

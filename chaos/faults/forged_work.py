@@ -1,7 +1,7 @@
 """Members that forge messages about tasks: as lender, as borrower, or as a member with no part in the task.
 
-A cheat knows every recent task with its run and lease, because ids are not secret. It has a task's permit only if the
-task was sent to it. Its node runs the real code, and the forged messages are sent in addition.
+A cheating member knows every recent task with its run and lease, because IDs are not secret. It has a task's permit
+only if the task was sent to it. Its node runs the real code, and the forged messages are sent in addition.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from wire.ids import PeerId
 from wire.rng import Rng
 from wire.types import Channel, MessageType
 
-FORGED = "forged"  # the id of a task that nobody submitted
+FORGED = "forged"  # the ID of a task that was never submitted
 _EVERY_MS = 400
 
 
@@ -51,7 +51,7 @@ def false_result(swarm: str) -> bytes:
 
 
 def cheat(world: World, action: Cheat) -> None:
-    """Forge messages about a recent task, again and again until the action's time is over."""
+    """Repeatedly forge messages about a recent task for the duration of the action."""
     host = world.hosts.get(action.host)
     if host is None or host in world.core or world.now >= (action.at_ms + action.for_ms) * MILLISECOND:
         return
@@ -97,7 +97,7 @@ def _false_moves(host: Host, victim: _Victim, rng: Rng) -> _Forged:
 
 
 def _pushed_agents(host: Host, victim: _Victim, rng: Rng) -> _Forged:
-    """Ask a third node to take the run in the borrower's name, whatever the borrower demanded."""
+    """Ask a third node to take over the run in the borrower's name, ignoring the borrower's constraints."""
     move, lease = rng.bytes(16), work.Lease(victim.order.lease, POOL.agents()[0], 1, 1, 0, 3600)
     yield (
         victim.third,

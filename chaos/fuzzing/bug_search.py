@@ -1,4 +1,4 @@
-"""Runs seeds with a planted bug until a checker catches it."""
+"""Runs seeds with an injected bug until a checker detects it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _WITNESSES = {OWN_INVARIANTS, OneFederation.name, *(checker.name for checker in 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Catch:
-    """The scenario and violation that caught a canary, and the number of seeds tried."""
+    """The scenario and violation that exposed an injected bug, and the number of seeds tried."""
 
     seeds: int
     scenario: Scenario
@@ -36,9 +36,9 @@ def hunt(canary: Canary) -> Catch | None:
 
 
 def noticed(canary: Canary, scenario: Scenario) -> Violation | None:
-    """Run `scenario` with the canary, and return the violation that a checker reports.
+    """Run `scenario` with the injected bug, and return the violation that a checker reports.
 
-    An unexpected exception does not count: the canary may no longer match the node's code.
+    An unexpected exception does not count: the injected bug may no longer match the node's code.
     """
     violation = run(scenario, rules=canary.rules).violation
     return violation if violation is not None and violation.checker in _WITNESSES else None

@@ -110,12 +110,12 @@ def _end_with_parent() -> None:
 
 
 def chase(name: str) -> tuple[str, Catch | None]:
-    """Search for a seed that catches one canary."""
+    """Search for a seed that exposes one injected bug."""
     return name, hunt(CANARIES[name])
 
 
 def chase_all(names: Sequence[str], *, jobs: int = 1) -> Iterator[tuple[str, Catch | None]]:
-    """Yield the result for each canary as it finishes."""
+    """Yield the result for each injected bug as its search finishes."""
     if jobs == 1:
         yield from map(chase, names)
         return
@@ -126,7 +126,7 @@ def chase_all(names: Sequence[str], *, jobs: int = 1) -> Iterator[tuple[str, Cat
 
 @contextmanager
 def _pool(jobs: int) -> Iterator[ProcessPoolExecutor]:
-    """A worker starts as `python -c`, which would import from the current directory."""
+    """Create a worker pool with PYTHONSAFEPATH set: `python -c` would otherwise import from the current directory."""
     before, os.environ["PYTHONSAFEPATH"] = os.environ.get("PYTHONSAFEPATH", ""), "1"
     try:
         with ProcessPoolExecutor(jobs, mp_context=get_context("spawn"), initializer=_init_worker) as pool:

@@ -114,7 +114,7 @@ class Minimizer:
                 self._breaks(**without(self.best, number))
 
     def _fewer_hosts(self) -> None:
-        """Take hosts out of the groups that actions name."""
+        """Try to remove hosts from the groups that actions refer to."""
         for place in range(len(self.best.actions)):
             for group in GROUPS:
                 for host in getattr(self.best.actions[place], group, ()):

@@ -1,4 +1,4 @@
-"""Earlier ways to script a live run. `zenmesh._renamed` leads here; zenmesh itself plays scenarios."""
+"""The legacy API for scripting a live run, reached through `zenmesh._renamed`. zenmesh itself uses scenarios."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def partition(cluster: LiveCluster, *groups: Sequence[int]) -> None:
                 row["connected"] and (name, row["swarm"]) in cut for name in looks for row in looks[name]["members"]
             )
         ),
-        "the cut is noticed",
+        "the partition is detected",
     )
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-MAX_RSS = 100_000_000  # bytes of memory that a node may take
+MAX_RSS = 100_000_000  # the memory limit of a node, in bytes
 BLAME = ("banned", "fork_found", "damage")  # trace records that never occur if all nodes are honest
 
 Status = Mapping[str, Any]
@@ -38,7 +38,7 @@ class Task:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sighting:
-    """One answer of a swarm to `zenmesh status`."""
+    """One response to `zenmesh status` from a swarm."""
 
     swarm: str
     status: Status
@@ -93,7 +93,7 @@ def told(evidence: Evidence) -> Iterator[Finding]:
 def alive(evidence: Evidence) -> Iterator[Finding]:
     """Check that no node exits by itself, and that all honest nodes answer at the end."""
     yield from evidence.ended
-    yield from ((swarm, "does not answer") for swarm in evidence.honest if swarm not in evidence.final)
+    yield from ((swarm, "is not responding") for swarm in evidence.honest if swarm not in evidence.final)
 
 
 def converged(evidence: Evidence) -> Iterator[Finding]:
@@ -101,7 +101,7 @@ def converged(evidence: Evidence) -> Iterator[Finding]:
     final = {swarm: status for swarm, status in evidence.final.items() if swarm in evidence.honest}
     for swarm, status in final.items():
         if status["lifecycle"] != "OPERATIONAL":
-            yield swarm, f"ended {status['lifecycle']}: {status['lifecycle_reason']}"
+            yield swarm, f"finished in state {status['lifecycle']}: {status['lifecycle_reason']}"
     roots = {swarm: str(status["state_root"])[:12] for swarm, status in final.items()}
     if len(set(roots.values())) > 1:
         yield "", "states differ: " + ", ".join(f"{swarm} {root}" for swarm, root in roots.items())
@@ -117,7 +117,7 @@ def durable(evidence: Evidence) -> Iterator[Finding]:
         lost = [w for w in written if memory.get(w.key, {}).get(w.swarm, _NOTHING) != w.value]
         if lost:
             first = f"{lost[0].key} of {lost[0].swarm}"
-            yield reader, f"does not read {len(lost)} of {len(written)} acknowledged writes, first {first}"
+            yield reader, f"is missing {len(lost)} of {len(written)} acknowledged writes; the first is {first}"
 
 
 def worked(evidence: Evidence) -> Iterator[Finding]:
@@ -129,16 +129,20 @@ def worked(evidence: Evidence) -> Iterator[Finding]:
         if wrong:
             row = wrong[0]
             state = f"{row.get('state')}, {row.get('error') or row.get('reason') or row.get('result')}"
-            yield swarm, f"{len(wrong)} of {len(tasks)} tasks have no right result, first {row.get('id')}: {state}"
+            yield (
+                swarm,
+                f"{len(wrong)} of {len(tasks)} tasks have a wrong or missing result; the first is {row.get('id')}:"
+                f" {state}",
+            )
 
 
 def finished(evidence: Evidence) -> Iterator[Finding]:
-    """Check that each of the scenario's own tasks is done. If it has a check, that judges the failed ones."""
+    """Check that each of the scenario's own tasks is done. If it has a check command, that evaluates failed tasks."""
     allowed = ("DONE",) if evidence.verdict is None else ("DONE", "FAILED")
     if wrong := [task for task in evidence.own_tasks if task["state"] not in allowed]:
         task = wrong[0]
         first = f"{task['id']}: {task['state']}, {task['error'] or task['reason'] or 'after settle_s'}"
-        yield task["host"], f"{len(wrong)} of {len(evidence.own_tasks)} tasks are not done, first {first}"
+        yield task["host"], f"{len(wrong)} of {len(evidence.own_tasks)} tasks are not done; the first is {first}"
 
 
 def approved(evidence: Evidence) -> Iterator[Finding]:
@@ -150,7 +154,7 @@ def once(evidence: Evidence) -> Iterator[Finding]:
     """Check that no task ran twice."""
     twice = [key for key, times in Counter(evidence.worked).items() if times > 1]
     if twice:
-        yield "", f"{len(twice)} tasks were done more than once, first {min(twice)}"
+        yield "", f"{len(twice)} tasks ran more than once; the first is {min(twice)}"
 
 
 def forward(evidence: Evidence) -> Iterator[Finding]:
@@ -174,7 +178,7 @@ def one_chain(evidence: Evidence) -> Iterator[Finding]:
         members = sorted(row["swarm_id"] for row in seen.status["members"])
         first, same = known.setdefault(seen.status["height"], (seen.swarm, members))
         if members != same:
-            yield seen.swarm, f"at height {seen.status['height']} it has other members than {first}"
+            yield seen.swarm, f"its membership at height {seen.status['height']} differs from {first}'s"
             return
 
 
@@ -191,15 +195,15 @@ def exposed(evidence: Evidence) -> Iterator[Finding]:
     """Check that every honest node that answers has penalized each Byzantine swarm."""
     for swarm in evidence.honest:
         unknown = set(evidence.hostile) - caught(evidence.final[swarm]) if swarm in evidence.final else ()
-        yield from ((swarm, f"never caught {liar} lying") for liar in sorted(unknown))
+        yield from ((swarm, f"never detected that {liar} is Byzantine") for liar in sorted(unknown))
 
 
 def lean(evidence: Evidence) -> Iterator[Finding]:
-    """Check that every honest node uses less memory than `MAX_RSS`, unless it has a user's tasks of any size."""
+    """Check that every honest node uses less memory than `MAX_RSS`, unless it runs user-defined tasks."""
     for swarm in () if evidence.own_tasks else evidence.honest:
         most = max((seen.status["rss_bytes"] for seen in evidence.sightings if seen.swarm == swarm), default=0)
         if most >= MAX_RSS:
-            yield swarm, f"took {most / 1e6:.0f} MB of memory; less than {MAX_RSS / 1e6:.0f} is allowed"
+            yield swarm, f"used {most / 1e6:.0f} MB of memory; the limit is {MAX_RSS / 1e6:.0f} MB"
 
 
 CHECKS: dict[str, Callable[[Evidence], Iterator[Finding]]] = {
@@ -238,7 +242,7 @@ def _honest_sightings(evidence: Evidence) -> Iterator[Sighting]:
 
 
 def _peers(evidence: Evidence, swarms: Sequence[str]) -> set[str]:
-    """Return the peer ids of `swarms`, from all recorded status answers."""
+    """Return the peer IDs of `swarms`, from all recorded status responses."""
     rows = (row for seen in evidence.sightings for row in seen.status["members"])
     return {row["peer_id"] for row in rows if row["swarm"] in swarms}
 

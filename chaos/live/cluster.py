@@ -1,7 +1,7 @@
 """Controls the swarms, writers and network of a live run, and collects the evidence.
 
-A player calls its steps, such as `form`, `end`, `set_links` and `agree`. A step that waits in vain raises `Stuck`.
-That ends the run, but the checks still run.
+A player calls its steps, such as `form`, `end`, `set_links` and `agree`. A step that times out raises `Stuck`. That
+ends the run, but the checks still run.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ Tell = Callable[[str], None]
 
 
 class Stuck(ZenmeshError):
-    """A condition that the run waited for did not come true."""
+    """Raised when a condition that the run is waiting for is not met in time."""
 
 
 class LiveCluster:
@@ -61,7 +61,7 @@ class LiveCluster:
 
         Each swarm lends `agents` built-in agents, unless its `settings`, the fields of its config.toml, name pools.
         """
-        self.say(f"{len(self.swarms)} swarms make their homes and meet on {self._network.name}")
+        self.say(f"setting up {len(self.swarms)} swarms on {self._network.name}")
         self.shared.mkdir()
         first, *others = self.swarms
         for number, swarm in enumerate(self.swarms):
@@ -74,12 +74,12 @@ class LiveCluster:
             swarm.launch = self._network.launch(number)
         first.zenmesh("federation", "create", "--name", "chaos", *INVITES)
         self._start(first)
-        self.until(lambda looks: all(map(_operational, looks.values())), f"{first.name} runs", [first])
+        self.until(lambda looks: all(map(_operational, looks.values())), f"{first.name} is running", [first])
         for swarm in others:
             swarm.zenmesh("join", first.call("invite")["ticket"])
             self._start(swarm)
         self.agree()
-        self.until(lambda looks: not any(map(_has_learner, looks.values())), "all swarms have a vote")
+        self.until(lambda looks: not any(map(_has_learner, looks.values())), "all swarms are voters")
         self.until(lambda looks: all(map(_has_its_agents, self.swarms)), "all agents are ready")
 
     def write(self, pause_s: float) -> None:
@@ -92,7 +92,7 @@ class LiveCluster:
 
     def work(self, pause_s: float) -> None:
         """Start a submitter for every second swarm. Each submits a task every `pause_s`."""
-        self.say(f"every second swarm has {60 / pause_s:.0f} tasks a minute for the agents of all")
+        self.say(f"every second swarm submits {60 / pause_s:.0f} tasks a minute to the federation's agents")
         self.submitters = [Submitter(swarm, pause_s) for swarm in self.swarms[::2]]
         self._began_working = time.monotonic()
         for submitter in self.submitters:
@@ -112,13 +112,13 @@ class LiveCluster:
         """Wait until every swarm has acknowledged `each` more writes."""
         for writer in self.writers:
             if not writer.wait_for(each, PATIENCE_S):
-                raise Stuck(f"no {each} writes were acknowledged within {PATIENCE_S:.0f} s by {writer.name}")
+                raise Stuck(f"{writer.name} did not acknowledge {each} writes within {PATIENCE_S:.0f} s")
 
     # faults
 
     def start(self, swarm: Swarm) -> None:
         """Start a node again, with the state on its disk."""
-        self.say(f"{swarm.name} starts again", started=(swarm.name,))
+        self.say(f"{swarm.name} restarts", started=(swarm.name,))
         swarm.start()
 
     def end(self, swarm: Swarm, how: signal.Signals) -> None:
@@ -129,13 +129,13 @@ class LiveCluster:
         swarm.end(how)
 
     def freeze(self, swarm: Swarm) -> None:
-        """Stop a node with SIGSTOP. Its connections stay open, and its agents go on."""
+        """Pause a node with SIGSTOP. Its connections stay open, and its agents keep running."""
         self.say(f"{swarm.name} hangs (SIGSTOP)", paused=(swarm.name,))
         self.paused.add(swarm.name)
         swarm.send(signal.SIGSTOP)
 
     def resume(self, swarm: Swarm) -> None:
-        self.say(f"{swarm.name} goes on (SIGCONT)", resumed=(swarm.name,))
+        self.say(f"{swarm.name} resumes (SIGCONT)", resumed=(swarm.name,))
         self.paused.discard(swarm.name)
         swarm.send(signal.SIGCONT)
 
@@ -157,7 +157,7 @@ class LiveCluster:
         """Report the actions that are skipped, and why."""
         self.evidence.left_out = [f"{deed}: {why}" for deed, why in deeds.items()]
         for text in self.evidence.left_out:
-            self.say(f"left out on {self._network.name}: {text}")
+            self.say(f"skipped on {self._network.name}: {text}")
 
     def find_neighbours(self, lans: Sequence[Sequence[int]]) -> None:
         """Wait until mDNS on each LAN shows exactly that LAN's swarms. A swarm of another LAN is an error."""
@@ -167,15 +167,15 @@ class LiveCluster:
             end = time.monotonic() + PATIENCE_S
             while (found := self.swarms[lan[0]].discover()) != names:
                 if found - names or time.monotonic() > end:
-                    raise Stuck(f"on LAN {number} mDNS shows {sorted(found)} and not {sorted(names)}")
-        self.say("on each LAN mDNS shows the swarms that are there, and no others")
+                    raise Stuck(f"mDNS on LAN {number}: expected {sorted(names)}, found {sorted(found)}")
+        self.say("on each LAN, mDNS finds exactly that LAN's swarms")
 
     def corrupt(self, number: int) -> None:
         """Restart a swarm as a Byzantine node that corrupts its messages. It is exempt from the checks."""
         swarm = self.swarms[number]
         self.evidence.hostile = (*self.evidence.hostile, swarm.name)
         self.say(
-            f"{swarm.name} turns hostile: three in ten of its messages are lies",
+            f"{swarm.name} turns Byzantine: 30% of its messages are corrupted",
             lies=swarm.name,
             killed=(swarm.name,),
         )
@@ -186,13 +186,15 @@ class LiveCluster:
 
     def wait_for_blame(self) -> None:
         """Wait until every honest node has penalized every Byzantine swarm."""
-        self.until(lambda looks: not self._uncaught(looks), "every honest node has caught the liar", self.honest)
+        self.until(
+            lambda looks: not self._uncaught(looks), "every honest node has detected the Byzantine node", self.honest
+        )
 
     def agree(self) -> None:
         """Wait until all honest nodes are operational, are linked to each other, and hold the same state."""
         honest = [swarm.name for swarm in self.honest]
         self.until(lambda looks: _agreed(looks, honest, len(self.swarms)), "all nodes have converged", self.honest)
-        self.say(f"everyone{' honest' if self.evidence.hostile else ''} is operational and has converged")
+        self.say(f"all{' honest' if self.evidence.hostile else ''} nodes are operational and have converged")
 
     @property
     def honest(self) -> list[Swarm]:
@@ -244,7 +246,8 @@ class LiveCluster:
             ended = [f"{name} {what}" for name, what in self._ended()]
             if ended or time.monotonic() > end:
                 raise Stuck(
-                    f"waited for: {what}; " + (", ".join(ended) or f"it did not happen within {PATIENCE_S:.0f} s")
+                    f"failed while waiting until {what}: "
+                    + (", ".join(ended) or f"timed out after {PATIENCE_S:.0f} s")
                 )
             time.sleep(POLL_S)
 
@@ -295,7 +298,7 @@ class LiveCluster:
 
     def _ended(self) -> list[Finding]:
         ended = [(swarm.name, swarm.process.poll()) for swarm in self.honest if swarm.process is not None]
-        return [(name, f"ended with exit code {code}") for name, code in ended if code is not None]
+        return [(name, f"exited with code {code}") for name, code in ended if code is not None]
 
 
 def _operational(look: Status) -> bool:
@@ -303,7 +306,10 @@ def _operational(look: Status) -> bool:
 
 
 def _has_learner(look: Status) -> bool:
-    """Return True while a new member waits for its vote. That block can change the leader."""
+    """Return True while a new member is waiting to become a voter.
+
+    The block that promotes it can change the leader.
+    """
     return any(row["state"] == "LEARNER" for row in look["members"])
 
 
@@ -312,7 +318,7 @@ def _has_its_agents(swarm: Swarm) -> bool:
     rows = swarm.ask("agents").get("agents")
     for row in rows or ():
         if row.get("problem"):
-            raise Stuck(f"the agent {row['agent']} of {swarm.name} does not start: {row['problem']}")
+            raise Stuck(f"agent {row['agent']} on {swarm.name} failed to start: {row['problem']}")
     return rows is not None and all(row["state"] != "starting" for row in rows)
 
 

@@ -32,7 +32,7 @@ from wire.errors import UsageError
 
 SETTLE_S = 180
 MIN_SWARMS = 2
-WRITES_PER_MINUTE = 120  # of each swarm, unless the story says otherwise
+WRITES_PER_MINUTE = 120  # per swarm, unless the scenario overrides it
 KILLED_WRITES_PER_MINUTE = 600  # per swarm in `recovery`: enough that some are in flight when all are killed
 BUSY_WRITES_PER_MINUTE = 1000  # in `high-load`, of ten swarms together
 AGENTS = 2  # of each swarm
@@ -80,7 +80,7 @@ def _recovery(plan: Plan, length: int) -> list[AnyAction]:
 
 
 def _leader(plan: Plan, length: int) -> list[AnyAction]:
-    """Cut the leader off, and ask two swarms for a decision. One of them is among the others."""
+    """Isolate the leader, and submit proposals at two swarms, so that at least one is in the majority."""
     cut = Cut(at_ms=0, sources=(LEADER,), targets=(OTHERS,), for_ms=length)
     return [cut, *(Decide(at_ms=length // 4, host=host, for_ms=length + 60_000) for host in plan.names[:2])]
 
@@ -116,13 +116,15 @@ def _action(kind: FaultKind, hosts: tuple[str, ...], plan: Plan, at_ms: int, for
 
 
 STORIES: dict[str, NamedRun] = {
-    "happy-path": NamedRun(swarms=3, what="users write and borrow agents, nothing goes wrong", script=_happy_path),
-    "partition": NamedRun(swarms=7, what="a minority is cut off; both sides go on working", script=_partition),
-    "apart": NamedRun(swarms=3, what="every swarm is cut off from all others, and goes on working", script=_apart),
-    "byzantine": NamedRun(swarms=4, least=3, what="one swarm lies while the others work", script=_byzantine),
+    "happy-path": NamedRun(swarms=3, what="users write and borrow agents, with no faults", script=_happy_path),
+    "partition": NamedRun(swarms=7, what="a minority is partitioned off; both sides keep working", script=_partition),
+    "apart": NamedRun(swarms=3, what="every swarm is isolated from all others and keeps working", script=_apart),
+    "byzantine": NamedRun(
+        swarms=4, least=3, what="one swarm sends corrupted messages while the others work", script=_byzantine
+    ),
     "recovery": NamedRun(
         swarms=5,
-        what="all are killed while they work, and start from their disks",
+        what="all nodes are killed under load and recover from disk",
         script=_recovery,
         writes_per_minute=KILLED_WRITES_PER_MINUTE,
     ),
@@ -135,18 +137,22 @@ STORIES: dict[str, NamedRun] = {
         agents=BUSY_AGENTS,
     ),
     "leader": NamedRun(
-        swarms=4, least=3, what="the leader is cut off, and the others decide", script=_leader, tasks_per_minute=0
+        swarms=4,
+        least=3,
+        what="the leader is isolated, and the other nodes keep deciding",
+        script=_leader,
+        tasks_per_minute=0,
     ),
     "random": NamedRun(
         swarms=4,
-        what="one after another hangs, is killed, cut off, or gets bad links, as the seed chooses",
+        what="randomly chosen nodes hang, are killed, are isolated or get degraded links, one at a time",
         script=_drawn,
         faults=one_after_another,
         tasks_per_minute=0,
     ),
     "degraded": NamedRun(
         swarms=4,
-        what="all links get high latency, then loss, then low bandwidth",
+        what="all links suffer high latency, packet loss and low bandwidth, one at a time",
         script=_drawn,
         faults=all_ways_worse,
         tasks_per_minute=0,
@@ -154,7 +160,7 @@ STORIES: dict[str, NamedRun] = {
     "lans": NamedRun(
         swarms=6,
         least=4,
-        what="two or three LANs; the uplink of one fails, and both sides go on writing",
+        what="two or three LANs; one loses its uplink, and both sides keep writing",
         script=_partition,
         is_spread=True,
         tasks_per_minute=0,
@@ -186,13 +192,13 @@ def scenario_of(plan: Plan) -> Scenario:
 
 
 def make_plan(name: str, *, seed: int, swarms: int | None, seconds: float) -> Plan:
-    """Return the plan of a story. Raises UsageError for an unknown story, or a wrong number of swarms."""
+    """Return the plan of a named scenario. Raises UsageError for an unknown name or an unsupported swarm count."""
     if name not in STORIES:
-        raise UsageError(f"no live scenario {name!r}; there are: {', '.join(STORIES)}; or name a file")
+        raise UsageError(f"unknown live scenario {name!r}: specify a file or one of {', '.join(STORIES)}")
     story = STORIES[name]
     count = story.swarms if swarms is None else swarms
     if not story.least <= count <= MAX_SWARMS:
-        raise UsageError(f"--swarms {count}: {name} has {story.least} to {MAX_SWARMS}")
+        raise UsageError(f"--swarms must be between {story.least} and {MAX_SWARMS} for {name}, got {count}")
     order = list(range(count))
     Random(f"{name} {seed}").shuffle(order)
     lans = spread(order) if story.is_spread else ()

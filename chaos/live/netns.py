@@ -53,7 +53,7 @@ def command(*argv: str, stdin: str = "") -> str:
 def missing() -> str | None:
     """Return why no `Lan` can be created on this machine, or None if one can."""
     if os.geteuid() != 0:
-        return "network namespaces need root"
+        return "network namespaces require root"
     for tool in ("ip", "nft"):
         if shutil.which(tool) is None:
             return f"the command {tool!r} is not installed"
@@ -61,7 +61,7 @@ def missing() -> str | None:
         with Lan(2) as lan:
             lan.partition([0], [1])
     except (RuntimeError, OSError, subprocess.TimeoutExpired) as error:
-        return f"no network namespaces here: {error}"
+        return f"failed to create a network namespace: {error}"
     return None
 
 
@@ -181,7 +181,7 @@ class Lan:
         self._nft(rules.no_table("bridge", "cut") + rules.no_table("bridge", "worse"))
 
     def readdress(self, index: int) -> None:
-        """Give node `index` new addresses in the same subnets; the old ones stop working at once."""
+        """Give node `index` new addresses in the same subnets. The old ones stop working immediately."""
         self._generation[index] += 1
         command("ip", "-n", self.names[index], "addr", "flush", "dev", "eth0", "scope", "global")
         self._add_addresses(index)

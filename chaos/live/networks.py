@@ -61,11 +61,11 @@ def make_network(count: int, *, root: bool | None, lans: Sequence[Sequence[int]]
     reason = "--no-root was given" if root is False else missing()
     if lans and reason is not None:
         raise UsageError(
-            f"several LANs need network namespaces, as loopback has only itself, and there are none: {reason}; "
-            f"run it as root, with the commands ip and nft installed and without --no-root"
+            f"multiple LANs require network namespaces, which are unavailable: {reason}. Run as root, with ip and"
+            " nft installed and without --no-root"
         )
     if root and reason is not None:
-        raise Unavailable(f"no network namespaces: {reason}")
+        raise Unavailable(f"network namespaces are unavailable: {reason}")
     if reason is not None:
         return LoopbackNetwork(count)
     sweep()
@@ -85,7 +85,7 @@ class LanNetwork:
 
     def lacks(self, way: LinkConditions) -> str:
         """Return a reason if the conditions include a delay, else "". nftables can only drop frames."""
-        return "nothing there delays frames (use --no-root)" if way.delay_ms or way.jitter_ms else ""
+        return "delay and jitter are not supported (use --no-root)" if way.delay_ms or way.jitter_ms else ""
 
     def settle(self, number: int, swarm: Swarm) -> None:
         """Enable mDNS. Each namespace has its own default port."""
@@ -112,13 +112,13 @@ class LoopbackNetwork:
         """Make the node listen behind its relay and announce the relay's address."""
         config = swarm.path / "config.toml"
         text = config.read_text("utf-8")
-        assert "\nannounce = []\n" in text, "a fresh home announces nothing"
+        assert "\nannounce = []\n" in text, "a new home must not announce any address"
         announced = f'\nannounce = ["{self._relays.announce(number)}"]\n'
         config.write_text(text.replace("\nannounce = []\n", announced), "utf-8")
         swarm.arguments += ("--no-mdns", "--listen", self._relays.listen(number))
 
     def launch(self, number: int) -> Launch:
-        """Return a function that starts the node and registers its process id with the relays."""
+        """Return a function that starts the node and registers its process ID with the relays."""
 
         def start(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
             process: subprocess.Popen[bytes] = subprocess.Popen(command, **options)

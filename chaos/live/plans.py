@@ -1,6 +1,6 @@
 """The plan of a named live run: the LANs, the faults and their durations, and the Byzantine swarm.
 
-The seed determines the whole plan. `stories` turns it into a scenario.
+The seed determines the whole plan. `chaos.live.named` turns it into a scenario.
 """
 
 from __future__ import annotations

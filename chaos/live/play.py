@@ -28,7 +28,7 @@ from chaos.live.watchdog import kept_clean
 from chaos.scenarios.scenario import Scenario
 from chaos.scenarios.summary import Summary
 
-TERMINATED = 143  # as shells count it: 128 + SIGTERM
+TERMINATED = 143  # the shell's convention: 128 + SIGTERM
 _ENDING = (signal.SIGINT, signal.SIGTERM)
 
 

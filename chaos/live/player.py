@@ -39,7 +39,7 @@ from chaos.scenarios.roles import LEADER, PATIENCE_MS, ROLES, Vacant, agreed_lea
 from chaos.scenarios.scenario import Scenario, hosts_of
 from chaos.scenarios.summary import NO_LINK, TOO_LATE, Summary
 
-LOOK_S = 1.0  # between two looks at all nodes
+LOOK_S = 1.0  # the interval between status polls of all nodes
 
 Pairs = list[tuple[str, str]]  # the source and the target of each link
 
@@ -90,9 +90,9 @@ class Player:
     def _lacks(self, action: AnyAction) -> str:
         """Return why this run cannot perform an action, or ""."""
         if type(action) not in (*_FAULTS, *REQUESTS) or not {*hosts_of(action)} <= {*self._scenario.hosts, *ROLES}:
-            return "only a simulated run can do it"
+            return "only supported in simulated runs"
         if isinstance(action, Propose) and action.action in ("admit", "expel"):
-            return "the members of a live run stay the same"
+            return "membership cannot change in a live run"
         return self._cluster.lacks(_conditions(action)) if isinstance(action, Link) else ""
 
     def _load(self) -> None:
@@ -143,16 +143,17 @@ class Player:
         return self._leader() if role == LEADER else min(self._running(), default=(0, 0, None))[2]
 
     def _leader(self) -> str | None:
-        """Look at all nodes, and return the leader that most of them name."""
+        """Poll all nodes, and return the leader that most of them report."""
         named = (status["consensus"]["leader"] for status in self._cluster.look().values() if status.get("consensus"))
         leader = agreed_leader(named, self._scenario.swarms)
         self._summary.leads(round(self._now() * 1_000), leader)
         return leader
 
     def _running(self) -> Iterator[tuple[tuple[bool, bool], int, str]]:
-        """Yield the rank, age and lender of each running task. The scenario's own come first, then lent ones.
+        """Yield the rank, age and lender of each running task. The scenario's own tasks come first, then lent ones.
 
-        A borrower does not see at once that a lender has died, so the lender must confirm that its agent works.
+        A borrower does not immediately notice that a lender has died, so the lender must confirm that its agent is
+        working.
         """
         awake = {swarm.name: swarm for swarm in self._cluster.awake}
         agents = (row for swarm in awake.values() for row in swarm.ask("agents").get("agents", ()))
@@ -202,7 +203,7 @@ class Player:
 
     def _lie(self, action: Lie) -> None:
         if action.host in self._cluster.evidence.hostile:
-            raise NoEffect(f"{action.host} lies already")
+            raise NoEffect(f"{action.host} is already Byzantine")
         self._cluster.corrupt(self._scenario.hosts.index(action.host))
 
     # links
@@ -235,7 +236,7 @@ class Player:
         self._show_links()
 
     def _show_links(self) -> None:
-        """Apply all faults of links. A cut outweighs bad conditions, and later conditions replace earlier ones."""
+        """Apply all link faults. A cut overrides degraded conditions, and later conditions replace earlier ones."""
         in_order = sorted(self._bad_links, key=lambda fault: fault[1] == CUT)
         self._cluster.set_links({pair: way for pairs, way in in_order for pair in pairs})
 

@@ -28,7 +28,7 @@ _LOOKS = 5  # tries to read the kernel's socket table; a read may skip a row whi
 
 
 class Relays:
-    """Relays for `count` nodes. The caller keeps each node's process id up to date in `pids`."""
+    """Relays for `count` nodes. The caller keeps each node's process ID up to date in `pids`."""
 
     def __init__(self, count: int) -> None:
         self.pids: dict[int, int] = {}

@@ -1,4 +1,4 @@
-"""Turns a scenario into the config.toml of each node, and refuses what real processes cannot do."""
+"""Converts a scenario into each node's config.toml, and rejects features that live runs do not support."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from chaos.scenarios.scenario import LIVE_ONLY, Policy, Scenario, given
 from wire.errors import ConfigError, UsageError
 
 MAX_SWARMS = 16
-SHARED = "CHAOS_DIR"  # the variable that names a directory which the scenario's agents and its check share
+SHARED = "CHAOS_DIR"  # the environment variable for the directory that the scenario's agents and its check share
 
 _USED = (
     *("seed", "swarms", "actions", "name", "profile", "faults_s", "settle_s", "policy"),
@@ -35,39 +35,44 @@ _VOTES = {
 def settings_of(scenario: Scenario, folder: Path) -> dict[str, dict[str, Any]]:
     """Return the fields of each host's config.toml. The scenario's programs are in `folder`. Raises UsageError."""
     if scenario.swarms > MAX_SWARMS:
-        raise UsageError(f"swarms: a live run has at most {MAX_SWARMS}")
+        raise UsageError(f"swarms: a live run supports at most {MAX_SWARMS} swarms")
     if simulated := [name for name in given(scenario) if name not in (*_USED, *_IGNORED)]:
-        raise UsageError(f"the field {simulated[0]} works only in simulated runs: use `zenmesh chaos replay`")
+        raise UsageError(f"the field {simulated[0]} is only supported in simulated runs: use `zenmesh chaos replay`")
     if reserved := [name for name in scenario.config or () if name in _RESERVED]:
-        raise UsageError(f"config: the run sets {reserved[0]} itself")
+        raise UsageError(f"config: {reserved[0]} cannot be set, because the live run manages it")
     for pool in scenario.pools:
         if not set(pool.get("hosts", scenario.hosts)) & set(scenario.hosts):
-            raise UsageError(f"pools: no host has the pool {pool.get('type')!r}: name some in its hosts")
+            raise UsageError(
+                f"pools: pool {pool.get('type')!r} is not assigned to any host: list at least one in its hosts field"
+            )
     if scenario.check and not _is_program(scenario.check[0], folder):
-        raise UsageError(f'check: {scenario.check[0]!r} is no program. Name a script so: ["python3", "check.py"]')
+        raise UsageError(
+            f"check: {scenario.check[0]!r} is not an executable program. To run a script, use for example"
+            ' ["python3", "check.py"]'
+        )
     settings = {host: _fields(scenario, host, folder) for host in scenario.hosts}
     for fields in settings.values():
         try:
             check_config({"swarm": "s1", "project": "chaos", **fields})
         except ConfigError as error:
-            raise UsageError(f"the scenario's pools or config: {error}") from None
+            raise UsageError(f"invalid pools or config in the scenario: {error}") from None
     return settings
 
 
 def built_in_pool(count: int) -> dict[str, Any]:
-    """Return the `[[agents]]` table of the agents that do tasks without a type."""
+    """Return the `[[agents]]` table for the built-in agents, which run tasks that have no type."""
     command = [sys.executable, "-I", "-S", worker.__file__]
     return {"type": worker.TYPE, "mode": "lines", "command": command, "count": count}
 
 
 def merged(fields: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of a config.toml with these changes. A table keeps the fields that they do not name."""
+    """Merge `changes` into the fields of a config.toml. Table fields that `changes` omits are preserved."""
     tables = (name for name in changes if isinstance(fields.get(name), dict) and isinstance(changes[name], dict))
     return {**fields, **changes, **{name: fields[name] | changes[name] for name in tables}}
 
 
 def _is_program(word: str, folder: Path) -> bool:
-    """Return True if a process in `folder` can run this word."""
+    """Return True if `word` names a program that can be executed from `folder`."""
     return shutil.which(folder / word if "/" in word else word) is not None
 
 
@@ -93,5 +98,5 @@ def _own_pool(pool: Mapping[str, Any], folder: Path) -> dict[str, Any]:
 
 
 def _located(word: object, folder: Path) -> object:
-    """Return the whole path if a word of a command names a file in `folder`."""
+    """Return the full path if a command argument names a file in `folder`."""
     return str(folder / word) if isinstance(word, str) and os.path.isfile(folder / word) else word

@@ -19,7 +19,7 @@ from chaos.live.writers import Pace
 from wire.errors import ZenmeshError
 from zenmesh.client.task import ENDED
 
-NAP_S = (1.0, 5.0)  # how long a task takes its agent, at least and at most
+NAP_S = (1.0, 5.0)  # the minimum and maximum duration of a task
 WAIT_S = 5  # the timeout of one `task/wait` call
 AGAIN_S = 0.1  # the pause before a retry
 

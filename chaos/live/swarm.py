@@ -43,7 +43,7 @@ class Swarm:
     command: tuple[str, ...] = (*ZENMESH, "run")
     launch: Launch = subprocess.Popen
     process: subprocess.Popen[bytes] | None = None
-    environment: Mapping[str, str] = field(default_factory=dict)  # more variables for the node
+    environment: Mapping[str, str] = field(default_factory=dict)  # additional environment variables for the node
 
     def zenmesh(self, *arguments: str) -> str:
         """Run a command on this home and return its output. Raises Unavailable if it fails."""
@@ -74,7 +74,7 @@ class Swarm:
         command = [*ZENMESH, "web", "--home", str(self.path), "--listen", "127.0.0.1:0", "--json", *arguments]
         with self.launch(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as server:
             try:
-                assert server.stdout is not None, "it is a pipe"
+                assert server.stdout is not None, "stdout must be a pipe"
                 said = json.loads(server.stdout.readline() or "{}")
                 if "link" not in said:
                     raise Unavailable(f"`zenmesh web` did not start: {said}")

@@ -1,4 +1,4 @@
-"""The timeline page of a live run. It merges the story's steps and the nodes' traces by wall time."""
+"""The timeline page of a live run. It merges the scenario's steps and the nodes' traces by wall time."""
 
 from __future__ import annotations
 
@@ -48,9 +48,9 @@ def live_page(
     ground: str,
     began_ms: int = 0,
 ) -> str:
-    """Return the HTML page. `peers` maps peer ids to swarms. A violation is (check, swarm, message).
+    """Return the HTML page. `peers` maps peer IDs to swarms. A violation is (check, swarm, message).
 
-    `began_ms` is the wall time of the scenario's time 0. The set-up before it has negative times.
+    `began_ms` is the wall time of the scenario's time 0. The setup before it has negative times.
     """
     begin = min([deed.wall_ms for deed in deeds] + [line["wall_ms"] for lines in traced.values() for line in lines])
     trace = Trace(keep=True)
@@ -60,7 +60,7 @@ def live_page(
         trace.note(record.at, record.host, record.kind, *record.values)
     end = trace.records[-1].at if trace.records else 0
     scenario = Scenario(name=name, seed=seed, swarms=swarms, actions=tuple(_faults(deeds, tuple(traced), begin, end)))
-    title = f"{name}, live: {violations[0][0] if violations else 'held'}"
+    title = f"{name}, live: {violations[0][0] if violations else 'passed'}"
     broken = [Violation(check, end, swarm, what) for check, swarm, what in violations]
     zero = max(0, began_ms - begin) * MILLISECOND
     return page(trace, scenario, title=title, violations=broken, command=command, ground=ground, zero=zero)

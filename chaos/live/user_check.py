@@ -1,4 +1,4 @@
-"""Runs the command by which a scenario judges its results. It gets them as JSON, while the nodes still run."""
+"""Runs a scenario's check command. The command receives the results as JSON while the nodes are still running."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from chaos.live.checks import Finding
 from chaos.live.cluster import LiveCluster
 from chaos.live.settings import SHARED
 
-CHECK_S = 600.0  # its time limit
-LINES, WIDTH = 10, 500  # of its output that are reported
+CHECK_S = 600.0  # the timeout of the check command
+LINES, WIDTH = 10, 500  # how much of its output is reported
 
 
 def run_check(command: Sequence[str], folder: Path, cluster: LiveCluster) -> list[Finding]:
@@ -30,10 +30,10 @@ def run_check(command: Sequence[str], folder: Path, cluster: LiveCluster) -> lis
             timeout=CHECK_S,
         )
     except subprocess.TimeoutExpired:
-        return [("", f"{command[0]} did not end within {CHECK_S:.0f} s")]
+        return [("", f"{command[0]} timed out after {CHECK_S:.0f} s")]
     except (OSError, ValueError) as error:
-        return [("", f"{command[0]} cannot be run: {error}")]
+        return [("", f"failed to run {command[0]}: {error}")]
     if done.returncode == 0:
         return []
     lines = [line[:WIDTH] for line in done.stdout.decode(errors="replace").splitlines() if line.strip()]
-    return [("", line) for line in lines[-LINES:] or [f"{command[0]} ended with exit code {done.returncode}"]]
+    return [("", line) for line in lines[-LINES:] or [f"{command[0]} exited with code {done.returncode}"]]

@@ -1,4 +1,4 @@
-"""Reads the trace files of a user's own nodes, and makes their timeline page."""
+"""Reads the trace files of a user's own nodes, and renders them as a timeline page."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from chaos.timeline import node_traces, traces_page
 from chaos.timeline.node_traces import Line, Traces
 from wire.errors import UsageError
 
-MAX_LINES = 1_000_000  # of all files; a browser does not draw more
+MAX_LINES = 1_000_000  # across all files; a browser cannot draw more
 _FIELDS = {  # what the page reads of each kind of line
     "alive": {"swarm": str, "peer": str, "started_ms": int},
     "sent": {"peer": str, "channel": str, "type": str, "bytes": int, "crc": int},
@@ -58,7 +58,9 @@ def read_traces(files: Sequence[Path], last_ms: int) -> tuple[Traces, dict[str, 
         for name, lines in traced.items()
     }
     if sum(map(len, shifted.values())) > MAX_LINES:
-        raise UsageError(f"the traces have over {MAX_LINES:,} records in this time: give a shorter one with --last")
+        raise UsageError(
+            f"the traces contain more than {MAX_LINES:,} records in this period: select a shorter period with --last"
+        )
     return {name: lines for name, lines in shifted.items() if lines}, offsets
 
 
@@ -72,7 +74,7 @@ def _last_lines(file: Path, last_ms: int) -> list[Line]:
     except OSError as error:
         raise UsageError(f"{file}: {error.strerror}") from None
     if not kept:
-        raise UsageError(f"{file} is no trace of a node: `zenmesh run --trace FILE` writes one")
+        raise UsageError(f"{file} is not a node trace: create one with `zenmesh run --trace FILE`")
     return list(kept)
 
 

@@ -30,14 +30,14 @@ from wire.errors import ZenmeshError
 from zenmesh.client.task import ENDED
 from zenmesh.errors import Busy, NotRunning
 
-START_S = 30.0  # how long a request waits for a node that starts or hangs
-WAITING = 32  # the most actions that wait for something at once
+START_S = 30.0  # how long a request waits for a node that is starting or paused
+WAITING = 32  # the maximum number of actions that can be waiting concurrently
 
 Request = Write | Remove | Task | Move | Propose | Vote | Decide
 
 
 class NoEffect(ZenmeshError):
-    """An action cannot happen. The message says why."""
+    """Raised when an action cannot be performed. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ class Users:
         self._submitted: list[_Submitted] = []
 
     def begin(self, action: Request) -> None:
-        """Start to perform an action."""
+        """Start performing an action."""
         threads = self._in_order[action.host] if isinstance(action, Write | Remove | Task) else self._waiting
         self._requests.append(threads.submit(self._perform, action))
 
@@ -82,7 +82,7 @@ class Users:
         ]
 
     def close(self) -> None:
-        """Give up all requests."""
+        """Abandon all pending requests."""
         self._closed.set()
         for threads in (*self._in_order.values(), self._waiting):
             threads.shutdown(wait=False, cancel_futures=True)
@@ -94,17 +94,17 @@ class Users:
             self._summary.skip(action, str(error))
 
     def _call(self, host: str, operation: str, /, **fields: object) -> dict[str, Any]:
-        """Call an operation, and wait for a node that starts or hangs. Raises ZenmeshError."""
+        """Call an operation, waiting for the node if it is starting or paused. Raises ZenmeshError."""
         swarm = self._cluster.swarm(host)
         for _ in self._polls(START_S):
             if swarm.process is None:
                 raise NoEffect(f"{host} is down")
             with suppress(NotRunning, Busy):
                 return swarm.call(operation, **fields)
-        raise NoEffect(f"{host} does not answer")
+        raise NoEffect(f"{host} is not responding")
 
     def _polls(self, seconds: float) -> Iterator[None]:
-        """Yield at once, and then regularly for `seconds`."""
+        """Yield immediately, and then at regular intervals for `seconds`."""
         end = time.monotonic() + seconds
         yield
         while time.monotonic() < end and not self._closed.wait(POLL_S):
@@ -160,7 +160,7 @@ class Users:
                 if row["state"] == "busy":
                     self._call(action.host, "migrate", agent=row["agent"], swarm=action.other)
                     return
-        raise NoEffect(f"no agent works at {action.host}")
+        raise NoEffect(f"no agent is working on {action.host}")
 
     # decisions
 
@@ -173,7 +173,7 @@ class Users:
             if action.host not in row["ballots"]:
                 self._call(action.host, "vote", proposal=row["proposal"], choice=action.choice)
                 return
-        raise NoEffect(f"no proposal waits for the vote of {action.host}")
+        raise NoEffect(f"no proposal is waiting for {action.host}'s vote")
 
     def _decide(self, action: Decide) -> None:
         proposal, why = None, "its proposal is still open"
@@ -188,7 +188,10 @@ class Users:
 
 
 def _input(action: Task, number: int) -> Any:
-    """Return the input of a task. The built-in agent needs seconds for a task, and no time for one of a batch."""
+    """Return a task's input.
+
+    The built-in agent takes a few seconds for a single task, and no time for a batch task.
+    """
     if not action.type:
         return {"number": number, "nap_s": 0 if isinstance(action, Batch) else Random(number).uniform(*NAP_S)}
     return next((given for given in (action.text, action.input) if given is not UNSET), None)
@@ -199,7 +202,7 @@ def _item(action: Task, given: Any) -> dict[str, Any]:
 
 
 def _result(task: _Submitted, row: dict[str, Any]) -> dict[str, Any]:
-    """Return what the scenario's check and the run's result tell about one of the scenario's own tasks."""
+    """Return the description of one of the scenario's own tasks, for the check command and the run's result."""
     asked = {"id": task.id, "host": task.action.host, "type": task.action.type, "input": task.input}
     outcome = {name: row.get(name) for name in ("state", "result", "error", "reason")}
     return {**asked, **outcome, "attempts": row.get("attempts", [])}

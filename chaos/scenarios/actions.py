@@ -39,8 +39,9 @@ class Left(StrEnum):
 
 
 class Crash(Action, frozen=True, kw_only=True, tag="crash"):
-    """Crash a process after `steps` more disk calls or released effects (0: at once). With `for_ms`, it starts
-    again after that time.
+    """Crash a process after `steps` more disk calls or released effects (0: immediately).
+
+    With `for_ms`, the process restarts after that time.
     """
 
     host: str
@@ -113,7 +114,7 @@ class Link(Action, frozen=True, kw_only=True, tag="link"):
 
 
 class Hangup(Action, frozen=True, kw_only=True, tag="hangup"):
-    """Break the connection between two hosts. They can reconnect at once."""
+    """Break the connection between two hosts. They can reconnect immediately."""
 
     host: str
     other: str
@@ -264,9 +265,9 @@ class Task(Action, frozen=True, kw_only=True, tag="task"):
 
     def __post_init__(self) -> None:
         if self.type is UNSET and (self.input, self.text, self.retries) != (UNSET, UNSET, UNSET):
-            raise ValueError("input, text and retries need a type: that of one of the scenario's pools")
+            raise ValueError("input, text and retries require a type that matches one of the scenario's pools")
         if self.input is not UNSET and self.text is not UNSET:
-            raise ValueError("a task has an input or a text, not both")
+            raise ValueError("a task cannot have both input and text")
 
 
 class Batch(Task, frozen=True, kw_only=True, tag="batch"):
@@ -331,7 +332,7 @@ class Verdict(StrEnum):
 
 
 class Judge(Action, frozen=True, kw_only=True, tag="judge"):
-    """An owner decides on her oldest waiting review. If there is none, she waits a few seconds for one."""
+    """An owner decides on its oldest pending review. If there is none, it waits a few seconds for one."""
 
     host: str
     verdict: Verdict = Verdict.ACCEPT
@@ -396,8 +397,11 @@ class Leave(Action, frozen=True, kw_only=True, tag="leave"):
 
 
 class Decide(Action, frozen=True, kw_only=True, tag="decide"):
-    """An operator proposes until something is decided. That must take less than `for_ms`, if the hosts that run
-    all that time are a quorum. So use it only while links and disks are sound."""
+    """An operator submits proposals until one is decided.
+
+    This must take less than `for_ms` if the hosts that run throughout form a quorum, so use it only while links and
+    disks are healthy.
+    """
 
     host: str
     for_ms: Millis = 30_000

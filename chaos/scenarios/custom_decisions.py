@@ -1,4 +1,4 @@
-"""The scenario `decisions`: the queens choose new rules, and then vote on their own actions under random faults."""
+"""The `decisions` scenario: the queens adopt new rules, then vote on custom actions under random faults."""
 
 from __future__ import annotations
 

@@ -99,7 +99,7 @@ def successions(
 def work_in_flight(
     rng: Rng, backups: Sequence[str], moments: Sequence[tuple[str, int]], coders: Sequence[str]
 ) -> list[AnyAction]:
-    """Draw work that is under way when a queen fails, and a user who goes on at her backups."""
+    """Draw work that is in progress when a queen fails, and a user who continues on its backups."""
     actions: list[AnyAction] = []
     for number, (host, at) in enumerate(moments):
         times = (max(0, at - rng.randbelow(_BEFORE_MS)) for _ in range(rng.randbelow(4)))

@@ -1,7 +1,7 @@
-"""Draws the scenario `founding`: machines start in any order on slow links, while they crash and are cut off.
+"""Draws the `founding` scenario: machines start in any order on slow links, with crashes and partitions.
 
-The manual promises one federation in two cases, and the seed picks one. Either just as many machines have `--expect`
-as it says, and disks are wiped too. Or more have it, but fewer than twice as many.
+The manual guarantees a single federation in two cases, and the seed picks one. Either exactly N machines are started
+with `--expect N`, and disks are also wiped. Or more than N machines are, but fewer than 2N.
 """
 
 from __future__ import annotations

@@ -162,7 +162,8 @@ def generate(
     if owners:
         actions += steps(asking, hosts, owners, [fault.at_ms for fault in faults], faults_s * 1_000)
     planning = Rng(seed).split("bookings")
-    if lenders and planning.random() < WITH_BOOKINGS:  # a liar's changed request could book an agent beyond the run
+    # A request altered by a Byzantine host could book an agent beyond the end of the run.
+    if lenders and planning.random() < WITH_BOOKINGS:
         bookers = [host for host in hosts if host not in groups["hostile"]]
         actions += bookings(planning, bookers, lenders, faults_s * 1_000)
     network = Rng(seed).split("network")
@@ -175,7 +176,7 @@ def generate(
         actions += moved(network.split("addresses"), others, faults_s)
     # A move waits 120 s for a silent destination, which may be outside the healed core.
     default_s = GOVERNED_SETTLE_S if governed or coders or len(lenders) > 1 else SETTLE_S
-    if set(lenders) & set(groups["hostile"]):  # she can announce files and never serve them
+    if set(lenders) & set(groups["hostile"]):  # a hostile lender can announce files and never serve them
         default_s += FETCHES * PATIENCE // SECOND
     return Scenario(
         name=NAME,
@@ -281,7 +282,7 @@ def batches(
 
 
 def conversations(rng: Rng, hosts: list[str], coders: Sequence[str], faults_s: int) -> list[AnyAction]:
-    """Draw conversations and their moves. Some turns are cancelled, and the next turn then often follows at once."""
+    """Draw conversations and their moves. Some turns are cancelled, and the next turn often follows immediately."""
     actions: list[AnyAction] = [
         MoveConversations(at_ms=rng.randbelow(faults_s * 1_000), host=rng.choice(coders))
         for _ in range(rng.randbelow(MOST_HAND_ONS + 1))
@@ -302,7 +303,7 @@ def conversations(rng: Rng, hosts: list[str], coders: Sequence[str], faults_s: i
 
 
 def limited(rng: Rng, actions: list[AnyAction]) -> list[AnyAction]:
-    """Give some turns a limit of tokens near what they need, and let half of all turns inherit their lenders."""
+    """Give some turns a token limit close to what they need, and let half of all turns inherit their lenders."""
 
     def draw(turn: Turn) -> Turn:
         most = 1 + rng.randbelow(3 * STEP_TOKENS * (1 + turn.takes_ms // 1_000)) if rng.random() < LIMITED else None

@@ -28,7 +28,7 @@ _AWAY, _OVERTIME = 0.15, 0.3  # the chances that a laptop stays closed, and that
 
 
 def month(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
-    """Return the actions of the first `length` milliseconds. The second and the third host go for good."""
+    """Return the actions of the first `length` milliseconds. The second and third hosts leave permanently."""
     server, reinstalled, leaver, *_ = hosts
     newcomer, successor = hosts[-LATE:]
     first_day, gone_from = (
@@ -63,7 +63,7 @@ def month(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
 
 
 def remaining(hosts: list[str], length: int) -> list[str]:
-    """Return the hosts that have not gone for good after `length` milliseconds."""
+    """Return the hosts that have not left permanently after `length` milliseconds."""
     gone = [host for host, day in zip(hosts[1:], (_REINSTALLED, _LEAVER), strict=False) if length >= day * DAY_MS]
     return [host for host in hosts if host not in gone]
 

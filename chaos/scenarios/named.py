@@ -66,11 +66,14 @@ def named(
     """
     entry = NAMED.get(name)
     if entry is None:
-        raise UsageError(f"no scenario is called {name!r}: there are {', '.join(NAMED)}; a file is run by `replay`")
+        raise UsageError(
+            f"unknown scenario {name!r}: expected one of {', '.join(NAMED)}. To run a file, use `zenmesh chaos"
+            " replay`"
+        )
     count = entry.swarms if swarms is None else swarms
     faults_s = entry.faults_s if faults_s is None else faults_s
     if not entry.least <= count <= MAX_SWARMS:
-        raise UsageError(f"{name} takes from {entry.least} to {MAX_SWARMS} swarms, not {count}")
+        raise UsageError(f"{name} requires between {entry.least} and {MAX_SWARMS} swarms, got {count}")
     if name == fleet.NAME:
         drawn = fleet.founding(seed, count, faults_s)
     elif name == PROJECTS:
@@ -99,7 +102,7 @@ def again(scenario: Scenario) -> str:
 
 def _scripted(name: str, seed: int, count: int, faults_s: int) -> Scenario:
     entry = NAMED[name]
-    assert entry.story is not None, f"{name} has a story"
+    assert entry.story is not None, f"{name} must have a script"
     rng = Rng(seed).split(name)
     hosts = [f"s{number}" for number in range(1, count + 1)]
     actions = entry.story(rng.split("story"), hosts, faults_s * 1_000)
@@ -124,7 +127,7 @@ def _scripted(name: str, seed: int, count: int, faults_s: int) -> Scenario:
 
 
 def _month(name: str, seed: int, count: int, faults_s: int) -> Scenario:
-    """Its users work only while their laptops are open, so the script has their actions too."""
+    """Return the `month` scenario. Its script includes the users' actions, since they work only on open laptops."""
     hosts, length = [f"s{number}" for number in range(1, count + 1)], faults_s * 1_000
     return Scenario(
         name=name,
@@ -141,13 +144,13 @@ def _month(name: str, seed: int, count: int, faults_s: int) -> Scenario:
 
 
 def exchange(hosts: Sequence[str], at_ms: int) -> list[AnyAction]:
-    """Return a task of each host for an agent of the next one."""
+    """Return one task per host, each addressed to an agent on the next host."""
     lenders = [*hosts[1:], hosts[0]]
     return [Task(at_ms=at_ms, host=host, targets=(lender,)) for host, lender in zip(hosts, lenders, strict=True)]
 
 
 def all_apart(hosts: Sequence[str], at_ms: int, for_ms: int) -> list[AnyAction]:
-    """Return the cuts that leave every host alone."""
+    """Return the cuts that isolate every host."""
     return [
         Cut(at_ms=at_ms, sources=(host,), targets=tuple(hosts[number:]), for_ms=for_ms)
         for number, host in enumerate(hosts[:-1], 1)
@@ -189,7 +192,7 @@ def _high_load(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
 
 
 def _recovery(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
-    """Crash all processes at once, twice, by SIGKILL, a power cut or torn writes. Restart them one after another."""
+    """Crash all processes simultaneously, twice, by SIGKILL, a power cut or torn writes. Restart them one by one."""
     actions: list[AnyAction] = []
     for at in (length // 3, 2 * length // 3):
         for number, host in enumerate(rng.shuffled(hosts)):
@@ -200,28 +203,28 @@ def _recovery(rng: Rng, hosts: list[str], length: int) -> list[AnyAction]:
 
 
 NAMED: dict[str, Named] = {
-    "happy-path": Named(what="users write and borrow agents, nothing goes wrong", swarms=3, story=_happy_path),
+    "happy-path": Named(what="users write and borrow agents, with no faults", swarms=3, story=_happy_path),
     "partition": Named(
-        what="one or two swarms are cut off for half of the time; both sides go on writing",
+        what="one or two swarms are partitioned off for half of the run; both sides keep writing",
         swarms=7,
         least=2,
         story=_partition,
     ),
     "apart": Named(
-        what="every swarm is cut off from all others for half of the time; each goes on writing and working",
+        what="every swarm is isolated for half of the run; each keeps writing and running tasks",
         swarms=3,
         least=2,
         story=_apart,
     ),
     "byzantine": Named(
-        what="one swarm sends garbage, replays and two logs, and is silent towards some",
+        what="one swarm sends garbage, replays messages, forks its log and ignores some peers",
         swarms=4,
         least=3,
         story=_byzantine,
         hostile=1,
     ),
     "high-load": Named(
-        what=f"1000 tasks and {60 * LOAD_PER_S} writes a minute, {BUSY_AGENTS} agents a swarm, over bad links",
+        what=f"1000 tasks and {60 * LOAD_PER_S} writes a minute, {BUSY_AGENTS} agents per swarm, over degraded links",
         swarms=10,
         story=_high_load,
         per_s=LOAD_PER_S,
@@ -229,23 +232,26 @@ NAMED: dict[str, Named] = {
         agents_each=BUSY_AGENTS,
     ),
     "recovery": Named(
-        what="all processes are killed at once, twice, some by a power cut; they start again from their disks",
+        what="all processes are killed together, twice, some by a power cut; they recover from disk",
         swarms=5,
         story=_recovery,
     ),
     "month": Named(
-        what="a server and laptops: nights, weekends, a holiday, a newcomer, a reinstall, and one who just goes",
+        what=(
+            "a server and laptops: nights, weekends, a holiday, a new member, a reinstall and an unannounced"
+            " departure"
+        ),
         swarms=6,
         least=3 + month.LATE,
         story=month.month,
         faults_s=month.MONTH_S,
     ),
     fleet.NAME: Named(
-        what="machines with one secret found a federation, while they crash, are cut off and lose their disks",
+        what="machines with a shared secret found a federation despite crashes, partitions and lost disks",
         swarms=5,
         faults_s=fleet.FAULTS_S,
     ),
-    PROJECTS: Named(what="coding agents ask other projects, under random faults", swarms=4),
-    custom_decisions.NAME: Named(what="queens vote on actions of their own, under random faults", swarms=4),
-    NAME: Named(what="random faults of random kinds, as fuzzing draws them for the seed", swarms=5),
+    PROJECTS: Named(what="coding agents query other projects, under random faults", swarms=4),
+    custom_decisions.NAME: Named(what="queens vote on custom actions, under random faults", swarms=4),
+    NAME: Named(what="the random faults that fuzzing generates for the seed", swarms=5),
 }

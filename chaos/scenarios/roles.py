@@ -12,18 +12,18 @@ from msgspec.structs import asdict, replace
 
 from chaos.scenarios.actions import AnyAction
 
-LEADER = "leader"  # it proposes the next block
-LENDER = "lender"  # it runs a task
+LEADER = "leader"  # the host that proposes the next block
+LENDER = "lender"  # a host that is running a task
 OTHERS = "others"  # in a list: all hosts that the action does not name
 ROLES = (LEADER, LENDER, OTHERS)
 SINGLE, GROUPS = ("host", "other"), ("sources", "targets", "towards")  # the fields of actions that name hosts
 PATIENCE_MS = 10_000  # how long an action waits for a role to be filled
 
-_VACANT = {LEADER: "no majority names one leader", LENDER: "no task runs"}
+_VACANT = {LEADER: "no majority agrees on a leader", LENDER: "no task is running"}
 
 
 class Vacant(Exception):
-    """No host has the role now. The message says why."""
+    """Raised when no host currently has the role. The message gives the reason."""
 
 
 def aim(action: AnyAction, hosts: Sequence[str], holder: Callable[[str], str | None]) -> AnyAction:
@@ -50,5 +50,5 @@ def aim(action: AnyAction, hosts: Sequence[str], holder: Callable[[str], str | N
 
 
 def agreed_leader(named: Iterable[str], swarms: int) -> str | None:
-    """Return the leader that more than half of all `swarms` name, if there is one."""
+    """Return the leader that more than half of all `swarms` report, if there is one."""
     return next((leader for leader, count in Counter(named).items() if 2 * count > swarms), None)

@@ -23,7 +23,7 @@ MAX_SWARMS = 2_000
 COST = 50  # per hour, for a costly agent
 SPARES = "bc"  # the suffixes of backup hosts' names
 LIVE_ONLY = ("pools", "check", "config", "lans")  # the fields that need real processes
-# These are saved only if they are set: older versions refuse them.
+# These fields are saved only if they are set, because older versions reject them.
 _NEWER = ("projects", "agents_each", "writes_per_minute", "tasks_per_minute", *LIVE_ONLY)
 
 
@@ -59,29 +59,31 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     agents: tuple[str, ...] = ()  # hosts that lend agents to all
     costly: tuple[str, ...] = ()  # hosts whose agents cost COST; the others are free
     coders: tuple[str, ...] = ()  # hosts that lend coding agents to all
-    private: tuple[str, ...] = ()  # hosts whose coding agents see a project, so borrowers get no histories
+    # Hosts whose coding agents can access a project, so borrowers do not receive histories.
+    private: tuple[str, ...] = ()
     owners: tuple[str, ...] = ()  # hosts that lend agents on their own projects, and review the changes
     closed: tuple[str, ...] = ()  # hosts that cannot be dialled; a third host relays between two of them
     memo: bool = True  # verify each signature once per run; if False, every node verifies it
-    canary: str | None = None  # a planted fault that the world injects
+    canary: str | None = None  # the name of a bug to inject
     note: str = ""  # why this scenario is kept
     digest: str | None = None  # the trace digest of the run that wrote this file
     format: Literal[1] = 1
-    relay: bool = False  # there is a relay, which s1 is configured with
-    expect: Annotated[int, Meta(ge=0, le=100)] = 0  # the hosts have only a secret, and so many are to vote
-    founders: Annotated[int, Meta(ge=0)] = 0  # with `expect`: so many of the first hosts have it in their lines
+    relay: bool = False  # add a relay, and configure s1 to use it
+    # The expected number of voters; the hosts start with only a secret.
+    expect: Annotated[int, Meta(ge=0, le=100)] = 0
+    founders: Annotated[int, Meta(ge=0)] = 0  # with `expect`: how many of the first hosts are started with `--expect`
     agents_each: Annotated[int, Meta(ge=1, le=1_000)] = 2  # at each host of `agents`
     writes_per_minute: Count = 0  # a steady load of all hosts together, beside the actions
     tasks_per_minute: Count = 0  # the same, from every second host
     pools: tuple[dict[str, Any], ...] = ()  # `[[agents]]` tables of config.toml, each with its `hosts`
-    check: tuple[str, ...] = ()  # a command that judges the results
+    check: tuple[str, ...] = ()  # a command that validates the results
     config: dict[str, Any] | None = None  # fields of every node's config.toml
     lans: tuple[tuple[str, ...], ...] = ()  # the hosts of each LAN, if there are several
     projects: tuple[str, ...] = ()  # hosts whose projects answer questions
 
     def __post_init__(self) -> None:
         if not 1 <= self.swarms <= MAX_SWARMS:
-            raise ValueError(f"swarms: {self.swarms} is not within 1 to {MAX_SWARMS}")
+            raise ValueError(f"swarms: must be between 1 and {MAX_SWARMS}, got {self.swarms}")
         if self.faults_s < 0 or self.settle_s < 0:
             raise ValueError("faults_s and settle_s must not be negative")
         self._check_governance()
@@ -104,9 +106,9 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
             *(host for pool in self.pools for host in pool.get("hosts", ())),
         ):
             if host not in known:
-                raise ValueError(f"no host is called {host!r}: there are s1 to s{self.swarms}")
+                raise ValueError(f"unknown host {host!r}: expected s1 to s{self.swarms}")
         if self.lans and sorted(host for lan in self.lans for host in lan) != sorted(self.hosts):
-            raise ValueError("lans: each host must be on exactly one")
+            raise ValueError("lans: each host must be on exactly one LAN")
 
     @property
     def hosts(self) -> tuple[str, ...]:
@@ -118,32 +120,34 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
 
     def _check_work(self) -> None:
         if self.tasks_per_minute and not self.agents:
-            raise ValueError("tasks_per_minute: name the hosts that do these tasks in agents")
+            raise ValueError("tasks_per_minute: requires at least one host in the agents field to run the tasks")
         for pool in self.pools:
             hosts = pool.get("hosts", [])
             if not isinstance(hosts, list) or not all(isinstance(host, str) for host in hosts):
-                raise ValueError('pools: hosts is a list, such as ["s2", "s3"]')
+                raise ValueError('pools: hosts must be a list, such as ["s2", "s3"]')
         types = [pool.get("type") for pool in self.pools]
         for action in self.actions:
             if isinstance(action, Task) and action.type and action.type not in types:
-                raise ValueError(f"none of the pools has the type {action.type!r}")
+                raise ValueError(f"no pool has the type {action.type!r}")
 
     def _check_roles(self) -> None:
         for action in self.actions:
             if any(getattr(action, name, None) == OTHERS for name in SINGLE):
-                raise ValueError(f"{OTHERS!r} stands for several hosts, so it fits only into a list")
+                raise ValueError(f"{OTHERS!r} refers to several hosts, so it can only be used in a list")
             if isinstance(action, Start) and action.host in ROLES:
-                raise ValueError("a host that is down has no role: give its crash a for_ms")
+                raise ValueError(
+                    "a stopped host cannot be selected by role: set for_ms on the crash action to restart it"
+                )
 
     def _check_governance(self) -> None:
         if not self.govern and (self.handover or self.late or self.backups):
-            raise ValueError("handover, late and backups are for federations that govern themselves: govern is false")
+            raise ValueError("handover, late and backups require govern to be true")
         if self.backups and self.handover:
-            raise ValueError("backups: they cannot be combined with handover")
+            raise ValueError("backups cannot be used with handover")
         if any(self.backups.count(host) > len(SPARES) for host in self.backups):
-            raise ValueError(f"backups: a queen has {len(SPARES)} at most")
+            raise ValueError(f"backups: a queen can have at most {len(SPARES)} backups")
         if "s1" in self.late or (self.late and self.handover):
-            raise ValueError("late: s1 cannot be late, and with handover no swarm can")
+            raise ValueError("late: cannot include s1, and cannot be used with handover")
         for action in self.actions:
             if isinstance(action, Propose):
                 try:
@@ -187,4 +191,4 @@ def load(text: bytes) -> Scenario:
     try:
         return msgspec.json.decode(text, type=Scenario)
     except (msgspec.DecodeError, ValueError) as error:
-        raise UsageError(f"not a scenario: {error}") from error
+        raise UsageError(f"invalid scenario: {error}") from error

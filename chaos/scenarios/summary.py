@@ -10,9 +10,9 @@ from typing import Any
 from chaos.scenarios.actions import AnyAction
 from mesh.protocol.trace import TraceKind
 
-TOO_LATE = "its time is not before faults_s"
-NO_AGENT = "no agent took the task"
-NO_LINK = "it names no two hosts"
+TOO_LATE = "it is scheduled at or after the end of faults_s"
+NO_AGENT = "no agent accepted the task"
+NO_LINK = "it does not specify two different hosts"
 _OUTCOMES = ("APPROVED", "REJECTED", "EXPIRED")
 
 
@@ -46,7 +46,7 @@ class Summary:
             self._decisions[fields["proposal"]] = fields["step"]
 
     def leads(self, at_ms: int, leader: str | None) -> None:
-        """Note who leads now. None means that the nodes do not agree."""
+        """Record the current leader. None means that the nodes do not agree."""
         if leader is not None and not (self._leaders and self._leaders[-1][1] == leader):
             self._leaders.append((at_ms, leader))
 
@@ -59,7 +59,7 @@ class Summary:
         self._skipped.pop(id(action), None)
 
     def never_ran(self, task: str) -> bool:
-        """Return True if this is the id of a task that has had no agent, and was not cancelled."""
+        """Return True if the task with this ID was never assigned an agent and was not cancelled."""
         return self._tasks.get(task) in (_Task(state="QUEUED"), _Task(state="FAILED"))
 
     def as_json(self) -> dict[str, Any]:

@@ -1,6 +1,6 @@
 """The chunk store of a simulated host. It is the real store, on the same disk as the node's records.
 
-It carries out the node's orders (`mesh.protocol.chunk_io`) at once. Agents store a few small files, one chunk each,
+It executes the node's orders (`mesh.protocol.chunk_io`) immediately. Agents store a few small files, one chunk each,
 so that a bug can mix files from different checkpoints.
 """
 

@@ -1,7 +1,7 @@
-"""A world whose hosts have a secret in place of a federation. Each runs the real newcomer, and then the real node.
+"""A simulated fleet whose hosts start with only a secret. Each runs the real newcomer, and then the real node.
 
-The store also holds the files that a real home has beside it. A host whose disk is lost gets new keys, and keeps its
-name and its address. Every second, the hosts that can reach each other exchange their mDNS advertisements.
+The store also holds the files that a real home keeps next to it. A host that loses its disk gets new keys, but keeps
+its name and address. Every second, hosts that can reach each other exchange their mDNS advertisements.
 """
 
 from __future__ import annotations
@@ -49,7 +49,8 @@ class FleetProcess(Process):
 
     def __init__(self, world: FleetWorld, host: Host, store: Store, found: Recovered) -> None:
         self.world, self.host, self._found = world, host, found
-        self.found: dict[str, tuple[PeerFound, int]] = {}  # what mDNS has last told it of each host, and when
+        # The last mDNS advertisement received from each host, and its time.
+        self.found: dict[str, tuple[PeerFound, int]] = {}
         self.newcomer: FleetNewcomer | None = None
         if _GENESIS in found.snapshots:
             node = self._member(found.snapshots[_GENESIS], found.snapshots[_CERTIFICATE], found.snapshots[_ANCHOR])
@@ -60,7 +61,7 @@ class FleetProcess(Process):
 
     @classmethod
     def boot(cls, world: Environment, host: Host) -> Process:
-        assert isinstance(world, FleetWorld), "no other world starts such a process"
+        assert isinstance(world, FleetWorld), "this process requires a FleetWorld"
         if host.robbed:
             world.install(host)
         host.boots += 1
@@ -154,7 +155,7 @@ class FleetProcess(Process):
 
 
 class FleetWorld(World):
-    """The hosts of a scenario with `expect`. It has no ledger, because it has no federation at first."""
+    """The hosts of a scenario with `expect`. There is no reference chain, because no federation exists at first."""
 
     processes = FleetProcess
 
@@ -175,11 +176,11 @@ class FleetWorld(World):
         Store.create(STATE, host.disk)
 
     def founds(self, host: Host) -> bool:
-        """Return True if the host's line has `--expect`."""
+        """Return True if the host is started with `--expect`."""
         return int(host.name[1:]) <= self.scenario.founders
 
     def federation_of(self, host: Host) -> bytes | None:
-        """Return the id of the federation that a start would find on the host's disk."""
+        """Return the ID of the federation stored on the host's disk."""
         if (node := member_node(host)) is not None:
             return node.context.federation
         if host.process is not None or host.robbed:
@@ -220,7 +221,7 @@ def member_node(host: Host) -> Node | None:
 
 
 def _said(host: Host) -> dict[str, str]:
-    assert isinstance(host.process, FleetProcess), "only a host that runs advertises"
+    assert isinstance(host.process, FleetProcess), "only a running host can advertise"
     attributes = {ADVERTISED: "1"} if host.process.world.founds(host) else {}
     if (node := member_node(host)) is not None:
         attributes["zm.fed"] = node.context.federation.hex()

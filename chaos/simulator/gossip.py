@@ -26,13 +26,13 @@ from wire.ids import PeerId
 DEGREE, DEGREE_LOW, DEGREE_HIGH, LAZY = 6, 4, 12, 2
 HEARTBEAT = 1_000_000
 WINDOW = 3  # the number of heartbeats for which a message is announced
-MAX_SEEN = 4_096  # message ids remembered
+MAX_SEEN = 4_096  # the number of message IDs remembered
 _REORDERED = 50_000  # the most extra delay of a reordered message, in microseconds
 
 
 @dataclass(frozen=True, slots=True)
 class Letter:
-    """A published message; its number is its id."""
+    """A published gossip message, identified by its number."""
 
     number: int
     author: PeerId

@@ -1,10 +1,10 @@
 """Simulates the connections between hosts (TCP, Noise and Yamux) and their faults.
 
 A connection carries one ordered stream per channel and direction. A network fault shows as delay, a broken
-connection, or messages dropped from a full lane. It never reorders a stream. Each direction between two hosts has its
-own `Conditions`.
+connection, or messages dropped from a full queue. It never reorders a stream. Each direction between two hosts has
+its own `Conditions`.
 On a cut direction, messages wait (TCP retransmits) until the cut heals or an end gives up. On a clogged direction,
-gossip waits too. With limited bandwidth, the priority lane overtakes all others.
+gossip waits too. With limited bandwidth, the priority channel overtakes all others.
 An end that does not learn of a close keeps a half-open link until it is notified, its probes time out, or the peer
 reconnects. After an address change, no notification can arrive.
 """
@@ -28,11 +28,12 @@ from wire.types import Channel, MessageType
 
 DIAL_TIMEOUT = 5_000_000
 ADDRESS_POLL = 1_000_000  # the time until a host notices its new address
-HEAD_START = 2_000_000  # direct addresses are tried this long before carriers
+HEAD_START = 2_000_000  # direct addresses are tried this long before relaying members
 SOON = 250_000  # a probe that is delayed longer may time out
 MAX_WAITING = 4_096  # messages in one direction of a cut link
 _LANES = {channel: channel.name for channel in Channel}
-_LOSSLESS = (Channel.SYNC, Channel.BULK, Channel.JOIN)  # these lanes drop nothing: an overflow breaks the link
+# These channels never drop messages: an overflow breaks the link.
+_LOSSLESS = (Channel.SYNC, Channel.BULK, Channel.JOIN)
 
 
 @dataclass(slots=True)
@@ -51,7 +52,7 @@ class Conditions:
     behind: list[Callable[[], None]] = field(default_factory=list)  # gossip held by the clogs
     healed: bool = False  # permanently: no further fault applies
     busy_until: int = 0
-    urgent_until: int = 0  # as `busy_until`, for the priority lane
+    urgent_until: int = 0  # like `busy_until`, for the priority channel
 
     @property
     def open(self) -> bool:
@@ -236,8 +237,9 @@ class Links:
     # connections
 
     def dial(self, host: Host, peer: PeerId, addresses: tuple[str, ...]) -> None:
-        """Try the direct addresses in turn and, after a head start, the carriers too, as the runtime does.
-        Carriers are not used if every host can be dialled, because they would bypass most cuts.
+        """Try the direct addresses in turn and, after a head start, the relaying members too, as the runtime does.
+
+        Relaying members are not used if every host can be dialled, because they would bypass most cuts.
         """
         direct = [address for address in addresses if carrier_of(address) is None]
         relayed = [address for address in addresses if address not in direct] if self._world.scattered else []
@@ -273,7 +275,7 @@ class Links:
         return bool(self._below(host, target, carrier))
 
     def _below(self, host: Host, target: Host, carrier: PeerId | None) -> tuple[Connection, ...]:
-        """Return the carrier's direct links to both hosts, or () unless it has both."""
+        """Return the relaying member's direct links to both hosts, or () if either is missing."""
         if carrier is None:
             return ()
         links = [self.of(end).get(carrier) or self._to_relays.get((end.name, carrier)) for end in (host, target)]
@@ -283,7 +285,7 @@ class Links:
     def _failed(self, host: Host, peer: PeerId, address: str, cause: str, rest: list[str]) -> None:
         if host.process is None or not self._lacks(host, peer, address):
             return
-        final = not rest and carrier_of(address) is None  # carriers are only extra attempts
+        final = not rest and carrier_of(address) is None  # relayed addresses are only extra attempts
         host.process.feed(DialFailed(peer=peer, address=address, cause=cause, final=final))
         if rest and host.process is not None and self._lacks(host, peer, rest[0]):
             self._try(host, peer, rest)
@@ -300,7 +302,7 @@ class Links:
         if stale is not None:
             better = bool(stale.below) and carrier is None
             if stale.other(target) is host and not better:
-                return  # both hosts dialled at once: the first connection stays
+                return  # both hosts dialled simultaneously: the first connection is kept
             if stale.other(target) not in (host, None):
                 self._failed(host, target.peer, address, "reset", [])  # its twin is connected
                 return
@@ -326,17 +328,17 @@ class Links:
             target.process.feed(PeerUp(peer=host.peer, address=theirs, inbound=True))
 
     def disconnect(self, host: Host, peer: PeerId, reason: str) -> None:
-        """Close the link to `peer`. It ends at once for `host`, and later for the peer."""
+        """Close the link to `peer`. It ends immediately for `host`, and later for the peer."""
         connection = self.of(host).get(peer)
         if connection is not None:
             self._broken(host, connection, reason)
 
     def attach(self, host: Host, relay: PeerId) -> None:
-        """Let `relay` carry links of `host`. The connection to a relay is no link: it has no messages of its own."""
+        """Let `relay` forward connections for `host`. The connection to a relay has no messages of its own."""
         self._to_relays.setdefault((host.name, relay), Connection(beyond={}, ways={}, standing={host.name, relay}))
 
     def detach(self, host: Host, relay: PeerId) -> None:
-        """End the connection between `host` and `relay`, and at both ends each link that it carries."""
+        """End the connection between `host` and `relay`, and both ends of every connection relayed over it."""
         if connection := self._to_relays.pop((host.name, relay), None):
             connection.dead = True
             for carried in connection.above:
@@ -398,7 +400,7 @@ class Links:
         return self.conditions(host, target).open and self.conditions(target, host).open
 
     def _broken(self, host: Host, connection: Connection, reason: str) -> None:
-        """Close a connection: at `host` at once, and at the other end when the notification arrives."""
+        """Close a connection: at `host` immediately, and at the other end when the notification arrives."""
         other = connection.other(host)
         self._world.later(0, lambda: self._end(host, connection, reason))
         if other is not None:

@@ -39,7 +39,7 @@ _TASKS = 1_000  # the most running tasks that are searched on one host
 
 
 def leader(world: World) -> str | None:
-    """Return the leader that most swarms name. There is none while the creator decides alone."""
+    """Return the leader that most swarms report. There is none while the creator decides alone."""
     named = (
         node.context.name_of(node.services.find(ReplicaDriver).replica.leader().swarm)
         for node in _nodes(world)
@@ -60,14 +60,14 @@ def lender(world: World) -> str | None:
 
 
 def _nodes(world: World) -> Iterator[Node]:
-    """Yield the nodes that answer. A newcomer of a fleet is no node yet."""
+    """Yield the responsive nodes, excluding fleet hosts that have not joined a federation yet."""
     for process in (host.process for host in world.hosts.values()):
         if process is not None and not process.paused and isinstance(process.node, Node):
             yield process.node
 
 
 def obstacle(world: World, action: AnyAction) -> str:
-    """Return why the state of its hosts keeps an action from happening, or ""."""
+    """Return why an action cannot be performed in the current state of its hosts, or "" if it can."""
     if isinstance(action, Cut | Clog | Link):
         ends = [{host for host in side if host in world.hosts} for side in (action.sources, action.targets)]
         return "" if all(ends) and len(ends[0] | ends[1]) > 1 else NO_LINK
@@ -87,9 +87,9 @@ def obstacle(world: World, action: AnyAction) -> str:
         case Hangup() if world.hosts[action.other].peer not in world.links.of(host):
             return f"{host.name} has no connection to {action.other}"
         case Twin() if f"{host.name}'" in world.hosts:
-            return f"{host.name} has a twin"
+            return f"{host.name} already has a twin"
         case Deceive() if not world.scenario.govern:
-            return "nobody votes: govern is false"
+            return "voting requires govern to be true"
     return ""
 
 
@@ -106,5 +106,5 @@ def refusals(world: World) -> Iterator[tuple[AnyAction, str]]:
 
 
 def _task_in(result: Mapping[str, Any]) -> str:
-    """Return the id of a submitted task, or of the first task of a batch."""
+    """Return the ID of a submitted task, or of the first task of a batch."""
     return str(result.get("tasks", [result])[0]["id"])

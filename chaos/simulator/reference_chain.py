@@ -1,5 +1,5 @@
-"""The reference chain. It holds every block that an honest node has held, validated by code without planted bugs, and
-the voters of each height.
+"""The reference chain. It holds every block that an honest node has held, validated by code without injected bugs,
+and the voters of each height.
 
     ledger.follow(chain)        append a node's new blocks; `fault` describes an invalid one
     ledger.voters(height)       the voters of that height
@@ -74,7 +74,7 @@ class Ledger:
             try:
                 self.chain.append(block, certificate)
             except RemoteError as error:
-                self.fault = f"block {self.chain.height + 1} may not be: {error.detail}"
+                self.fault = f"block {self.chain.height + 1} is invalid: {error.detail}"
                 return
             self._voters.append(voters)
             self._epochs[voters.epoch] = voters
@@ -95,10 +95,10 @@ class Ledger:
 
 
 def may_decide(running: Collection[SwarmId], membership: Membership) -> bool:
-    """Return True if `running` is a quorum by the table in docs/operating/members.md.
+    """Return True if `running` is a quorum according to the table in docs/operating/members.md.
 
-    It ignores the nodes' validator set, weights and suspensions. Otherwise a vote that they take away by mistake
-    would excuse the standstill that follows.
+    This ignores the nodes' validator set, weights and suspensions. Otherwise, if the nodes removed a vote by mistake,
+    the resulting stall would go unreported.
     """
     counted = [m for m in membership.members() if m.state not in (MemberState.LEARNER, MemberState.QUARANTINED)]
     weights = {member.swarm: member.certified_weight for member in counted}

@@ -1,8 +1,8 @@
-"""Simulates a relay (`zenmesh relay`): the real rules of admission, and a connection from each node that uses it.
+"""Simulates a relay (`zenmesh relay`): the real admission rules, and a connection from each node that uses it.
 
-The relay can always be reached, but restarts now and then with what it has saved. One host is configured with it, and
-the others learn it. Every former member attacks it: it comes back under a new peer id, with the token, with the chain
-from before its departure, and with a ticket of its own.
+The relay is always reachable, but occasionally restarts from its saved state. One host is configured with it, and the
+others discover it. Every former member attacks it by reconnecting under a new peer ID, with the token, the chain from
+before its departure, and a ticket that it issued itself.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ from wire.ids import PeerId, PublicKey, peer_id_of, sha256
 from wire.keys import Verify
 
 ADDRESS = RelayAddress("/ip4/192.0.2.1/tcp/4151", peer_id_of(PublicKey(sha256(b"relay"))), "token" * 4)
-REPEAT = 5_000_000  # between two requests of one node
-_DELAY = 3_000  # of a request
+REPEAT = 5_000_000  # the interval between a node's requests
+_DELAY = 3_000  # the latency of a request
 _MEAN_UPTIME = 30_000_000
 _DAY_MS = 24 * 3600 * 1000
 
 
 def alias_of(host: Host) -> PeerId:
-    """Return the new peer id under which `host` comes back after its departure."""
+    """Return the new peer ID under which `host` reconnects after its departure."""
     return peer_id_of(PublicKey(sha256(f"alias of {host.name}".encode())))
 
 
@@ -114,7 +114,7 @@ class SimulatedRelay:
         self._attack(client)
 
     def _attack(self, client: _Client) -> None:
-        """Ask for a place under a new peer id, if the host knows that its swarm is no member."""
+        """Request a slot under a new peer ID, if the host knows that its swarm is no longer a member."""
         host, chain, me = client.process.host, client.as_member, client.process.node.context.me
         if chain is None or client.process.node.context.chain.member(me.swarm):
             return

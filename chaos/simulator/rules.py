@@ -1,7 +1,8 @@
-"""The hooks through which canaries plant bugs and Byzantine hosts alter their messages.
+"""The hooks used to inject bugs and to alter the messages of Byzantine hosts.
 
-Product code knows nothing of canaries. The world asks its `Rules` how effects become durable, what a start recovers,
-and what a host sends. This module has the correct rules. A canary is a subclass that breaks one of them.
+Injected bugs live entirely outside the product code. A world's `Rules` determine how effects become durable, what a
+node recovers at startup, and what a host sends. This module defines the correct rules. An injected bug is a subclass
+that breaks one of them.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class Chances:
 
 
 class Rules:
-    """The rules of a world without planted bugs."""
+    """The rules of a world without injected bugs."""
 
     overtaking: ClassVar[bool] = True  # on a slow line, probes and votes do not wait for bulk data
     replacing: ClassVar[bool] = True  # a new connection from a peer replaces the old one
@@ -72,14 +73,15 @@ class Rules:
         return found
 
     def booted(self, process: Running) -> None:
-        """Called after a node has started. A canary may plant its bug here."""
+        """Called after a node has started. A subclass may inject its bug here."""
 
     def relay_started(self, places: Places) -> None:
-        """Called after the relay has started. A canary may plant its bug here."""
+        """Called after the relay has started. A subclass may inject its bug here."""
 
     def spoken(self, host: Speaker, message: bytes, to: str = "") -> Iterable[bytes]:
         """Return what `host` really sends to `to` in place of `message`. An honest host sends it unchanged."""
-        if not (self.lies or self.deceivers) or code_of(message) == MessageType.WORK_COPY:  # a backup is her own
+        # A Byzantine queen does not deceive its own backup.
+        if not (self.lies or self.deceivers) or code_of(message) == MessageType.WORK_COPY:
             return (message,)
         deceiver, rate = self.deceivers.get(host.name), self.lies.get(host.name)
         if rate is None and (deceiver is None or not deceiver.lies):

@@ -71,13 +71,13 @@ def run(
     keep: bool = False,
     progress: Callable[[int], None] = lambda now: None,
 ) -> Report:
-    """Run `scenario` to its end or to the first violation; `progress` is called regularly with the virtual time.
+    """Run `scenario` to its end or to the first violation. `progress` is called regularly with the virtual time.
 
-    `rules` defaults to those of the scenario's canary. Raises UsageError for an unknown canary, or for a scenario
-    that needs real processes.
+    `rules` defaults to those of the scenario's injected bug. Raises UsageError for an unknown bug, or for a scenario
+    that requires real processes.
     """
     if real := [name for name in given(scenario) if name in LIVE_ONLY]:
-        raise UsageError(f"the field {real[0]} needs real processes: run this scenario with `zenmesh chaos live`")
+        raise UsageError(f"the field {real[0]} requires real processes: run this scenario with `zenmesh chaos live`")
     panel = FleetPanel([OneFederation()]) if scenario.expect else Panel([checker() for checker in checkers])
     world = (FleetWorld if scenario.expect else World)(scenario, (panel,), rules or rules_of(scenario.canary), keep)
     violation, settled = None, None
@@ -108,11 +108,11 @@ def run(
 
 
 def rules_of(canary: str | None) -> Callable[[Rng], Rules]:
-    """Return the rules with the named canary, or the correct rules for None."""
+    """Return the rules with the named injected bug, or the correct rules for None."""
     if canary is None:
         return Rules
     if canary not in CANARIES:
-        raise UsageError(f"no canary is called {canary!r}: there are {', '.join(CANARIES)}")
+        raise UsageError(f"unknown injected bug {canary!r}: expected one of {', '.join(CANARIES)}")
     return CANARIES[canary].rules
 
 

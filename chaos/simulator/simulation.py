@@ -34,7 +34,7 @@ class Simulation:
         self._numbers = 0
 
     def host_of(self, peer: PeerId) -> Host | None:
-        """Return the first host with this peer id (not its twin), or None."""
+        """Return the first host with this peer ID (not its twin), or None."""
         return self._peers.get(peer)
 
     def at_address(self, address: str) -> Host | None:

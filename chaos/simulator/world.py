@@ -63,7 +63,7 @@ class Observer(Protocol):
         """Called before a process releases `effect`."""
 
     def fallen(self, world: World, process: Running, invariant: str) -> None:
-        """Called after a node has stopped because one of its own invariants is broken."""
+        """Called after a node has stopped because it detected an invariant violation itself."""
 
 
 class World(Simulation):
@@ -91,7 +91,7 @@ class World(Simulation):
         self.core: Sequence[Host] = ()  # the healed hosts; empty until the faults end
         self.summary = Summary()
         self.performed: list[AnyAction] = []  # with hosts in place of roles
-        self.requests: list[tuple[AnyAction, Host, int]] = []  # that actions have made
+        self.requests: list[tuple[AnyAction, Host, int]] = []  # the requests that actions have sent
         self._found(scenario)
         self.relay = SimulatedRelay(self, self.links, self.verify) if scenario.relay else None
 
@@ -142,7 +142,7 @@ class World(Simulation):
             self.relay.gone(host)
 
     def instances(self, peer: PeerId) -> list[Host]:
-        """Return all hosts with this peer id. Twins share one key, so other nodes cannot tell them apart."""
+        """Return all hosts with this peer ID. Twins share one key, so other nodes cannot tell them apart."""
         return [host for host in self.hosts.values() if host.peer == peer]
 
     def owner(self, swarm: bytes) -> Host:
@@ -245,13 +245,13 @@ class World(Simulation):
     # notifying observers
 
     def fallen(self, process: Running, invariant: str) -> None:
-        """End a node that found one of its own invariants broken."""
+        """Stop a node that detected an invariant violation itself."""
         self.crashed(process.host, f"a broken invariant of its own: {invariant}")
         for observer in self.observers:
             observer.fallen(self, process, invariant)
 
     def watch(self, process: Running, event: InEvent) -> None:
-        """Tell the observers of a step, and start late hosts that have been admitted."""
+        """Notify the observers of a step, and start late hosts that have been admitted."""
         chain = process.node.context.chain
         height = process.host.height = chain.height
         if height > self.ledger.height and not process.host.byzantine:
@@ -263,12 +263,12 @@ class World(Simulation):
             observer.stepped(self, process, event)
 
     def kept(self, process: Running, record: Persist) -> None:
-        """Tell the observers of a record that is durable."""
+        """Notify the observers that a record is durable."""
         for observer in self.observers:
             observer.persisted(self, process, record)
 
     def release(self, process: Running, effect: Effect) -> None:
-        """Tell the observers of an effect that is about to leave."""
+        """Notify the observers that an effect is about to be released."""
         if type(effect) is Send and code_of(effect.message) == _TASK:
             self.recent_tasks.append((process.host, effect))
         elif type(effect) is Trace:

@@ -18,7 +18,7 @@ _OUTCOMES = ("APPROVED", "REJECTED", "EXPIRED")
 _ALARMS = {
     TraceKind.BANNED: "bans a peer",
     TraceKind.FORK_FOUND: "finds a forked log",
-    TraceKind.DAMAGE: "finds damage on its disk",
+    TraceKind.DAMAGE: "detects disk damage",
     TraceKind.TAKING_OVER: "takes over as queen",
 }
 _READ = {TraceKind.CONSENSUS, TraceKind.PROPOSAL, TraceKind.MOVE, *_ALARMS}
@@ -60,9 +60,9 @@ def milestones(records: Sequence[Record]) -> list[Milestone]:
 
 
 def _leaders(steps: Sequence[_Event]) -> Iterator[Milestone]:
-    """Yield each view change, and each other change of the node whose blocks are decided.
+    """Yield each view change, and every other change of the node whose blocks are decided.
 
-    A leader that is cut off proposes in vain. So the node before and after a view change may be the same.
+    An isolated leader's proposals are never decided, so the node before and after a view change may be the same.
     """
     decided = _decided(steps)
     leader, view, left = "", None, None
@@ -89,7 +89,7 @@ def _block(step: _Event) -> tuple[str | None, ...]:
 
 
 def _decisions(events: Sequence[_Event], steps: Sequence[_Event]) -> Iterator[Milestone]:
-    """Yield each decision once, with the round of PBFT for the block that has made it."""
+    """Yield each decision once, with the PBFT round of the block that contains it."""
     decided = _decided(steps)
     rounds: dict[str | None, list[int]] = {}
     for step in steps:

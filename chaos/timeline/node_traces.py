@@ -15,7 +15,7 @@ from typing import Any
 from chaos.simulator.trace import Kind, Record
 
 MILLISECOND = 1_000  # microseconds
-LAST_LINE_MS = 1_100  # a node that runs writes a line each second
+LAST_LINE_MS = 1_100  # a running node writes a line every second
 PAUSE_MS = 3_000
 _STAMPS = ("at_us", "wall_ms", "kind")
 _ARRIVALS = ("received", "gossip_received")
@@ -26,7 +26,7 @@ _Key = tuple[str, str, int]  # a message's sender, receiver and checksum
 
 
 def lanes_of_peers(traced: Traces) -> dict[str, str]:
-    """Return the lane of each peer id that has a trace."""
+    """Return the timeline lane of each peer ID that has a trace."""
     return {line["peer"]: lane for lane, lines in traced.items() for line in lines if line["kind"] == "alive"}
 
 

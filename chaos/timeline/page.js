@@ -70,7 +70,7 @@
     for (const value of values) counts.set(value, (counts.get(value) || 0) + 1);
     return [...counts].sort((a, b) => b[1] - a[1]);
   }
-  // Each job of the protocol has one colour, and so has each phase of PBFT. The first row that matches counts.
+  // One colour per part of the protocol and per PBFT phase. The first matching row wins.
   const JOBS = [
     ["pre-prepare", /^PRE_PREPARE$/, "#8467ff"],
     ["prepare", /^PREPARE$/, "#3b7ddd"],
@@ -142,7 +142,7 @@
     for (const name of ["back", "ink", "dim", "edge", "band", "bad", "good", "warm", "lost", "focus", "panel"])
       colours[name] = style.getPropertyValue(`--${name}`).trim();
     scroll(0);
-    draw(); // redraw at once: resizing clears the canvas
+    draw(); // redraw immediately: resizing clears the canvas
   }
   function ask() {
     if (!asked) { asked = true; requestAnimationFrame(() => { asked = false; draw(); }); }
@@ -177,7 +177,7 @@
     canvas.dataset.violations = marked;
     by("shown").textContent =
       `${seconds(Math.max(0, view.from), 2)} s to ${seconds(Math.min(END, view.until), 2)} s · ${drawn} arrows` +
-      (view.share > 1 ? ` (one in ${view.share}, and every lost one: zoom in for all)` : "");
+      (view.share > 1 ? ` (showing 1 in ${view.share}, plus all lost messages; zoom in to see all)` : "");
   }
 
   function drawAxis() {
@@ -443,7 +443,7 @@
 
   const TONES = { leader: "focus", decision: "good", move: "warm", alarm: "bad" };
 
-  /* Draw a dot for each milestone, and its text where that covers no other on its lane. */
+  /* Draw a dot for each milestone, and its text unless it would overlap another label on its lane. */
   function drawMilestones() {
     const taken = new Map();
     pen.textAlign = "left";
@@ -536,12 +536,12 @@
   }
   function pin(indexes) {
     pinned = indexes.length ? { records: indexes } : null;
-    const none = element("p", { className: "dim", textContent: "Point at an arrow or a mark to read it, click to keep it here." });
+    const none = element("p", { className: "dim", textContent: "Hover over an arrow or a marker to see its details. Click to pin them here." });
     const steps = element("div", { className: "line" });
     if (pinned) {
       steps.append(
-        element("button", { type: "button", textContent: "← record before", onclick: () => step(indexes[0] - 1) }),
-        element("button", { type: "button", textContent: "record after →", onclick: () => step(indexes.at(-1) + 1) }),
+        element("button", { type: "button", textContent: "← previous record", onclick: () => step(indexes[0] - 1) }),
+        element("button", { type: "button", textContent: "next record →", onclick: () => step(indexes.at(-1) + 1) }),
       );
     }
     by("pinned").replaceChildren(element("h2", { textContent: "Record" }), ...(pinned ? indexes.map(described) : [none]), steps);
@@ -641,15 +641,15 @@
     const box = (colour) => ["rect", { x: 3, y: 1, width: 26, height: 10, fill: colour, opacity: 0.3 }];
     const rows = [
       [[line("0"), shape("27,2 34,6 27,10", "currentColor")], "message"],
-      [[line("5 3"), shape("27,2 34,6 27,10", "currentColor")], "hop of gossip"],
+      [[line("5 3"), shape("27,2 34,6 27,10", "currentColor")], "gossip hop"],
       [[["path", { d: "M2 6H16M12 2l8 8M20 2l-8 8", stroke: "var(--bad)", fill: "none", "stroke-width": 1.5 }]], "lost"],
       [[["path", { d: "M2 6H14", stroke: "var(--bad)" }], ["circle", { cx: 18, cy: 6, r: 3.5, stroke: "var(--bad)", fill: "none" }]], "never arrived"],
       [[box("var(--bad)")], "process down"],
-      [[box("var(--warm)")], "paused, or a fault that lasts"],
+      [[box("var(--warm)")], "paused, or ongoing fault"],
       [[["rect", { x: 1, y: 1, width: 15, height: 10, fill: "var(--warm)", opacity: 0.35 }], ["rect", { x: 18, y: 1, width: 15, height: 10, fill: "var(--focus)", opacity: 0.35 }]], "the two sides of a fault"],
       [[shape("11,0 23,0 17,11", "var(--warm)")], "fault"],
       [[shape("12,0 22,6 12,12", "var(--focus)")], "started, resumed"],
-      [[shape("17,0 23,6 17,12 11,6", "currentColor")], "a user's command answered"],
+      [[shape("17,0 23,6 17,12 11,6", "currentColor")], "user command completed"],
       [[shape("17,0 19,4 24,4 20,7 22,12 17,9 12,12 14,7 10,4 15,4", "var(--bad)")], "violation"],
     ];
     const used = new Set(colourOf.values());
@@ -668,7 +668,7 @@
       by("command").parentElement.remove();
       return;
     }
-    by("verdict").textContent = broken ? "an invariant broke" : "every invariant held";
+    by("verdict").textContent = broken ? "failed: an invariant was violated" : "passed: no invariant was violated";
     by("verdict").className = broken ? "broken" : "held";
     for (const mark of violations.slice(0, 20)) {
       const words = `go to ${valueOf(records[mark.index], "checker")} at ${seconds(mark.at, 2)} s`;
@@ -679,9 +679,9 @@
     const facts = { scenario: data.scenario, seed: data.seed, swarms: data.swarms };
     facts[data.ground ? "real time" : "virtual time"] = `${seconds(data.end, 2)} s`;
     facts.records = records.length;
-    if (data.ground) facts.ground = data.ground; else facts.digest = data.digest;
-    if (data.canary) facts.canary = data.canary;
-    if (data.left_out) facts["earlier records left out"] = data.left_out;
+    if (data.ground) facts.network = data.ground; else facts.digest = data.digest;
+    if (data.canary) facts["injected bug"] = data.canary;
+    if (data.left_out) facts["earlier records omitted"] = data.left_out;
     for (const [name, value] of Object.entries(facts)) by("facts").append(fact(name, value));
     by("command").textContent = data.command;
     by("copy").addEventListener("click", async () => {

@@ -181,7 +181,7 @@ class _Exploration:
                     raise _BrokenAt(broken, origin, OPEN) from broken
             states, self._now = following, began + _A_VIEW
         for origin in states.values():
-            what = f"nothing is decided in {_MOST_VIEWS} views with a fully connected network"
+            what = f"no block was decided in {_MOST_VIEWS} views with a fully connected network"
             raise _BrokenAt(Broken("prompt", what), origin, OPEN)
 
     # one state

@@ -27,7 +27,7 @@ from wire.types import MessageType
 
 
 class Broken(Exception):
-    """An invariant broke."""
+    """Raised when an invariant is violated."""
 
     def __init__(self, checker: str, what: str) -> None:
         super().__init__(f"{checker}: {what}")
@@ -52,7 +52,7 @@ class Judge:
             return
         if said.setdefault(statement.slot, body) != body and self._queens.honest(process):
             where = f"{kind.name} in view {statement.view}"
-            raise Broken("one-vote", f"{self._name(process)} says two things as {where}")
+            raise Broken("one-vote", f"{self._name(process)} sent two different messages as {where}")
 
     def kept(self, process: int, raw: bytes) -> None:
         """Check a record that a process persists."""
@@ -69,7 +69,7 @@ class Judge:
         if self._queens.honest(process) and isinstance(effect, Blame | Convict):
             accused = self._queens.processes_of(effect.swarm)
             if len(accused) == 1:
-                why = effect.error.detail if isinstance(effect, Blame) else "it contradicted itself"
+                why = effect.error.detail if isinstance(effect, Blame) else "equivocation"
                 raise Broken("honour", f"{self._name(process)} blames {self._name(accused[0])}: {why}")
 
     def agree(self, chains: Iterable[Chain]) -> None:
@@ -79,7 +79,7 @@ class Judge:
             blocks = [block for block, _ in chain.all_blocks()]
             shared = min(len(blocks), len(longest))
             if blocks[:shared] != longest[:shared]:
-                raise Broken("agreement", "two honest queens decide different blocks at one height")
+                raise Broken("agreement", "two honest queens decided different blocks at the same height")
             longest = max(blocks, longest, key=len)
 
     def _certified(self, process: int, certificate: bytes, phase: Phase) -> None:
@@ -90,12 +90,14 @@ class Judge:
                 certificate, self._keys, self._queens.federation, self._queens.verify, CONTENT[phase]
             )
         except RemoteError as error:
-            raise Broken("certified", f"{self._name(process)} believes {phase.name}: {error.detail}") from None
+            raise Broken(
+                "certified", f"{self._name(process)} accepted an invalid {phase.name} certificate: {error.detail}"
+            ) from None
         weight = sum(self._voters.validators[place].weight for place in signers)
         if weight < self._least:
             height = core_in(certificate).height
-            what = f"{phase.name} at height {height} on {weight} of {self._voters.total}"
-            raise Broken("certified", f"{self._name(process)} believes {what}, and {self._least} decide")
+            what = f"{phase.name} at height {height} with weight {weight} of {self._voters.total}"
+            raise Broken("certified", f"{self._name(process)} accepted {what}, but a quorum requires {self._least}")
 
     def _name(self, process: int) -> str:
         return f"queen {process}"

@@ -37,7 +37,7 @@ _VERIFIED = 1 << 20  # the size of the signature cache
 
 
 class TwinQueens:
-    """Four queens, of which number `doubled` has a twin. `rules` may plant a bug in every replica."""
+    """Four queens, of which number `doubled` has a twin. `rules` may inject a bug into every replica."""
 
     def __init__(self, doubled: int, rules: Callable[[Rng], Rules] = Rules) -> None:
         self.doubled = doubled
@@ -86,7 +86,7 @@ class TwinQueens:
         return replica, chain
 
     def copy_of(self, chain: Chain) -> Chain:
-        """Copy a chain together with its planted bugs."""
+        """Copy a chain together with its injected bugs."""
         copy = chain.copy(self.verify)
         plant_again(chain, copy)
         return copy
@@ -116,6 +116,6 @@ class TwinQueens:
 
     @staticmethod
     def _stand_in(replica: Replica, chain: Chain) -> Any:
-        """Return a minimal stand-in for a process, for a canary to plant its bug in."""
+        """Return a minimal stand-in for a process, into which a bug can be injected."""
         services = SimpleNamespace(find=lambda kind: SimpleNamespace(replica=replica))
         return SimpleNamespace(node=SimpleNamespace(services=services, context=SimpleNamespace(chain=chain)))

@@ -1,4 +1,4 @@
-"""Users who book agents for a short window, submit tasks in it, and sometimes give it back."""
+"""Simulated users who book agents for a short window, submit tasks in it, and sometimes release it."""
 
 from __future__ import annotations
 

@@ -56,13 +56,13 @@ def _turn(world: World, action: Turn) -> None:
         )
         world.ask_for(action, host, submit)
         return
-    world.summary.skip(action, "the last turn did not end")
+    world.summary.skip(action, "the previous turn did not finish")
     if world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
         world.later(_LOOK_MS * MILLISECOND, partial(_turn, world, action))
 
 
 def sayings_in(text: str) -> list[str]:
-    """Return the texts of the `Say` actions in a prompt or a remark. Each action's text is unique."""
+    """Return the texts of the `Say` actions in a prompt or steering message. Each action's text is unique."""
     return re.findall(r"<said \S+>", text)
 
 

@@ -1,4 +1,4 @@
-"""The dialogue of a simulated coding agent. Like the real adapter, it adds each remark to its history only once."""
+"""The dialogue of a simulated coding agent. Like the real adapter, it records each steering message only once."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from chaos.workloads.coding import Lines, Work
 from mesh.protocol.agent_io import RunOutput, RunTask, TellRun, Words
 from mesh.protocol.task_events import Answered, Event, Field, Option, Plan, Question, Said, encode
 
-HEARD = "heard"  # the prefix of a remark's line in a history; the remark's id and text follow
+HEARD = "heard"  # the prefix of a steering message's line in a history; its ID and text follow
 
 
 def heard_in(history: Lines) -> list[tuple[str, str]]:
-    """Return the id and the text of each remark, and of each plain-text prompt, in a history."""
+    """Return the ID and text of each steering message and each plain-text prompt in a history."""
     parts = (line.split(" ", 2) for line in history if line.startswith(f"{HEARD} "))
     return [(id_, text) for _, id_, text in parts]
 
 
 def question_of(run: str) -> str:
-    """Return the id of the question that a run may ask. It is predictable, so that a cheat can forge an answer."""
+    """Return the ID of the question that a run may ask. It is predictable, so that an answer can be forged."""
     return "q" + run.partition("@")[0][-8:]
 
 

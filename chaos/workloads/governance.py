@@ -32,7 +32,7 @@ _ABOUT: dict[str, Callable[[str, str], Mapping[str, object]]] = {
 
 
 def proposal_of(action: Propose, id_of: Callable[[str], str]) -> commands.Propose:
-    """Return the request of a `propose` action. `id_of` gives the id of a host's swarm."""
+    """Return the request for a `propose` action. `id_of` returns the ID of a host's swarm."""
     named = _ABOUT.get(action.action)
     about = {} if action.other is None or named is None else named(id_of(action.host), id_of(action.other))
     (subject, name), details = from_full_name(action.action), {**about, **action.details}
@@ -65,7 +65,7 @@ def _vote(world: World, action: Vote) -> None:
     unvoted = (entry.proposal.id for entry in open_ if host.home.swarm not in entry.ballots)
     proposal = next(unvoted, None)
     if proposal is None:
-        world.summary.skip(action, f"no proposal waits for the vote of {host.name}")
+        world.summary.skip(action, f"no proposal is waiting for {host.name}'s vote")
     else:
         world.ask_for(action, host, commands.Vote(proposal=proposal.hex(), choice=action.choice.value))
 
@@ -87,12 +87,12 @@ def _decide(world: World, action: Decide) -> None:
         if is_decided:
             return
         if world.hosts.get(action.host) not in hosts or not world.quorate(hosts):
-            world.summary.skip(action, f"{action.host} is in no quorum of running hosts")
+            world.summary.skip(action, f"{action.host} is not part of a quorum of running hosts")
             return
         if world.now >= until:
             names = ", ".join(host.name for host in hosts)
             raise Broken(
-                Violation(Progress.name, world.now, action.host, f"{names} are a quorum, and decide nothing")
+                Violation(Progress.name, world.now, action.host, f"{names} form a quorum, but decided nothing")
             )
         proposal = proposal_of(routine_proposal(action), partial(_id_of, world))
         world.ask_for(action, world.hosts[action.host], proposal)

@@ -17,7 +17,7 @@ from wire.time import SECOND
 from zenmesh.codes import plain
 
 QUESTION = "<question "  # each question begins with this, and is unique
-PATIENCE = 20 * SECOND  # after this, the agent goes on without an answer
+PATIENCE = 20 * SECOND  # after this timeout, the agent continues without an answer
 _ASKS = b'"project":'  # in the input of a turn whose agent asks
 _WAIT_S = 2  # short, so that it often has to wait again
 
@@ -55,7 +55,7 @@ class Caller:
             return
         try:
             result = msgspec.json.decode(answer.result, type=_Result)
-        except (msgspec.DecodeError, UnicodeDecodeError):  # a failure, or the bytes of a liar
+        except (msgspec.DecodeError, UnicodeDecodeError):  # a failure, or garbage from a Byzantine host
             result = _Result()
         self._project = result.projects[0].name if result.projects else self._project
         if result.projects or result.state == "waiting":

@@ -89,7 +89,7 @@ def _judge(world: World, action: Judge) -> None:
         ask = {Verdict.ACCEPT: AcceptReview, Verdict.REJECT: RejectReview, Verdict.SEND_BACK: SendReviewBack}
         world.ask_for(action, host, ask[action.verdict](review=id_, comment=f"{action.verdict} at {action.at_ms}"))
         return
-    world.summary.skip(action, f"no change waits at {host.name}")
+    world.summary.skip(action, f"no change is waiting for review on {host.name}")
     if world.now < (action.at_ms + _PATIENCE_MS) * MILLISECOND:
         world.later(_LOOK_MS * MILLISECOND, partial(_judge, world, action))
 

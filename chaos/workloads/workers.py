@@ -140,7 +140,7 @@ def answer_to(task: str) -> bytes:
 
 
 def _turn_in(input_: bytes) -> Turn:
-    """Read the action that made a turn. A turn that a node made has plain text, and a liar may send any bytes."""
+    """Parse the action that created a turn. Node-created turns are plain text, and Byzantine hosts send any bytes."""
     try:
         return msgspec.json.decode(input_, type=Turn)
     except (msgspec.DecodeError, UnicodeDecodeError):
@@ -268,7 +268,7 @@ class Workers:
             case DeleteKept():
                 site.later(_DISK, partial(site.tell, KeptDeleted()))
             case AllowWarm() | ExpectRun() | StartStandby():
-                pass  # a simulated agent starts anew for each turn
+                pass  # a simulated agent restarts for each turn
             case CheckDependencies(check=check, type=type_, dependencies=needed):
                 here = [f"variable:{name}" for pool in self._pools if pool.type == type_ for name in pool.environment]
                 site.tell(DependenciesChecked(check=check, missing=tuple(one for one in needed if one not in here)))
