@@ -1,23 +1,19 @@
 """The results of a node's operations, as typed dictionaries.
 
-These are the objects that commands print with `--json`. The JSON schemas and the reference page are generated from
-this file. New versions add fields and never change them.
+Commands print these objects with `--json`. New versions may add fields, but never change existing ones. Timestamps
+end in `_ms` and are in milliseconds since 1970. The JSON schemas and the API reference are generated from these
+types and the docstring below each field.
 """
 
 from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
-
-def _doc(text: str) -> Meta:
-    return Meta(description=text)
-
-
 Id = Annotated[str, Meta(pattern="^[0-9a-f]{32}$")]
 Hash = Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
 Hex = Annotated[str, Meta(pattern="^([0-9a-f]{2})+$")]
 PeerId = Annotated[str, Meta(pattern="^12D3Koo[1-9A-HJ-NP-Za-km-z]+$")]
-Cost = Annotated[float, _doc("resource units an hour")]
+Cost = float  # resource units per hour
 TaskState = Literal["QUEUED", "RUNNING", "DONE", "FAILED", "CANCELLED"]
 ReviewState = Literal["waiting", "accepting", "accepted", "rejected", "sent_back", "expired", "replaced"]
 Priority = Literal["low", "normal", "high", "critical"]
@@ -36,927 +32,1418 @@ PresentState = Literal["LEARNER", "ACTIVE", "SUSPENDED", "QUARANTINED", "TAKING_
 
 
 class Tokens(TypedDict):
-    """The tokens that a task spent at its model."""
+    """The model tokens that a task used."""
 
     input_tokens: int
+    """The number of tokens sent to the model, including cached tokens."""
     output_tokens: int
+    """The number of tokens that the model generated."""
 
 
 class ModelCost(TypedDict):
-    """The cost of tokens at list prices, as the lender estimates it."""
+    """The lender's estimate of what the tokens cost, at list prices."""
 
-    usd: Annotated[float | None, _doc("null if no price is known")]
-    cache_read_tokens: Annotated[int, _doc("the part of the input that was read from the cache")]
-    cache_write_tokens: Annotated[int, _doc("the part of the input that was written to the cache")]
-    unpriced_tokens: Annotated[int, _doc("input and output of models without a price; `usd` leaves them out")]
+    usd: float | None
+    """The cost in US dollars; null if no price is known."""
+    cache_read_tokens: int
+    """The number of input tokens that were read from the prompt cache."""
+    cache_write_tokens: int
+    """The number of input tokens that were written to the prompt cache."""
+    unpriced_tokens: int
+    """Input and output tokens of models with no known price. They are not included in `usd`."""
 
 
 class Attempt(TypedDict):
-    """One attempt at a task by one agent. A move begins a new one."""
+    """One attempt at a task by one agent. Moving the task starts a new attempt."""
 
     swarm: str
+    """The lender that ran the attempt."""
     agent: str
+    """The agent's name on the lender's node."""
     started_ms: int
+    """When the attempt started."""
     ended_ms: int | None
-    cause: Annotated[str | None, _doc("why it ended")]
+    """When the attempt ended; null while it is running."""
+    cause: str | None
+    """Why the attempt ended; null if no reason was recorded."""
     cause_code: NotRequired[str | None]
+    """The code of `cause`; null if it has none."""
 
 
 class ProjectCheck(TypedDict):
-    """The project's check of a task, as its lender reports it."""
+    """The result of the project's check command, as reported by the lender."""
 
     command: str
+    """The check's shell command."""
     status: Literal["passed", "failed", "not_run"]
+    """The outcome of the check."""
     exit_status: int | None
-    output: Annotated[str, _doc("the end of what it printed")]
-    rounds: Annotated[int, _doc("how often it failed before, and went back to the agent")]
-    tree: NotRequired[Annotated[str | None, _doc("a hash of the files on which it ran; older lenders do not say")]]
-    warnings: NotRequired[Annotated[list[str], _doc("why it may fail on a fresh checkout, although it has passed")]]
+    """The command's exit status; null if there is none."""
+    output: str
+    """The last part of the command's output."""
+    rounds: int
+    """How many times the check failed earlier and was sent back to the agent to fix."""
+    tree: NotRequired[str | None]
+    """A hash of the files that were checked. Older lenders do not report it."""
+    warnings: NotRequired[list[str]]
+    """Reasons why a check that passed might fail on a fresh checkout."""
 
 
 class Candidate(TypedDict):
     """One result in a comparison."""
 
     task: str
+    """The ID of the task that produced the result."""
     type: str
+    """The agent type."""
     swarm: str | None
-    verdict: Annotated[
-        Literal["working", "checking", "passed", "own_tests", "failed", "not_run", "unchanged", "no_result"],
-        _doc("own_tests: it passes only with its changes of tests"),
-    ]
+    """The lender that ran the task; null if there is none yet."""
+    verdict: Literal["working", "checking", "passed", "own_tests", "failed", "not_run", "unchanged", "no_result"]
+    """The outcome so far. `own_tests` means that the check passes only with the task's own changes to the tests."""
     why: str | None
+    """An explanation of the verdict; null if there is none."""
     lender_says_passed: bool | None
-    checks: Annotated[list[str], _doc("the tasks that check it: with its changes of tests, and without them")]
-    files: Annotated[int, _doc("that it changes")]
-    added: Annotated[int, _doc("lines")]
+    """Whether the lender reported that the check passed; null if it reported no check."""
+    checks: list[str]
+    """The IDs of the tasks that check this result, with and without its changes to the tests."""
+    files: int
+    """The number of changed files."""
+    added: int
+    """The number of lines added."""
     removed: int
-    test_files: Annotated[int, _doc("tests and their settings among those files")]
+    """The number of lines removed."""
+    test_files: int
+    """How many of the changed files are tests or test configuration."""
     deleted_tests: int
-    tests: Annotated[list[str], _doc("the first 20 of their paths")]
+    """How many of `test_files` were deleted."""
+    tests: list[str]
+    """The paths of the first 20 changed test files."""
     cost: ModelCost | None
-    unreadable_files: NotRequired[Annotated[int, _doc("files that a reader cannot judge by their diff")]]
-    unreadable: NotRequired[Annotated[list[str], _doc("the first 5 of them, each with the reason")]]
+    """The estimated model cost; null if the task used no tokens."""
+    unreadable_files: NotRequired[int]
+    """How many of the changed files cannot be reviewed from their diff."""
+    unreadable: NotRequired[list[str]]
+    """The first 5 of those files, each with the reason."""
 
 
 class Comparison(TypedDict):
-    """The attempts of a best-of, or the tasks of `task/check`."""
+    """A comparison of the attempts of a best-of task, or of the tasks passed to `task/check`."""
 
-    winner: Annotated[str | None, _doc("the task with the smallest change that passes")]
-    no_sandbox: Annotated[str | None, _doc("why the lenders' word was taken for the check")]
+    winner: str | None
+    """The ID of the task with the smallest change that passes; null if there is none."""
+    no_sandbox: str | None
+    """Why the lenders' check results were trusted instead of being verified locally; otherwise null."""
     candidates: list[Candidate]
+    """The results being compared."""
 
 
 class Todo(TypedDict):
     """One item of an agent's to-do list."""
 
     text: str
+    """What the agent plans to do."""
     status: Literal["pending", "in_progress", "completed"]
+    """The agent's progress on this item."""
 
 
 class QuestionOption(TypedDict):
     """One answer that an agent suggests."""
 
     label: str
+    """The short text of the answer."""
     description: str
+    """The agent's explanation of this answer."""
 
 
 class QuestionField(TypedDict):
-    """One part of a question. Any text is an answer too."""
+    """One part of a question. Free text is always accepted as an answer."""
 
     name: str
+    """The key to use in the `answers` of `task/answer`."""
     text: str
+    """The question to show to the user."""
     options: list[QuestionOption]
-    multiple: Annotated[bool, _doc("several options may be chosen")]
+    """The suggested answers."""
+    multiple: bool
+    """Whether several options may be selected."""
 
 
 class TaskEvent(TypedDict):
-    """One event of a task. Its kind says which of the optional fields it has. Skip kinds that you do not know."""
+    """One event of a task. `kind` determines which optional fields are present. Ignore unknown kinds."""
 
-    seq: Annotated[int, _doc("rises, with gaps")]
+    seq: int
+    """The event's sequence number. Numbers increase, but may have gaps."""
     kind: str
-    text: Annotated[str, _doc("a line, the title of a tool call, the hunks of a diff, or details of a wait")]
-    call: NotRequired[Annotated[str, _doc("tool_start, tool_output, tool_end, diff: names the tool call")]]
-    action: NotRequired[Annotated[str, _doc("tool_start: read, edit, execute, search, …")]]
-    command: NotRequired[Annotated[str, _doc("tool_start: the shell command, or empty")]]
-    path: NotRequired[Annotated[str, _doc("tool_start, diff: the file, or empty")]]
-    output: NotRequired[Annotated[str, _doc("tool_output, tool_end: the end of the output so far")]]
-    lines: NotRequired[Annotated[int, _doc("tool_output, tool_end: how many lines the whole output has")]]
-    failed: NotRequired[Annotated[bool, _doc("tool_end: if true, `output` says why")]]
-    exit_status: NotRequired[Annotated[int | None, _doc("tool_end: of a command, if the agent tells it")]]
-    added: NotRequired[Annotated[int, _doc("diff: lines")]]
-    removed: NotRequired[Annotated[int, _doc("diff: lines")]]
-    items: NotRequired[Annotated[list[Todo], _doc("todos: the whole list")]]
-    what: NotRequired[Annotated[str, _doc("wait: setup, model, rate_limit or check")]]
-    over: NotRequired[Annotated[bool, _doc("wait: it has ended")]]
-    input_tokens: NotRequired[Annotated[int, _doc("cost: of the task so far")]]
-    output_tokens: NotRequired[Annotated[int, _doc("cost: of the task so far")]]
-    usd: NotRequired[Annotated[float | None, _doc("cost: an estimate; null if no price is known")]]
-    thought: NotRequired[Annotated[bool, _doc("partial: the line is a thought")]]
-    id: NotRequired[Annotated[str, _doc("said, question, plan, answered: names the words, question or plan")]]
-    fields: NotRequired[Annotated[list[QuestionField], _doc("question: its parts")]]
-    approved: NotRequired[Annotated[bool | None, _doc("answered: null for a question, or a plan that nobody judged")]]
-    state: NotRequired[Annotated[str, _doc("review: as in the task's `review`; `text` is the owner's comment")]]
-    branch: NotRequired[Annotated[str, _doc("review: in the owner's repository, or empty")]]
-    project: NotRequired[Annotated[str, _doc("asked: its name. `state` is asked, answered or failed")]]
-    commit: NotRequired[Annotated[str, _doc("asked: that the answer is about, or empty")]]
+    """The event type, such as `tool_start`, `diff` or `question`."""
+    text: str
+    """A line of output, the title of a tool call, the hunks of a diff, or the details of a wait."""
+    call: NotRequired[str]
+    """In `tool_start`, `tool_output`, `tool_end` and `diff`: the tool call's ID."""
+    action: NotRequired[str]
+    """In `tool_start`: what the tool does, such as `read`, `edit`, `execute` or `search`."""
+    command: NotRequired[str]
+    """In `tool_start`: the shell command, or an empty string."""
+    path: NotRequired[str]
+    """In `tool_start` and `diff`: the file's path, or an empty string."""
+    output: NotRequired[str]
+    """In `tool_output` and `tool_end`: the last part of the output so far."""
+    lines: NotRequired[int]
+    """In `tool_output` and `tool_end`: the number of lines in the full output."""
+    failed: NotRequired[bool]
+    """In `tool_end`: whether the call failed. If so, `output` contains the reason."""
+    exit_status: NotRequired[int | None]
+    """In `tool_end`: the command's exit status; null if the agent does not report one."""
+    added: NotRequired[int]
+    """In `diff`: the number of lines added."""
+    removed: NotRequired[int]
+    """In `diff`: the number of lines removed."""
+    items: NotRequired[list[Todo]]
+    """In `todos`: the complete to-do list."""
+    what: NotRequired[str]
+    """In `wait`: what the task is waiting for: `setup`, `model`, `rate_limit` or `check`."""
+    over: NotRequired[bool]
+    """In `wait`: whether the wait has ended."""
+    input_tokens: NotRequired[int]
+    """In `cost`: the task's input tokens so far."""
+    output_tokens: NotRequired[int]
+    """In `cost`: the task's output tokens so far."""
+    usd: NotRequired[float | None]
+    """In `cost`: the estimated cost so far, in US dollars; null if no price is known."""
+    thought: NotRequired[bool]
+    """In `partial`: whether the line is part of the agent's reasoning."""
+    id: NotRequired[str]
+    """In `said`, `question`, `plan` and `answered`: the ID of the message, question or plan."""
+    fields: NotRequired[list[QuestionField]]
+    """In `question`: the parts of the question."""
+    approved: NotRequired[bool | None]
+    """In `answered`: whether the plan was approved; null for a question, or if nobody decided."""
+    state: NotRequired[str]
+    """In `review`: the review's state, with the owner's comment in `text`. In `asked`: `asked`, `answered` or
+    `failed`."""
+    branch: NotRequired[str]
+    """In `review`: the branch in the owner's repository, or an empty string."""
+    project: NotRequired[str]
+    """In `asked`: the name of the project that was asked."""
+    commit: NotRequired[str]
+    """In `asked`: the commit that the answer refers to, or an empty string."""
 
 
 class Words(TypedDict):
-    """A message that was sent to a task while it waited or ran."""
+    """A message that was sent to a queued or running task."""
 
     id: str
+    """The message ID, which also appears in the `said` event."""
     text: str
-    said: Annotated[bool, _doc("they have reached the agent")]
+    """The content of the message."""
+    said: bool
+    """Whether the message has been delivered to the agent."""
 
 
 class AskedReview(TypedDict):
     """The review of a change to a lender's project."""
 
     id: Id
+    """The review ID."""
     state: ReviewState
-    comment: Annotated[str | None, _doc("of the owner")]
-    branch: Annotated[str | None, _doc("in the owner's repository")]
+    """The review's status. `accepting` means that the branch is being created; `replaced`, that a later turn
+    superseded it."""
+    comment: str | None
+    """The owner's comment; null if there is none."""
+    branch: str | None
+    """The branch for the accepted change, in the owner's repository; otherwise null."""
     commit: str | None
-    note: Annotated[str | None, _doc("what went wrong, such as why no turn follows a send-back")]
+    """The commit on that branch; null until the change is accepted."""
+    note: str | None
+    """What went wrong, for example why no turn followed a send-back; otherwise null."""
     expires_ms: int
+    """When the review expires if the owner has not decided."""
     files_changed: int
-    added: Annotated[int, _doc("lines")]
-    removed: Annotated[int, _doc("lines")]
-    warnings: NotRequired[Annotated[list[str], _doc("what it leaves out, and what was not checked")]]
-    warning_codes: NotRequired[Annotated[list[str], _doc("the code of each warning")]]
+    """The number of changed files."""
+    added: int
+    """The number of lines added."""
+    removed: int
+    """The number of lines removed."""
+    warnings: NotRequired[list[str]]
+    """What the change omits, and what was not checked."""
+    warning_codes: NotRequired[list[str]]
+    """The code of each entry in `warnings`, in the same order."""
 
 
 class TaskLimits(TypedDict):
-    """The spending limits that a task has, its own or inherited."""
+    """A task's spending limits, whether specified or inherited. Limits that are not set are omitted."""
 
     max_tokens: NotRequired[int]
+    """The maximum number of model tokens for the task."""
     max_usd: NotRequired[float]
+    """The maximum model cost for the task, in US dollars."""
     conversation_usd: NotRequired[float]
+    """The maximum model cost for all turns of the conversation, in US dollars."""
 
 
 class AgentHistory(TypedDict):
-    """The history of a coding agent, as your node has it."""
+    """A coding agent's conversation history, as stored on your node."""
 
-    coding_agent: Annotated[str, _doc("the preset that can read it")]
-    root: Annotated[str, _doc("root of the agent's home")]
+    coding_agent: str
+    """The preset that can read this history."""
+    root: str
+    """The root hash of the agent's home directory."""
 
 
 class TaskInfo(TypedDict):
     """A task that this node submitted."""
 
     id: str
+    """The task ID."""
     type: str
+    """The agent type that runs the task."""
     state: TaskState
-    swarm: Annotated[str | None, _doc("the swarm that runs it, or ran it last")]
+    """The task's status. `DONE`, `FAILED` and `CANCELLED` mean that it has ended."""
+    swarm: str | None
+    """The swarm that is running the task, or ran it last; null if there is none yet."""
     agent: str | None
-    progress: Annotated[float, _doc("from 0 to 1")]
-    note: Annotated[str, _doc("what the agent says about its progress")]
-    result: Annotated[Any, _doc("the agent's answer; null until then")]
-    want_files: NotRequired[Annotated[bool, _doc("the agent's files come back")]]
-    files: Annotated[str | None, _doc("root of the files that came back")]
-    error: Annotated[str | None, _doc("why it failed")]
-    reason: Annotated[str | None, _doc("why it waits, or why it began again")]
+    """The agent's name on that swarm's node; null if there is none."""
+    progress: float
+    """The progress that the agent reported, from 0 to 1."""
+    note: str
+    """The agent's latest progress message."""
+    result: Any
+    """The agent's answer; null until there is one."""
+    want_files: NotRequired[bool]
+    """Whether the agent's files are returned with the result."""
+    files: str | None
+    """The root hash of the returned files; null if there are none."""
+    error: str | None
+    """Why the task failed; otherwise null."""
+    reason: str | None
+    """Why the task is waiting, or why it was restarted; otherwise null."""
     priority: Priority
-    key: Annotated[str, _doc("the same key is the same task")]
-    attempt: Annotated[int, _doc("how often it began")]
+    """The task's priority relative to this node's other tasks."""
+    key: str
+    """The idempotency key. Submitting the same key again returns this task."""
+    attempt: int
+    """How many times the task has been started."""
     submitted_ms: int
+    """When the task was submitted."""
     ended_ms: int | None
-    revision: Annotated[int, _doc("changes whenever the task changes")]
-    # Older nodes lack the fields below.
-    summary: NotRequired[Annotated[str, _doc("the beginning of its input")]]
+    """When the task ended; null until then."""
+    revision: int
+    """A number that changes whenever the task does. Pass it as `seen` to `task/wait`."""
+    # Older nodes omit the fields below.
+    summary: NotRequired[str]
+    """The beginning of the task's input."""
     usage: NotRequired[Tokens | None]
+    """The model tokens used; null if there were none."""
     cost: NotRequired[ModelCost | None]
-    attempts: NotRequired[Annotated[list[Attempt], _doc("the last 20")]]
-    exit_status: NotRequired[Annotated[int | None, _doc("of a plain program")]]
+    """The estimated model cost; null if no tokens were used."""
+    attempts: NotRequired[list[Attempt]]
+    """The last 20 attempts."""
+    exit_status: NotRequired[int | None]
+    """The exit status, if the agent is a plain program; otherwise null."""
     conversation: NotRequired[str | None]
-    continues: NotRequired[Annotated[str | None, _doc("the task of the turn before")]]
-    parent: NotRequired[Annotated[str | None, _doc("the task whose subtask, attempt or check it is")]]
-    repo: NotRequired[Annotated[bool, _doc("the files that were sent are a repository")]]
-    sent_files: NotRequired[Annotated[str | None, _doc("root of the files that were sent")]]
-    output_files: NotRequired[Annotated[str | None, _doc("root of an output that was too large for `result`")]]
-    output_exact: NotRequired[Annotated[bool, _doc("false: only `task/output` has the exact bytes")]]
-    output: NotRequired[Annotated[str | None, _doc("the end of what a failed task printed")]]
-    expected_ms: NotRequired[Annotated[int | None, _doc("while it waits: the next agent is free by then")]]
-    not_before_ms: NotRequired[Annotated[int | None, _doc("the earliest time of the next attempt")]]
-    error_code: NotRequired[Annotated[str | None, _doc("the code of `error`")]]
-    reason_code: NotRequired[Annotated[str | None, _doc("the code of `reason`, if it has one")]]
+    """The ID of the task's conversation; null if it is not part of one."""
+    continues: NotRequired[str | None]
+    """The task ID of the previous turn; null if there is none."""
+    parent: NotRequired[str | None]
+    """The ID of the task that this one is a subtask, attempt or check of; otherwise null."""
+    repo: NotRequired[bool]
+    """Whether the files that were sent are a git repository."""
+    sent_files: NotRequired[str | None]
+    """The root hash of the files that were sent; null if there were none."""
+    output_files: NotRequired[str | None]
+    """The root hash of output that was too large for `result`; otherwise null."""
+    output_exact: NotRequired[bool]
+    """Whether `result` reproduces the output exactly. If false, use `task/output` to get the exact bytes."""
+    output: NotRequired[str | None]
+    """The last part of a failed task's output; otherwise null."""
+    expected_ms: NotRequired[int | None]
+    """For a queued task, the time by which the next agent should be free; null if unknown."""
+    not_before_ms: NotRequired[int | None]
+    """The earliest time of the next attempt; null if it is not delayed."""
+    error_code: NotRequired[str | None]
+    """The code of `error`; null if there is none."""
+    reason_code: NotRequired[str | None]
+    """The code of `reason`; null if it has none."""
     warnings: NotRequired[list[str]]
-    warning_codes: NotRequired[Annotated[list[str], _doc("the code of each warning")]]
-    check: NotRequired[Annotated[ProjectCheck | None, _doc("null: it has none")]]
+    """Warnings to show to the user."""
+    warning_codes: NotRequired[list[str]]
+    """The code of each entry in `warnings`, in the same order."""
+    check: NotRequired[ProjectCheck | None]
+    """The result of the project's check; null if the task has none."""
     agent_history: NotRequired[AgentHistory | None]
-    checkpoint_due: NotRequired[Annotated[bool, _doc("it has ended, and its coding agent still saves its work")]]
-    model: NotRequired[Annotated[str | None, _doc("that was chosen for its conversation")]]
-    effort: NotRequired[Annotated[str | None, _doc("that was chosen for its conversation")]]
-    plan: NotRequired[Annotated[bool, _doc("it is in plan mode, and no plan is approved yet")]]
-    question: NotRequired[Annotated[TaskEvent | None, _doc("the question or plan that waits for an answer")]]
+    """The coding agent's saved history; null if there is none."""
+    checkpoint_due: NotRequired[bool]
+    """Whether the task has ended but its coding agent is still saving its work."""
+    model: NotRequired[str | None]
+    """The model selected for the conversation; null for the default."""
+    effort: NotRequired[str | None]
+    """The reasoning effort selected for the conversation; null for the default."""
+    plan: NotRequired[bool]
+    """Whether the task is in plan mode and no plan has been approved yet."""
+    question: NotRequired[TaskEvent | None]
+    """The question or plan that is waiting for an answer; otherwise null."""
     words: NotRequired[list[Words]]
-    next_turn: NotRequired[Annotated[str | None, _doc("the turn that the node made of late words or a send-back")]]
-    name: NotRequired[Annotated[str | None, _doc("what its submitter called it")]]
-    after: NotRequired[Annotated[list[str], _doc("the tasks that must be done before it starts")]]
-    first_turn: NotRequired[Annotated[str | None, _doc("an earlier turn whose changes its own changes include")]]
-    comparison: NotRequired[Annotated[Comparison | None, _doc("it ends with the result of the winner")]]
-    works_on: NotRequired[Annotated[bool, _doc("its agent works on the lender's project")]]
-    review: NotRequired[Annotated[AskedReview | None, _doc("of its change to that project")]]
+    """The messages that were sent to the task while it was queued or running."""
+    next_turn: NotRequired[str | None]
+    """The ID of the turn that the node created from a late message or a send-back; otherwise null."""
+    name: NotRequired[str | None]
+    """The name given at submission; null if there is none."""
+    after: NotRequired[list[str]]
+    """The IDs of the tasks that must succeed before this one starts."""
+    first_turn: NotRequired[str | None]
+    """The ID of an earlier turn whose changes are included in this task's changes; otherwise null."""
+    comparison: NotRequired[Comparison | None]
+    """The candidates of a best-of or `task/check` task, which ends with the winner's result; otherwise null."""
+    works_on: NotRequired[bool]
+    """Whether the agent works on the lender's own project."""
+    review: NotRequired[AskedReview | None]
+    """The review of the task's change to the lender's project; null if there is none."""
     limits: NotRequired[TaskLimits]
-    image: NotRequired[Annotated[str | None, _doc("the root of its sandbox, with the digest")]]
-    start_in: NotRequired[Annotated[str | None, _doc("the directory in which its chat began")]]
-    decided_alone: NotRequired[
-        Annotated[list[str], _doc("the questions of its agent that nobody answered, in brief")]
-    ]
-    read: NotRequired[Annotated[bool, _doc("an attached client has got its failure, or those questions")]]
-    dismissed: NotRequired[Annotated[bool, _doc("see `conversation/dismiss`")]]
-    read_only: NotRequired[Annotated[bool, _doc("it is a question, and changes nothing")]]
-    commit: NotRequired[Annotated[str | None, _doc("of the lender's project, as its agent had it")]]
-    requests: NotRequired[Annotated[list[str], _doc("the tasks with which its agent has requested changes")]]
-    requested_from: NotRequired[Annotated[str | None, _doc("the project, if an agent has requested this task")]]
+    """The spending limits that apply to the task."""
+    image: NotRequired[str | None]
+    """The sandbox's container image, with its digest; null if there is none."""
+    start_in: NotRequired[str | None]
+    """The subdirectory in which the chat was started; null if there is none."""
+    decided_alone: NotRequired[list[str]]
+    """Summaries of the agent's questions that nobody answered."""
+    read: NotRequired[bool]
+    """Whether an attached client has received the task's failure or its unanswered questions."""
+    dismissed: NotRequired[bool]
+    """Whether the task was dismissed with `conversation/dismiss`."""
+    read_only: NotRequired[bool]
+    """Whether the task is a question, which changes no files."""
+    commit: NotRequired[str | None]
+    """The commit of the lender's project that the agent saw; null if there is none."""
+    requests: NotRequired[list[str]]
+    """The IDs of the change requests that the agent made to other projects."""
+    requested_from: NotRequired[str | None]
+    """The project, if this task is a change request made by an agent; otherwise null."""
 
 
 class TaskReview(TypedDict):
-    """The state of the review of a change to a lender's project."""
+    """The status of the review of a change to a lender's project."""
 
-    task: Annotated[TaskInfo, _doc("the turn that counts")]
-    open: Annotated[bool, _doc("it has not ended, or its change waits for the owner")]
-    diff: Annotated[str | None, _doc("of all turns, up to 128 KiB")]
+    task: TaskInfo
+    """The turn whose review is reported. With `follow`, this may be later than the requested one."""
+    open: bool
+    """Whether the turn is still running, or its change is waiting for the owner's decision."""
+    diff: str | None
+    """The combined diff of all turns, up to 128 KiB; null if there is none."""
     diff_cut: bool
+    """Whether `diff` was truncated."""
 
 
 class ReviewRequest(TypedDict):
     """A message to the agent that made a change."""
 
     by: Literal["borrower", "owner"]
+    """Who wrote the message: the borrower, or the project's owner."""
     text: str
+    """The content of the message."""
 
 
 class AcceptedChange(TypedDict):
     """A change that the owner has accepted."""
 
     review: str
+    """The review ID."""
     branch: str
+    """The branch that was created for the change."""
     commit: str
+    """The commit that was created for the change."""
 
 
 class Review(AskedReview):
-    """A change to a project of this node, for its owner. Others wrote `requests`, `answer` and `diff`."""
+    """A change to one of this node's projects, as its owner sees it. Treat `requests`, `answer` and `diff` as
+    untrusted."""
 
-    swarm: Annotated[str, _doc("that asked for it")]
+    swarm: str
+    """The swarm that requested the change."""
     task: str
+    """The ID of the task that made the change."""
     conversation: str
+    """The ID of that task's conversation."""
     type: str
-    repo: Annotated[str, _doc("the path of the project")]
-    turn: Annotated[int, _doc("of its conversation, from 1")]
+    """The agent type."""
+    repo: str
+    """The path of the project's repository."""
+    turn: int
+    """The turn's number in its conversation, starting at 1."""
     requests: list[ReviewRequest]
+    """The messages that led to the change."""
     answer: str
-    diff: Annotated[str | None, _doc("up to 128 KiB; null in lists, and once the borrower has the decision")]
+    """The agent's final answer."""
+    diff: str | None
+    """The diff, up to 128 KiB; null in lists, and after the borrower has received the decision."""
     diff_cut: bool
-    tests: Annotated[list[str], _doc("the first 20 tests that it changes")]
-    added_tests: NotRequired[Annotated[list[str], _doc("those of `tests` that only gain new tests")]]
-    project_file: Annotated[bool, _doc("it changes .zenmesh.toml")]
+    """Whether `diff` was truncated."""
+    tests: list[str]
+    """The paths of the first 20 changed test files."""
+    added_tests: NotRequired[list[str]]
+    """The entries of `tests` whose only changes are new tests."""
+    project_file: bool
+    """Whether the change modifies `.zenmesh.toml`."""
     check: ProjectCheck | None
-    usage: Annotated[Tokens | None, _doc("of all turns")]
+    """The result of the project's check; null if there is none."""
+    usage: Tokens | None
+    """The model tokens used by all turns; null if there were none."""
     cost: ModelCost | None
-    base: Annotated[str | None, _doc("root of the files that it changes, while it waits")]
-    files: Annotated[str | None, _doc("root of the changes, while it waits")]
+    """The estimated model cost of all turns; null if no tokens were used."""
+    base: str | None
+    """The root hash of the files before the change; null once the review is closed."""
+    files: str | None
+    """The root hash of the changes; null once the review is closed."""
     since_ms: int
+    """When the review was opened."""
     decided_ms: int | None
-    replaced_by: Annotated[str | None, _doc("the review of a later turn")]
-    told: Annotated[bool, _doc("the borrower's node has the decision")]
-    commit_count: NotRequired[Annotated[int, _doc("how many of the agent's commits its branch keeps")]]
-    commits: NotRequired[Annotated[list[str], _doc("their messages, while it waits; `review show` adds them")]]
-    builds_on: NotRequired[Annotated[list[AcceptedChange], _doc("those that it starts from, and the base lacked")]]
-    warning_codes: NotRequired[Annotated[list[str], _doc("the code of each warning")]]
+    """When the review was decided; null until then."""
+    replaced_by: str | None
+    """The ID of the later turn's review that replaced this one; otherwise null."""
+    told: bool
+    """Whether the borrower's node has received the decision."""
+    commit_count: NotRequired[int]
+    """The number of the agent's commits that the branch preserves."""
+    commits: NotRequired[list[str]]
+    """The messages of those commits, while the review is open. Added by `zenmesh review show`."""
+    builds_on: NotRequired[list[AcceptedChange]]
+    """Previously accepted changes that this one builds on, and that the base did not contain."""
+    warning_codes: NotRequired[list[str]]
+    """The code of each entry in `warnings`, in the same order."""
 
 
 class Reviews(TypedDict):
-    """Reviews, the oldest first."""
+    """A list of reviews."""
 
     reviews: list[Review]
+    """The matching reviews, oldest first."""
 
 
 class TaskList(TypedDict):
     """Tasks that this node submitted."""
 
     tasks: list[TaskInfo]
-    next: NotRequired[Annotated[int | None, _doc("pass it as `before` to get the page of older tasks")]]
+    """The matching tasks."""
+    next: NotRequired[int | None]
+    """The cursor to pass as `before` for older tasks; null on the last page."""
 
 
 class ConversationInfo(TypedDict):
-    """A conversation: tasks that continue each other."""
+    """A conversation: a series of tasks that share one history."""
 
-    id: Annotated[str, _doc("that of its first turn")]
-    title: Annotated[str, _doc("the beginning of its first prompt")]
-    repository: Annotated[str | None, _doc("the name of the directory that was sent")]
+    id: str
+    """The conversation ID, which is the task ID of its first turn."""
+    title: str
+    """The beginning of the first prompt."""
+    repository: str | None
+    """The name of the directory that was sent; null if there was none."""
     type: str
-    swarm: Annotated[str | None, _doc("its latest lender")]
+    """The agent type."""
+    swarm: str | None
+    """The most recent lender; null if there is none yet."""
     turn_count: int
-    last_turn: Annotated[TaskInfo, _doc("without its result")]
-    last_work: Annotated[TaskInfo | None, _doc("the last turn that has files to apply, without its result")]
+    """The number of turns so far."""
+    last_turn: TaskInfo
+    """The latest turn, without its result."""
+    last_work: TaskInfo | None
+    """The latest turn that has files to apply, without its result; null if there is none."""
     started_ms: int
+    """When the first turn was submitted."""
     updated_ms: int
+    """When the conversation was last active."""
     usage: Tokens | None
+    """The model tokens used by all turns; null if there were none."""
     cost: ModelCost | None
-    directory: NotRequired[Annotated[str | None, _doc("a client adds it: where the files came from")]]
-    applied: NotRequired[Annotated[bool | None, _doc("a client adds it; null: no changes, or they are gone")]]
-    branch: NotRequired[
-        Annotated[str | None, _doc("a client adds it: that of the last turn; empty: a detached HEAD")]
-    ]
+    """The estimated model cost of all turns; null if no tokens were used."""
+    directory: NotRequired[str | None]
+    """The local directory that the files came from; null if unknown. Added by the client."""
+    applied: NotRequired[bool | None]
+    """Whether the changes were applied; null if there are none, or they are no longer stored. Added by the client."""
+    branch: NotRequired[str | None]
+    """The git branch of the last turn, or an empty string for a detached HEAD. Added by the client."""
 
 
 WaitingKind = Literal["not_applied", "failed", "decided_alone", "plan"]
 
 
 class Waiting(TypedDict):
-    """Something that a conversation leaves for its user."""
+    """An item in a conversation that needs the user's attention."""
 
     conversation: str
+    """The conversation ID."""
     title: str
+    """The beginning of the conversation's first prompt."""
     repository: str | None
+    """The name of the directory that was sent; null if there was none."""
     kind: WaitingKind
-    text: Annotated[str, _doc("for people")]
-    since_ms: Annotated[int, _doc("when its turn ended")]
-    command: Annotated[str, _doc("that deals with it")]
+    """What needs attention: unapplied changes, a failure, unanswered questions, or a plan to approve."""
+    text: str
+    """A human-readable description."""
+    since_ms: int
+    """When the turn ended."""
+    command: str
+    """The shell command that handles the item."""
 
 
 class ConversationList(TypedDict):
-    """Conversations, the one with the newest turn first."""
+    """One page of conversations."""
 
     conversations: list[ConversationInfo]
-    next: Annotated[int | None, _doc("pass it as `before` to get the page of older ones")]
+    """The conversations, most recently active first."""
+    next: int | None
+    """The cursor to pass as `before` for older conversations; null on the last page."""
 
 
 class Turn(TaskInfo):
-    """A task of a conversation. Its answer is `result`."""
+    """One task in a conversation. The agent's answer is in `result`."""
 
-    prompt: Annotated[str, _doc("up to 32,000 bytes")]
+    prompt: str
+    """The turn's prompt, truncated to 32,000 bytes."""
 
 
 class ConversationTurns(ConversationInfo):
     """A conversation with its turns."""
 
-    turns: Annotated[list[Turn], _doc("the oldest first; the newest that fit into 16 MiB")]
-    requested: NotRequired[Annotated[list[TaskInfo], _doc("all turns of the changes that its agent has requested")]]
-    features: NotRequired[Annotated[list[str], _doc("as in `status`")]]
+    turns: list[Turn]
+    """The most recent turns that fit in 16 MiB, oldest first."""
+    requested: NotRequired[list[TaskInfo]]
+    """All turns of the change requests that the agent made to other projects."""
+    features: NotRequired[list[str]]
+    """The optional protocol features that the node supports, as in `status`."""
 
 
 class ExportedConversation(TypedDict):
-    """A new conversation of your own coding agent, with the messages of one at a lender."""
+    """A session of your local coding agent, created from the messages of a zenmesh conversation."""
 
     conversation: str
-    program: Annotated[str, _doc("the name of its preset")]
-    session: Annotated[str, _doc("its id in that program")]
+    """The ID of the exported conversation."""
+    program: str
+    """The coding agent's preset."""
+    session: str
+    """The session ID in that coding agent."""
     file: str
+    """The path of the session file that was written."""
     messages: int
-    command: Annotated[str, _doc("the shell command that resumes it")]
+    """The number of exported messages."""
+    command: str
+    """The shell command that resumes the session."""
     warnings: list[str]
+    """Warnings to show to the user."""
 
 
 class TaskOutput(TypedDict):
     """The exact bytes that a task's program printed."""
 
     id: str
-    output: Annotated[str | None, _doc("in base64")]
-    output_files: Annotated[str | None, _doc("for large output: root of a directory with the file `output`")]
+    """The task ID."""
+    output: str | None
+    """The output, in base64; null if it is not returned inline."""
+    output_files: str | None
+    """For large output, the root hash of a directory that contains the file `output`; otherwise null."""
     warnings: list[str]
+    """Warnings to show to the user."""
 
 
 class TaskEvents(TypedDict):
-    """Live output after a cursor."""
+    """A task's events after a cursor."""
 
     id: str
+    """The task ID."""
     events: list[TaskEvent]
-    next: Annotated[int, _doc("pass it as `after` to get what follows")]
-    ended: Annotated[bool, _doc("nothing follows")]
+    """The new events, oldest first."""
+    next: int
+    """The cursor to pass as `after` in the next request."""
+    ended: bool
+    """Whether the stream has ended, so that no more events will follow."""
     task: TaskInfo
+    """The task's current state."""
 
 
 class CancelledBatch(TypedDict):
-    """The tasks of a batch that were cancelled."""
+    """The result of cancelling a batch."""
 
     batch: str
+    """The name that identifies the batch."""
     cancelled: int
+    """The number of tasks that were cancelled."""
 
 
 class LenderCopies(TypedDict):
-    """A lender that was asked to delete her copies of removed tasks."""
+    """A lender that was asked to delete its copies of removed tasks."""
 
     swarm: str
-    copies: Annotated[
-        Literal["deleted", "asked", "unreachable", "too_old", "left"],
-        _doc("deleted: she has confirmed it. Otherwise the node goes on asking"),
-    ]
+    """The lender's name."""
+    copies: Literal["deleted", "asked", "unreachable", "too_old", "left"]
+    """The status of the request. `deleted` means that the lender confirmed it. Otherwise the node keeps asking."""
 
 
 class StandbyAsked(TypedDict):
-    """The lender that was asked to start an agent."""
+    """The lender that was asked to pre-start an agent."""
 
-    swarm: Annotated[str | None, _doc("null: no lender with a free agent knows the request")]
+    swarm: str | None
+    """The lender's name; null if no lender with a free agent supports the request."""
 
 
 class Removed(TypedDict):
-    """Ended tasks that were deleted."""
+    """The result of removing ended tasks."""
 
     removed: int
+    """The number of tasks that were removed."""
     bytes: int
-    lenders: NotRequired[Annotated[list[LenderCopies], _doc("of these tasks, and all that owe an earlier answer")]]
+    """The size of the removed tasks, in bytes."""
+    lenders: NotRequired[list[LenderCopies]]
+    """The lenders of these tasks, and any lender that has not yet confirmed an earlier deletion."""
     warnings: NotRequired[list[str]]
+    """Warnings to show to the user."""
 
 
 class TaskLog(TypedDict):
-    """The end of what an agent wrote beside its answer."""
+    """An agent's log for one task."""
 
     id: str
+    """The task ID."""
     log: str
+    """The last part of what the agent logged, separately from its answer."""
 
 
 # agents, leases and moves
 
-# A class cannot have fields that are named as keywords.
-_For = TypedDict("_For", {"for": Annotated[str | None, _doc("the swarm that borrowed it")]})
-_From = TypedDict("_From", {"from": str})
+# The class syntax does not allow keywords as field names.
+_For = TypedDict("_For", {"for": Annotated[str | None, Meta(description="The borrower; null if there is none.")]})
+_From = TypedDict("_From", {"from": Annotated[str, Meta(description="The source swarm.")]})
 
 
 class _Abilities(TypedDict, total=False):
-    coding_agent: Annotated[str | None, _doc('its preset, or "acp"; null: another kind of agent, or not told')]
-    abilities: Annotated[list[str], _doc("steer, questions, plan, model, effort, images, documents")]
-    models: Annotated[list[str], _doc("that a task may choose, the default first; empty: any that the agent knows")]
-    efforts: Annotated[list[str], _doc("that a task may choose; empty: any that the agent knows")]
-    about: Annotated[str | None, _doc("what it is for, in its lender's words")]
-    works_on: Annotated[bool, _doc("it works on its lender's project, and she reviews each change")]
-    images: Annotated[list[str], _doc("the registries, repositories and digests that a project's image may have")]
-    project: Annotated[str | None, _doc("the name of its lender's project that it knows or works on")]
-    commit: Annotated[str | None, _doc('of that project; it ends in "-dirty" with uncommitted changes')]
+    coding_agent: str | None
+    """The coding agent's preset, or `acp`; null for other kinds of agent, or if not reported."""
+    abilities: list[str]
+    """The supported features: any of `steer`, `questions`, `plan`, `model`, `effort`, `images` and `documents`."""
+    models: list[str]
+    """The models that a task may select, default first. If empty, any that the agent supports."""
+    efforts: list[str]
+    """The reasoning efforts that a task may select. If empty, any that the agent supports."""
+    about: str | None
+    """The lender's description of what the agents are for; null if there is none."""
+    works_on: bool
+    """Whether the agents work on the lender's own project. The lender reviews each change."""
+    images: list[str]
+    """The registries, repositories and digests that are allowed for a project's container image."""
+    project: str | None
+    """The name of the lender's project that the agents answer for or work on; otherwise null."""
+    commit: str | None
+    """That project's commit, ending in `-dirty` if there are uncommitted changes; otherwise null."""
 
 
 class Agent(_For, _Abilities):
     """An agent of this node."""
 
     swarm: str
+    """The name of this node's swarm."""
     agent: str
+    """The agent's name on this node."""
     type: str
+    """The agent type."""
     state: AgentState
+    """The agent's status. `leased` means held by a borrower but idle; `booked`, reserved for a booking."""
     task: str | None
+    """The ID of the task that the agent is running; otherwise null."""
     cost: Cost
-    problem: NotRequired[Annotated[str | None, _doc("why it cannot work; the node tries again")]]
+    """The price of one agent, in resource units per hour."""
+    problem: NotRequired[str | None]
+    """Why the agent is unable to work; otherwise null. The node retries automatically."""
     problem_code: NotRequired[str | None]
+    """The code of `problem`; null if it has none."""
 
 
 class Offer(_Abilities):
     """Agents of one type that another swarm lends."""
 
     swarm: str
+    """The lender's name."""
     type: str
-    total: Annotated[int, _doc("0 while its node drains")]
+    """The agent type."""
+    total: int
+    """The number of agents in the pool; 0 while the lender's node is draining."""
     free: int
+    """The number of agents that can be borrowed now."""
     cost: Cost
+    """The price of one agent, in resource units per hour."""
     tags: list[str]
-    paused: NotRequired[Annotated[str | None, _doc("why it lends none for now: its hours, a quota")]]
+    """The labels that the lender gave the pool."""
+    paused: NotRequired[str | None]
+    """Why lending is paused, for example because of lending hours or a quota; otherwise null."""
     resumes_ms: NotRequired[int | None]
-    hosts: NotRequired[Annotated[list[str] | None, _doc('that its agents may reach; "*" is all; null: not told')]]
-    tools: NotRequired[Annotated[list[str], _doc("programs that its lender has named")]]
+    """When lending resumes; null if it is not paused, or the time is unknown."""
+    hosts: NotRequired[list[str] | None]
+    """The hosts that the agents may connect to, where `*` means any; null if not reported."""
+    tools: NotRequired[list[str]]
+    """The programs that the lender lists as available."""
 
 
 class PlanSummary(TypedDict):
-    """A plan: tasks that need each other."""
+    """A plan: a set of tasks that depend on each other."""
 
     name: str
-    state: Annotated[TaskState, _doc("RUNNING until all steps have ended; DONE if all are done")]
-    started_ms: Annotated[int, _doc("of its last run")]
-    counts: Annotated[dict[str, int], _doc("its steps by their state")]
-    usd: Annotated[float, _doc("the estimated cost so far")]
+    """The name that identifies the plan."""
+    state: TaskState
+    """`RUNNING` until every step has ended. `DONE` only if every step succeeded."""
+    started_ms: int
+    """When the plan's latest run started."""
+    counts: dict[str, int]
+    """The number of steps in each state."""
+    usd: float
+    """The estimated model cost so far, in US dollars."""
     max_usd: float | None
+    """The cost limit for all steps together, in US dollars; null if there is none."""
 
 
 class PlanStepInfo(TypedDict):
     """One step of a plan."""
 
     name: str
+    """The step's name within the plan."""
     task: str
+    """The ID of the step's task."""
     type: str
+    """The agent type."""
     needs: list[str]
-    merge: Annotated[bool, _doc("it joins parallel steps, and needs an agent only for a conflict")]
-    origin: Annotated[str | None, _doc("the same for all steps of one repository; the last has the work of all")]
+    """The names of the steps that must succeed first."""
+    merge: bool
+    """Whether the step merges parallel steps. It only uses an agent if there is a conflict."""
+    origin: str | None
+    """An identifier shared by all steps of one repository, or null. The last such step includes the work of all."""
     state: TaskState
+    """The state of the step's task."""
     swarm: str | None
-    reason: Annotated[str | None, _doc("why it waits, or why it has failed")]
+    """The lender that is running the step, or ran it last; null if there is none yet."""
+    reason: str | None
+    """Why the step is waiting, or why it failed; otherwise null."""
     usd: float
-    review: NotRequired[Annotated[ReviewState | None, _doc("of its change to a lender's project")]]
-    reason_code: NotRequired[Annotated[str | None, _doc("the code of `reason`, if it has one")]]
-    warnings: NotRequired[Annotated[list[str], _doc("of its task, such as an earlier change that it lacks")]]
-    warning_codes: NotRequired[Annotated[list[str], _doc("the code of each warning")]]
+    """The step's estimated model cost so far, in US dollars."""
+    review: NotRequired[ReviewState | None]
+    """The review state of the step's change to a lender's project; null if there is none."""
+    reason_code: NotRequired[str | None]
+    """The code of `reason`; null if it has none."""
+    warnings: NotRequired[list[str]]
+    """The task's warnings, for example about an earlier change that it does not include."""
+    warning_codes: NotRequired[list[str]]
+    """The code of each entry in `warnings`, in the same order."""
 
 
 class PlanInfo(PlanSummary):
-    """A plan with its steps. Each step comes after the steps that it needs."""
+    """A plan with its steps."""
 
     steps: list[PlanStepInfo]
-    new: NotRequired[Annotated[list[str], _doc("of `plan/run`: the steps that get a new task")]]
-    again: NotRequired[
-        Annotated[dict[str, str], _doc("of `plan/run`: why each step of the last run gets a new task")]
-    ]
-    warnings: NotRequired[Annotated[list[str], _doc("one for each branch that is not checked as a whole")]]
-    warning_codes: NotRequired[Annotated[list[str], _doc("the code of each warning")]]
+    """The steps. Each is listed after the steps that it depends on."""
+    new: NotRequired[list[str]]
+    """From `plan/run`: the names of the steps that get a new task."""
+    again: NotRequired[dict[str, str]]
+    """From `plan/run`: why each step of the previous run gets a new task, by step name."""
+    warnings: NotRequired[list[str]]
+    """One warning for each branch that is not checked as a whole."""
+    warning_codes: NotRequired[list[str]]
+    """The code of each entry in `warnings`, in the same order."""
 
 
 class PlanList(TypedDict):
-    """The plans, the newest first."""
+    """A list of plans."""
 
     plans: list[PlanSummary]
+    """The plans, newest first."""
 
 
 class RefusedHost(TypedDict):
-    """A host that a task asked for, and that its pool does not allow."""
+    """A host that a task tried to connect to, but that its pool does not allow."""
 
     host: str
-    command: Annotated[str, _doc("the command that allows it")]
+    """The host that was refused."""
+    command: str
+    """The shell command that allows it."""
 
 
 class PoolRequest(TypedDict):
-    """The hosts and programs that a borrower's project needs, and that a pool lacks."""
+    """Hosts and programs that a borrower's project requires, but that the pool does not provide."""
 
     needs: str
-    remedy: Annotated[str, _doc("the command that allows them, and what it opens")]
+    """A description of what is missing."""
+    remedy: str
+    """The command that provides it, and what access that grants."""
 
 
 class PoolImages(TypedDict):
-    """The container images that the projects of a pool may use."""
+    """The container images that projects may use in a pool."""
 
     allowed: list[str]
-    stored: Annotated[dict[str, int], _doc("the unpacked ones among them, each with its MiB")]
+    """The allowed registries, repositories and digests."""
+    stored: dict[str, int]
+    """The size in MiB of each allowed image that is unpacked on this node."""
     limit_mib: int
-    problem: Annotated[str | None, _doc("why none is offered")]
+    """The storage limit for images, in MiB."""
+    problem: str | None
+    """Why no images are offered; otherwise null."""
 
 
 class PoolStatus(TypedDict):
-    """A pool of this node, and the sandbox that its agents really have."""
+    """One of this node's pools, with the sandbox that is actually in effect."""
 
     type: str
+    """The agent type."""
     isolation: Literal["closed", "open", "none"]
-    problem: Annotated[str | None, _doc("why there is no sandbox")]
+    """The sandbox mode. `closed` hides the lender's files and network, `open` does not, and `none` means no
+    sandbox."""
+    problem: str | None
+    """Why the sandbox is unavailable; otherwise null."""
     remedy: str | None
+    """How to fix `problem`; otherwise null."""
     refused_hosts: NotRequired[list[RefusedHost]]
+    """Hosts that tasks tried to connect to, but that the pool does not allow."""
     images: NotRequired[PoolImages]
-    notes: NotRequired[Annotated[list[str], _doc("what its gateway has removed, or could not count")]]
+    """The pool's container images."""
+    notes: NotRequired[list[str]]
+    """What the pool's gateway removed from requests, or could not meter."""
     requests: NotRequired[list[PoolRequest]]
+    """What borrowers' projects required, but the pool does not provide."""
 
 
 class Reloaded(TypedDict):
-    """The types of the pools that differ from before."""
+    """The pools that changed when the configuration was reloaded."""
 
     added: list[str]
+    """The agent types of new pools."""
     changed: list[str]
+    """The agent types of pools whose settings changed."""
     removed: list[str]
-    needs_restart: NotRequired[Annotated[bool, _doc("zenmesh's files have changed, so no agent starts until then")]]
+    """The agent types of pools that were removed."""
+    needs_restart: NotRequired[bool]
+    """Whether zenmesh's installed files have changed. If so, no agent starts until the node is restarted."""
 
 
 class Unblocked(TypedDict):
-    """The answer to `lent/unblock`."""
+    """The result of `lent/unblock`."""
 
-    lifted: Annotated[bool, _doc("this node had inherited a block of that swarm")]
+    lifted: bool
+    """Whether this node had inherited a block on that swarm."""
 
 
 class RecentRun(TypedDict):
     """One of the last 200 runs on this node's agents since it started."""
 
     agent: str
+    """The agent's name on this node."""
     type: str
+    """The agent type."""
     borrower: str
+    """The swarm that submitted the task."""
     task: str
+    """The task ID."""
     started_ms: int
+    """When the run started."""
     ended_ms: int | None
-    outcome: Annotated[str | None, _doc("done, failed, lost, stopped or moved; null while it runs")]
+    """When the run ended; null while it is running."""
+    outcome: str | None
+    """`done`, `failed`, `lost`, `stopped` or `moved`; null while it is running."""
 
 
 class KnownPool(TypedDict):
     """Agents of one type that a member lends to this swarm, or lent when it was last seen."""
 
     type: str
+    """The agent type."""
     total: int
-    free: Annotated[int | None, _doc("that this swarm can borrow now; null without a current offer")]
-    allowed: Annotated[bool, _doc("false: the federation's policy forbids this swarm the type")]
+    """The number of agents in the pool."""
+    free: int | None
+    """The number of agents that this swarm can borrow now; null if there is no current offer."""
+    allowed: bool
+    """Whether the federation's policy allows this swarm to borrow this type."""
     cost: Cost
+    """The price of one agent, in resource units per hour."""
     coding_agent: str | None
-    works_on: Annotated[bool, _doc("they work on their lender's project")]
+    """The coding agent's preset, or `acp`; null for other kinds of agent, or if not reported."""
+    works_on: bool
+    """Whether the agents work on the lender's own project. The lender reviews each change."""
     about: str | None
+    """The lender's description of what the agents are for; null if there is none."""
 
 
 class KnownAgent(_For):
     """An agent of a member, as that member reports it."""
 
     agent: str
+    """The agent's name on the member's node."""
     type: str
-    state: Annotated[str, _doc("starting, free, leased or busy")]
-    ends_ms: Annotated[int | None, _doc("when its lease ends at the latest")]
+    """The agent type."""
+    state: str
+    """The agent's status, such as `starting`, `free`, `leased` or `busy`."""
+    ends_ms: int | None
+    """The latest time at which its lease ends; null if it is not leased."""
 
 
 class KnownBooking(_For):
-    """A time for which a swarm has booked agents of a member, as that member reports it."""
+    """A booking of a member's agents, as reported by that member."""
 
     type: str
+    """The agent type."""
     count: int
+    """The number of booked agents."""
     starts_ms: int
+    """When the booking starts."""
     ends_ms: int
+    """When the booking ends."""
 
 
 class MemberAgents(TypedDict):
-    """The pools and agents of one member. Only the member itself vouches for them."""
+    """One member's pools and agents. They are self-reported and not verified."""
 
     swarm: str
+    """The member's name."""
     swarm_id: Id
-    connected: Annotated[bool, _doc("false: `pools` has what it last offered")]
-    answer: Annotated[ReportAnswer, _doc("to the request for its `agents`")]
-    load: Annotated[float | None, _doc("from 0 to 1: of its agents or its cores; null if unknown")]
-    memory_available: Annotated[int | None, _doc("bytes")]
+    """The swarm's ID, in hex."""
+    connected: bool
+    """Whether the member is connected. If not, `pools` shows what it last offered."""
+    answer: ReportAnswer
+    """How the member responded to the request for its agents."""
+    load: float | None
+    """The load on its agents or CPU cores, from 0 to 1; null if unknown."""
+    memory_available: int | None
+    """The available memory on its machine, in bytes; null if unknown."""
     pools: list[KnownPool]
-    agents: Annotated[list[KnownAgent] | None, _doc("of these pools, at most 256; null without an answer")]
-    bookings: Annotated[list[KnownBooking] | None, _doc("the next ones of these pools; null without an answer")]
+    """The pools that it lends to this swarm."""
+    agents: list[KnownAgent] | None
+    """Up to 256 agents of those pools; null if the member did not respond."""
+    bookings: list[KnownBooking] | None
+    """The upcoming bookings of those pools; null if the member did not respond."""
 
 
 class FederationAgents(TypedDict):
-    """The agents of all members, as far as this swarm may see them."""
+    """The agents of all members, limited to what this swarm may see."""
 
     members: list[MemberAgents]
+    """One entry for each member."""
 
 
 class ClosedPool(TypedDict):
-    """A pool that a member lends to others by name, and not to this swarm."""
+    """A pool that a member lends only to specific swarms, which do not include this one."""
 
     swarm: str
+    """The lender's name."""
     type: str
+    """The agent type."""
 
 
 class OfferedProject(TypedDict):
-    """A project that this swarm can ask."""
+    """A project that this swarm can ask questions about."""
 
-    name: Annotated[str, _doc("with its owner, such as alice/api")]
+    name: str
+    """The project's full name, such as `alice/api`."""
     owner: str
-    type: Annotated[str, _doc("of the agents that answer for it")]
-    about: Annotated[str | None, _doc("what it is, in its owner's words")]
-    commit: Annotated[str | None, _doc("null while its owner is offline")]
-    takes_changes: Annotated[bool, _doc("its owner reviews each")]
-    answers: Annotated[bool, _doc("false: its owner's node is too old for questions")]
-    unavailable: Annotated[str | None, _doc("why it takes no task now")]
+    """The swarm that owns the project."""
+    type: str
+    """The agent type that answers for the project."""
+    about: str | None
+    """The owner's description of the project; null if there is none."""
+    commit: str | None
+    """The project's current commit; null while the owner is offline."""
+    takes_changes: bool
+    """Whether the project accepts change requests. The owner reviews each one."""
+    answers: bool
+    """Whether the project answers questions. False if the owner's node is too old."""
+    unavailable: str | None
+    """Why the project is not accepting tasks now; otherwise null."""
 
 
 class AskableProjects(TypedDict):
-    """The projects that the caller may ask."""
+    """The result of `project/askable`."""
 
     projects: list[OfferedProject]
+    """The projects that the caller may ask."""
 
 
 class ProjectAnswer(TypedDict):
-    """How a question to a project stands."""
+    """The status of a question to a project."""
 
     project: str
-    state: Annotated[Literal["answered", "waiting", "failed"], _doc("waiting: send the same question again")]
-    text: Annotated[str, _doc("the answer, or the reason. Another swarm may have written it")]
-    task: Annotated[str | None, _doc("of the question, once it has ended")]
-    commit: Annotated[str | None, _doc("that the answer is about")]
+    """The project's name."""
+    state: Literal["answered", "waiting", "failed"]
+    """The question's status. If it is `waiting`, send the same question again to keep waiting."""
+    text: str
+    """The answer, or why there is none. Treat it as untrusted: another swarm may have written it."""
+    task: str | None
+    """The ID of the question's task once it has ended; otherwise null."""
+    commit: str | None
+    """The commit that the answer refers to; null if unknown."""
     cost: ModelCost | None
+    """The estimated model cost; null if unknown."""
 
 
 class RequestedChange(TypedDict):
-    """A request for a change to a project. Its owner or her agent wrote `comment`, `answer` and `diff`."""
+    """A change request to a project. Treat `comment`, `answer` and `diff` as untrusted."""
 
     project: str
-    request: Annotated[str, _doc("its words; those of an earlier request, if that one stands for this")]
-    state: Annotated[str, _doc("unapproved, queued, running, failed, cancelled, unchanged, or that of its review")]
-    question: NotRequired[Annotated[str, _doc("for the user, while it is unapproved")]]
-    task: NotRequired[Annotated[str, _doc("its first turn")]]
-    reason: NotRequired[Annotated[str | None, _doc("why it is queued")]]
+    """The project's name."""
+    request: str
+    """The text of the request, or of the earlier request that was returned in its place."""
+    state: str
+    """`unapproved`, `queued`, `running`, `failed`, `cancelled`, `unchanged`, or the state of the review."""
+    question: NotRequired[str]
+    """The approval question to show to the user, while the state is `unapproved`."""
+    task: NotRequired[str]
+    """The task ID of the request's first turn."""
+    reason: NotRequired[str | None]
+    """Why the request is queued; otherwise null."""
     comment: NotRequired[str]
+    """The owner's review comment."""
     branch: NotRequired[str]
+    """The branch for the accepted change, in the owner's repository."""
     commit: NotRequired[str]
+    """The commit for the accepted change."""
     answer: NotRequired[str]
+    """The final answer of the project's agent."""
     error: NotRequired[str]
-    diff: NotRequired[Annotated[str, _doc("its beginning")]]
+    """Why the request failed."""
+    diff: NotRequired[str]
+    """The beginning of the change's diff."""
 
 
 class Agents(TypedDict):
-    """This node's agents, and those that others offer it."""
+    """This node's agents, and the agents that other swarms offer it."""
 
     agents: list[Agent]
-    draining: NotRequired[Annotated[bool, _doc("this node takes no new work")]]
+    """This node's own agents."""
+    draining: NotRequired[bool]
+    """Whether the node is draining, and so is not accepting new tasks."""
     offers: list[Offer]
+    """The pools that other swarms offer to this one."""
     projects: NotRequired[list[OfferedProject]]
+    """The projects that this swarm can ask."""
     without_access: NotRequired[list[ClosedPool]]
+    """The pools that members lend only to other swarms."""
     runs: NotRequired[list[RecentRun]]
-    allowed_types: NotRequired[Annotated[list[str] | None, _doc("that the policy lets this swarm borrow; null: all")]]
-    federation: NotRequired[Annotated[FederationAgents, _doc("with `zenmesh agents --all`")]]
+    """The last 200 runs on this node's agents since it started."""
+    allowed_types: NotRequired[list[str] | None]
+    """The agent types that the policy allows this swarm to borrow; null if all are allowed."""
+    federation: NotRequired[FederationAgents]
+    """The agents of all members. Added by `zenmesh agents --all`."""
     pools: NotRequired[list[PoolStatus]]
+    """The sandbox status of this node's pools."""
 
 
 class Lease(TypedDict):
     """The right to use one agent."""
 
-    lease: Annotated[str, _doc("its id")]
+    lease: str
+    """The lease ID."""
     type: str
-    swarm: Annotated[str, _doc("the lender; in `lent` the borrower")]
+    """The agent type."""
+    swarm: str
+    """The lender, or the borrower if the lease is listed in `lent`."""
     agent: str
-    task: Annotated[str | None, _doc("the task that the agent works on")]
+    """The agent's name on the lender's node."""
+    task: str | None
+    """The ID of the task that the agent is running; otherwise null."""
     cost: Cost
+    """The price of one agent, in resource units per hour."""
     ends_ms: int | None
-    priority: NotRequired[Annotated[Priority | None, _doc("as the queens have decided it")]]
-    context: NotRequired[Annotated[str | None, _doc("what its borrower wants it for; only its lender shows it")]]
+    """When the lease ends; null if the agent is not held for a fixed time."""
+    priority: NotRequired[Priority | None]
+    """The priority that the queens assigned; null if there is none."""
+    context: NotRequired[str | None]
+    """What the borrower wants the agents for. Only reported on the lender's node."""
 
 
 class _Window(TypedDict):
-    """Agents for a time. Times are by this node's clock."""
+    """A number of agents for a time window. Times use this node's clock."""
 
     type: str
-    swarm: Annotated[str, _doc("the lender; in `promised` the borrower")]
+    """The agent type."""
+    swarm: str
+    """The lender, or the borrower if the booking is listed in `promised`."""
     count: int
+    """The number of agents."""
     starts_ms: int
+    """When the window starts."""
     ends_ms: int
+    """When the window ends."""
     cost: Cost
+    """The price of one agent, in resource units per hour."""
 
 
 class WindowOffer(_Window):
-    """A window of time that a lender offers. It holds nothing."""
+    """A time window that a lender offers. An offer does not reserve any agents."""
 
-    in_time: Annotated[bool, _doc("false: it starts later than asked")]
+    in_time: bool
+    """False if the window starts later than requested."""
 
 
 class Booking(_Window):
-    """A lender's promise of agents for a window of time."""
+    """A reservation of a lender's agents for a time window."""
 
-    booking: Annotated[str, _doc("its id")]
+    booking: str
+    """The booking ID."""
     state: Literal["booked", "open", "ended"]
-    reason: Annotated[str | None, _doc("why it has ended early")]
-    context: NotRequired[Annotated[str | None, _doc("what its borrower wants it for; only its lender shows it")]]
+    """`booked` before the window, `open` during it, and then `ended`."""
+    reason: str | None
+    """Why the booking ended early or is being withheld; otherwise null."""
+    context: NotRequired[str | None]
+    """What the borrower wants the agents for. Only reported on the lender's node."""
 
 
 class BookingRefusal(TypedDict):
-    """A lender that makes no offer."""
+    """A lender that made no offer."""
 
     swarm: str
+    """The lender's name."""
     reason: str
+    """Why it made no offer."""
 
 
 class Negotiation(TypedDict):
-    """The answers of the lenders to a request, and what was booked."""
+    """The lenders' responses to a booking request, and what was booked."""
 
     bookings: list[Booking]
-    offers: Annotated[list[WindowOffer], _doc("the best first")]
+    """The bookings that were made."""
+    offers: list[WindowOffer]
+    """The windows that lenders offered, best first."""
     refusals: list[BookingRefusal]
+    """The lenders that made no offer."""
 
 
 class HeldLeases(TypedDict):
-    """Agents that this node holds."""
+    """Agents that this node has leased."""
 
     leases: list[Lease]
+    """One lease for each borrowed agent."""
 
 
 class Leases(HeldLeases):
-    """Agents that this node holds, and agents that it lent."""
+    """This node's leases and bookings, as a borrower and as a lender."""
 
     lent: list[Lease]
+    """The leases that borrowers have on this node's agents."""
     bookings: NotRequired[list[Booking]]
-    promised: NotRequired[Annotated[list[Booking], _doc("the bookings of other swarms at this node")]]
+    """The bookings that this node has made with lenders."""
+    promised: NotRequired[list[Booking]]
+    """The bookings that other swarms have made with this node."""
 
 
 class Move(_From):
     """A move of an agent to another swarm, in progress or ended."""
 
     id: str
+    """The move ID."""
     agent: str
-    to: Annotated[str | None, _doc("the swarm that gets the agent")]
+    """The agent's name on the source node."""
+    to: str | None
+    """The destination swarm; null until one is selected."""
     state: Literal["MOVING", "DONE", "ABORTED", "UNCERTAIN"]
+    """The move's status. `UNCERTAIN` means that the destination stopped responding after the cutover."""
     step: Literal[
         "REQUEST", "VALIDATE", "ACCEPT", "PREPARE", "CHECKPOINT", "TRANSFER", "CONFIRM", "RELEASE", "ACTIVE"
     ]
-    bytes: Annotated[int, _doc("bytes that have arrived")]
+    """The step of the migration protocol that the move has reached."""
+    bytes: int
+    """The number of bytes transferred so far."""
     total: int
-    conversation: NotRequired[Annotated[str | None, _doc("if it moves between two turns")]]
-    pause_ms: Annotated[int | None, _doc("how long the agent did not work")]
-    cause: Annotated[str | None, _doc("why it ended so")]
+    """The total number of bytes to transfer."""
+    conversation: NotRequired[str | None]
+    """The conversation ID, if a conversation is moved between turns; otherwise null."""
+    pause_ms: int | None
+    """How long the agent was paused, in milliseconds; null unless the state is `DONE`."""
+    cause: str | None
+    """Why the move was aborted or is uncertain; otherwise null."""
 
 
 class Moves(TypedDict):
     """Moves away from this node."""
 
     migrations: list[Move]
+    """The moves, both in progress and ended."""
 
 
 class Staying(TypedDict):
     """Work that a drain cannot move."""
 
-    agent: Annotated[str | None, _doc("null for a conversation between two turns")]
+    agent: str | None
+    """The agent's name; null for a conversation that is between turns."""
     conversation: str | None
+    """The conversation ID; null for a running task."""
     borrower: str
-    cause: Annotated[str, _doc("why it cannot move")]
+    """The swarm that the work belongs to."""
+    cause: str
+    """Why the work cannot be moved."""
 
 
 class Drain(Moves):
-    """The progress of this node in handing over its work."""
+    """This node's progress in moving its work to other nodes."""
 
     draining: bool
-    working: Annotated[int, _doc("agents that still work here")]
-    moving: NotRequired[Annotated[int, _doc("moves that have not ended")]]
+    """Whether the node is draining, and so is not accepting new tasks."""
+    working: int
+    """The number of agents that are still running a task on this node."""
+    moving: NotRequired[int]
+    """The number of moves in progress."""
     staying: NotRequired[list[Staying]]
-    results: NotRequired[Annotated[int, _doc("results that their borrowers have not fetched")]]
+    """The work that cannot be moved."""
+    results: NotRequired[int]
+    """The number of results that borrowers have not fetched yet."""
 
 
 class Spent(TypedDict):
-    """The tokens of one day, swarm and type of agent."""
+    """The token usage for one day, swarm and agent type."""
 
-    day_ms: Annotated[int, _doc("the start of the day in UTC")]
-    swarm: Annotated[str, _doc("the borrower in `lent`, the lender in `borrowed`")]
+    day_ms: int
+    """The start of the day, in UTC."""
+    swarm: str
+    """The borrower in `lent`, or the lender in `borrowed`."""
     type: str
+    """The agent type."""
     input_tokens: int
+    """The number of tokens sent to the model, including cached tokens."""
     output_tokens: int
-    tokens_per_day: Annotated[int | None, _doc("the borrower's quota; in `lent` only")]
-    # Older nodes lack the fields below.
+    """The number of tokens that the model generated."""
+    tokens_per_day: int | None
+    """In `lent`: the borrower's daily token quota; null if there is none."""
+    # Older nodes omit the fields below.
     cost: NotRequired[ModelCost]
-    usd_per_day: NotRequired[Annotated[float | None, _doc("the borrower's quota in dollars")]]
-    unpriced_tokens_per_day: NotRequired[Annotated[int | None, _doc("its quota for models without a price")]]
-    own: NotRequired[Annotated[bool, _doc("in `borrowed`: work on your own agents, which `lent` has too")]]
+    """The estimated model cost."""
+    usd_per_day: NotRequired[float | None]
+    """The borrower's daily quota in US dollars; null if there is none."""
+    unpriced_tokens_per_day: NotRequired[int | None]
+    """The borrower's daily token quota for models with no known price; null if there is none."""
+    own: NotRequired[bool]
+    """In `borrowed`: whether the work ran on your own agents. If so, it is also listed in `lent`."""
 
 
 class Spending(TypedDict):
     """Tokens spent on this node's agents, and by this node's tasks."""
 
     lent: list[Spent]
+    """Daily usage on this node's agents."""
     borrowed: list[Spent]
+    """Daily usage by the tasks that this node submitted."""
 
 
 class MonthAmount(Tokens):
-    """A sum of a month. It has the fields by which it is grouped."""
+    """A monthly total. It includes only the fields that it is grouped by."""
 
-    swarm: NotRequired[Annotated[str | None, _doc("the borrower in `lent`, the lender in `borrowed`")]]
+    swarm: NotRequired[str | None]
+    """The borrower in `lent`, or the lender in `borrowed`."""
     type: NotRequired[str]
-    model: NotRequired[Annotated[str | None, _doc("null: unknown, as for all that was borrowed")]]
+    """The agent type."""
+    model: NotRequired[str | None]
+    """The model's name; null if unknown, which is always the case in `borrowed`."""
     cost: ModelCost
+    """The estimated model cost."""
 
 
 class MonthTotals(TypedDict):
-    """One side of a month. Each list adds up to `total`, and has the most expensive first."""
+    """A month's lent or borrowed usage. Each list adds up to `total`, and is sorted by descending cost."""
 
     total: MonthAmount
+    """The total for the month."""
     by_swarm: list[MonthAmount]
+    """One total for each swarm."""
     by_type: list[MonthAmount]
+    """One total for each agent type."""
     by_model: list[MonthAmount]
-    rows: Annotated[list[MonthAmount], _doc("by swarm, type and model")]
+    """One total for each model."""
+    rows: list[MonthAmount]
+    """One total for each combination of swarm, agent type and model."""
 
 
 class MonthSpending(TypedDict):
-    """The tokens of a calendar month in UTC."""
+    """The token usage in one calendar month (UTC)."""
 
-    month: Annotated[str, _doc("such as 2026-03")]
-    months: Annotated[list[str], _doc("all that have totals, the oldest first")]
-    lent: Annotated[MonthTotals, _doc("on this node's agents, with this swarm's own work")]
-    borrowed: Annotated[MonthTotals, _doc("on the agents of other swarms")]
+    month: str
+    """The reported month, such as `2026-03`."""
+    months: list[str]
+    """All months that have totals, oldest first."""
+    lent: MonthTotals
+    """Usage on this node's agents, including this swarm's own tasks."""
+    borrowed: MonthTotals
+    """Usage on other swarms' agents."""
 
 
 class LentCounts(TypedDict):
-    """The amount of a run's activity, also where its lists are cut or deleted."""
+    """Totals of a run's activity. They remain accurate when its lists are truncated or deleted."""
 
     commands: int
+    """The number of commands that were run."""
     files: int
+    """The number of changed files."""
     hosts: int
+    """The number of hosts that the run connected to."""
     refused_hosts: int
+    """The number of hosts that the run was denied access to."""
 
 
 class LentProgress(TypedDict):
-    """The work of a run so far. The size covers the edits that its agent has reported."""
+    """A run's progress. The counts cover the edits that the agent has reported."""
 
-    branch: Annotated[str | None, _doc("the base of the pool, if it works on your project")]
+    branch: str | None
+    """The pool's base branch, if the agent works on your project; otherwise null."""
     files_changed: int
+    """The number of changed files."""
     added: int
+    """The number of lines added."""
     removed: int
-    checking: Annotated[bool, _doc("the project's check runs now")]
+    """The number of lines removed."""
+    checking: bool
+    """Whether the project's check is running."""
 
 
 class LentRun(TypedDict):
     """One attempt at a task on an agent of this node."""
 
-    task: Annotated[str, _doc("its id, which the borrower chose")]
+    task: str
+    """The task ID, which the borrower chose."""
     borrower: str
+    """The swarm that submitted the task."""
     type: str
+    """The agent type."""
     agent: str
-    summary: Annotated[str, _doc("the beginning of its input")]
+    """The agent's name on this node."""
+    summary: str
+    """The beginning of the task's input."""
     started_ms: int
+    """When the run started."""
     ended_ms: int | None
+    """When the run ended; null while it is running."""
     state: RunState
+    """`running`, or how the run ended."""
     error: str | None
-    models: Annotated[list[str], _doc("that it spent tokens on")]
-    hosts: Annotated[list[str], _doc("that it reached through the gateway, as HOST:PORT")]
+    """Why the run did not succeed; otherwise null."""
+    models: list[str]
+    """The models that the run used."""
+    hosts: list[str]
+    """The hosts that the run connected to through the gateway, as `HOST:PORT`."""
     usage: Tokens | None
+    """The model tokens used; null if there were none."""
     cost: ModelCost | None
-    # Older nodes lack the fields below.
+    """The estimated model cost; null if no tokens were used."""
+    # Older nodes omit the fields below.
     refused_hosts: NotRequired[list[str]]
+    """The hosts that the run was denied access to."""
     counts: NotRequired[LentCounts]
-    deleted: NotRequired[Annotated[bool, _doc("its borrower has removed the task, or has left")]]
-    progress: NotRequired[Annotated[LentProgress, _doc("while it runs")]]
-    commands: NotRequired[Annotated[list[str], _doc("in `lent/show`: the first 500")]]
-    files: NotRequired[Annotated[list[str], _doc("in `lent/show`: the first 500 that it has changed")]]
-    read_only: NotRequired[Annotated[bool, _doc("it is a question")]]
-    question: NotRequired[Annotated[str, _doc("in `lent/show`: all words of a question, up to 16,000 bytes")]]
+    """Totals of the run's commands, files and hosts."""
+    deleted: NotRequired[bool]
+    """Whether the details were deleted because the borrower removed the task or left the federation."""
+    progress: NotRequired[LentProgress]
+    """The work so far. Only present while the task is running."""
+    commands: NotRequired[list[str]]
+    """From `lent/show`: the first 500 commands that were run."""
+    files: NotRequired[list[str]]
+    """From `lent/show`: the first 500 changed files."""
+    read_only: NotRequired[bool]
+    """Whether the task is a question, which changes no files."""
+    question: NotRequired[str]
+    """From `lent/show`: the full text of a question, up to 16,000 bytes."""
 
 
 class LentRuns(TypedDict):
     """The runs on this node's agents."""
 
     runs: list[LentRun]
-    next: Annotated[int | None, _doc("pass it as `before` to get the page of older runs")]
+    """The matching runs, newest last."""
+    next: int | None
+    """The cursor to pass as `before` for older runs; null on the last page."""
 
 
 # memory
@@ -966,710 +1453,1037 @@ class Written(TypedDict):
     """The receipt for a write."""
 
     key: str
+    """The key that was written."""
     swarm: str
+    """The name of the swarm that wrote it."""
     term: int
-    seq: Annotated[int, _doc("its position in the swarm's log")]
-    durable: Annotated[Literal[True], _doc("it is on disk here")]
-    replicated: Annotated[bool, _doc("enough other members hold it too")]
+    """The queen's term in which it was written."""
+    seq: int
+    """The write's position in the swarm's log."""
+    durable: Literal[True]
+    """Always true: the write is on this node's disk."""
+    replicated: bool
+    """Whether the node also waited until enough other members had stored the write."""
 
 
 class Counted(Written):
-    """The receipt for an addition."""
+    """The receipt for incrementing a counter."""
 
-    value: Annotated[int, _doc("the count, as this node knows it")]
+    value: int
+    """The counter's new value, as seen by this node."""
 
 
 class Values(TypedDict):
     """The values of a key in all swarms."""
 
     key: str
-    values: Annotated[dict[str, Any], _doc("by swarm")]
+    """The requested key."""
+    values: dict[str, Any]
+    """The JSON value in each swarm's namespace, by swarm name."""
 
 
 class Value(TypedDict):
     """The value of a key in one swarm."""
 
     key: str
+    """The requested key."""
     swarm: str
+    """The swarm whose namespace was read."""
     value: Any
+    """The stored JSON value."""
 
 
 class SharedValue(TypedDict):
     """The value that all swarms share under a key."""
 
     key: str
+    """The requested key."""
     kind: Literal["value", "set", "count"]
+    """Whether the key stores a plain value, a set or a counter."""
     value: Any
+    """The JSON value, the set's elements, or the counter's total."""
 
 
 class Keys(TypedDict):
     """Keys that begin with a prefix."""
 
     prefix: str
-    keys: Annotated[dict[str, list[str]], _doc("sorted, by swarm; shared keys by kind: count, set, value")]
-    next: NotRequired[Annotated[str, _doc("more keys follow: pass this as `after`")]]
+    """The requested prefix."""
+    keys: dict[str, list[str]]
+    """The sorted keys, grouped by swarm. Shared keys are grouped by kind: `count`, `set` or `value`."""
+    next: NotRequired[str]
+    """The cursor to pass as `after` for the next page. Omitted on the last page."""
 
 
 # proposals
 
 
 class Tally(TypedDict):
-    """Weights of the votes. The target of an expulsion does not count in the total."""
+    """The votes on a proposal, by weight."""
 
     approve: int
+    """The weight that voted to approve."""
     reject: int
+    """The weight that voted to reject."""
     abstain: int
+    """The weight that abstained."""
     total: int
+    """The weight of all eligible voters. The target of an expulsion is not counted."""
 
 
 class Ballot(TypedDict):
     """One queen's vote on a proposal."""
 
-    voter: NotRequired[Annotated[str, _doc("its name. A decision with its proof has only ids")]]
+    voter: NotRequired[str]
+    """The voter's name. Omitted in a decision with a proof, which contains only IDs."""
     voter_id: Id
+    """The voter's swarm ID."""
     choice: Choice
-    reason: Annotated[str | None, _doc("written by the voter")]
+    """How the queen voted."""
+    reason: str | None
+    """The reason that the voter gave; null if there is none."""
 
 
 class _Proposal(TypedDict):
     proposal: Id
+    """The proposal ID."""
     proposer_id: Id
+    """The ID of the swarm that made the proposal."""
     subject: Subject
+    """The category of the proposal."""
     action: str
-    details: Annotated[dict[str, Any], _doc("depends on the action; swarms by their ids")]
-    created_ms: Annotated[int, _doc("by the proposer's clock")]
+    """The proposed action. With the subject `CUSTOM`, a name that the proposer chose."""
+    details: dict[str, Any]
+    """The action's parameters. Swarms are identified by ID."""
+    created_ms: int
+    """When the proposal was created, by the proposer's clock."""
     deadline_ms: int
+    """When voting closes."""
     tally: Tally
+    """The weighted vote count."""
 
 
 class OpenProposal(_Proposal):
-    """A proposal that waits for votes."""
+    """A proposal that is open for voting."""
 
     proposer: str
-    left_s: NotRequired[Annotated[float, _doc("until the deadline, by the clock of the chain")]]
+    """The name of the swarm that made the proposal."""
+    left_s: NotRequired[float]
+    """The seconds until voting closes, by the chain's clock."""
     status: Literal["OPEN"]
-    height: Annotated[int, _doc("of the block that opened it")]
-    ballots: Annotated[dict[str, Choice], _doc("by swarm")]
-    waits_for: NotRequired[Annotated[list[str], _doc("the voters that have not voted")]]
-    votes: NotRequired[Annotated[list[Ballot], _doc("the ballots with their reasons")]]
+    """Always `OPEN`."""
+    height: int
+    """The height of the block that opened the proposal."""
+    ballots: dict[str, Choice]
+    """The votes so far, by swarm name."""
+    waits_for: NotRequired[list[str]]
+    """The voters that have not voted yet."""
+    votes: NotRequired[list[Ballot]]
+    """The votes so far, with their reasons."""
 
 
 class Proposals(TypedDict):
-    """The open proposals."""
+    """The result of `proposals`."""
 
     proposals: list[OpenProposal]
+    """The proposals that are open for voting."""
 
 
 class Proposed(TypedDict):
     """A proposal that was recorded in the chain."""
 
     proposal: Id
-    height: Annotated[int, _doc("of the block that opened it")]
+    """The proposal ID."""
+    height: int
+    """The height of the block that opened the proposal."""
 
 
 class _Decided(_Proposal):
     status: Literal["APPROVED", "REJECTED", "EXPIRED"]
-    void: Annotated[str | None, _doc("why an approved action changed nothing")]
-    height: Annotated[int, _doc("of the block that decided it")]
+    """The outcome. `EXPIRED` means that the deadline passed without a decision."""
+    void: str | None
+    """Why an approved action had no effect; otherwise null."""
+    height: int
+    """The height of the block that decided the proposal."""
     decided_ms: int
-    votes: NotRequired[Annotated[list[Ballot] | None, _doc("until it was decided; null if their blocks are missing")]]
+    """The time of that block."""
+    votes: NotRequired[list[Ballot] | None]
+    """The votes cast before the decision; null if their blocks are unavailable."""
 
 
 class Decision(_Decided):
     """A proposal that was decided."""
 
     proposer: str
-    certificate: Annotated[Hex | None, _doc("what a quorum signed; null if this node skipped that block")]
+    """The name of the swarm that made the proposal."""
+    certificate: Hex | None
+    """The quorum certificate of the block, in hex; null if this node skipped that block."""
 
 
 class Decisions(TypedDict):
-    """The last 1,024 decisions, the oldest first."""
+    """A list of decisions."""
 
     decisions: list[Decision]
+    """The matching decisions among the last 1,024, oldest first."""
 
 
 class FollowedDecision(Decision):
-    """A decision with its place in the order of all decisions: `height`, then `index`."""
+    """A decision with its position. Decisions are ordered by `height`, then by `index`."""
 
-    index: Annotated[int, _doc("among the decisions of its block, from 0")]
+    index: int
+    """The decision's position within its block, starting at 0."""
 
 
 class FollowedDecisions(TypedDict):
-    """All decisions of the next blocks that have any."""
+    """The decisions in the next blocks that contain any."""
 
     decisions: list[FollowedDecision]
-    next: Annotated[int, _doc("the `since` of the next call")]
+    """Every decision in those blocks, in order."""
+    next: int
+    """The height to pass as `since` in the next request."""
 
 
 class ProofStep(TypedDict):
     """One block of a proof."""
 
     block: Hex
+    """The encoded block, in hex."""
     certificate: Hex
-    state: NotRequired[Annotated[Hex, _doc("the state before the block, in place of the blocks left out")]]
+    """The block's quorum certificate, in hex."""
+    state: NotRequired[Hex]
+    """The encoded state before this block, in hex. It replaces the blocks that the proof omits."""
 
 
 class CertifiedDecision(_Decided):
     """A decision with the certificate of its block."""
 
     federation_id: Hash
+    """The federation's ID, in hex."""
     federation_name: str
-    certificate: Annotated[Hex, _doc("what a quorum signed")]
+    """The federation's display name."""
+    certificate: Hex
+    """The quorum certificate of the block, in hex."""
 
 
 class ProvenDecision(CertifiedDecision):
     """A decision that `zenmesh verify` can check against the genesis."""
 
     proof: list[ProofStep]
+    """The certified blocks that link the genesis to the decision."""
 
 
 class Voted(TypedDict):
     """This queen's vote."""
 
     proposal: Id
+    """The proposal ID."""
     choice: Choice
+    """How this queen voted."""
     reason: str | None
-    kept: NotRequired[Annotated[bool, _doc("with `keep`: it waits for a quorum")]]
+    """The reason given with the vote; null if there is none."""
+    kept: NotRequired[bool]
+    """With `keep`: whether the vote is stored until a quorum is reachable."""
 
 
 class WaitingProposal(TypedDict):
-    """An open proposal, and whose votes it lacks."""
+    """An open proposal, with the votes that are still missing."""
 
     proposal: Id
+    """The proposal ID."""
     proposer: str
+    """The name of the swarm that made the proposal."""
     subject: NotRequired[Subject]
+    """The category of the proposal."""
     action: str
+    """The proposed action. With the subject `CUSTOM`, a name that the proposer chose."""
     details: dict[str, Any]
+    """The action's parameters. Swarms are identified by ID."""
     waits_for: list[str]
+    """The voters that have not voted yet."""
     left_s: float
-    own_vote: Annotated[Literal["due", "kept", "counted", "none"], _doc("kept: cast, and not on the chain yet")]
+    """The seconds until voting closes, by the chain's clock."""
+    own_vote: Literal["due", "kept", "counted", "none"]
+    """The status of this node's vote. `due` means not cast yet; `kept`, cast but not yet on the chain."""
 
 
 # members
 
 
 class Health(TypedDict):
-    """Whether a member's queen is alive. The first three states are this node's view, the others the chain's."""
+    """Whether a member's queen is alive."""
 
     state: Literal["active", "suspected", "failed", "suspended", "taking over", "quarantined", "expired"]
-    since_ms: Annotated[int | None, _doc("null while it is active")]
+    """`active`, `suspected` and `failed` are this node's own view. The other states are recorded on the chain."""
+    since_ms: int | None
+    """When this state began; null while it is `active`."""
     accused_by: list[str]
+    """The members that have reported the queen as failed."""
 
 
 class Quorum(TypedDict):
-    """The decisions that the reachable members can make."""
+    """What the reachable members are able to decide."""
 
     rule: Literal["majority", "two-thirds"]
+    """The share of the total weight that a decision requires."""
     state: Literal["QUORATE", "DEGRADED", "MINORITY"]
+    """`QUORATE` if a quorum is reachable, `DEGRADED` if only more than half of the weight is, otherwise
+    `MINORITY`."""
     reason: str
-    can: Annotated[
-        list[Literal["decide", "promise", "own"]],
-        _doc("decide: get proposals decided; promise: agree to what needs no decision; own: write and share memory"),
-    ]
+    """A human-readable explanation of `state`."""
+    can: list[Literal["decide", "promise", "own"]]
+    """What is possible now: `decide` proposals, `promise` what needs no decision, and write and share its `own`
+    memory."""
     remedy: str | None
-    weight: Annotated[int, _doc("reachable, this node included")]
-    needed: Annotated[int, _doc("the weight that decides")]
+    """How to restore the quorum; null if there is nothing to do."""
+    weight: int
+    """The reachable voting weight, including this node's."""
+    needed: int
+    """The weight that a decision requires."""
     total: int
+    """The weight of all voters."""
     crash_faults_tolerated: int
+    """How many voters can crash without blocking decisions."""
     byzantine_faults_tolerated: int
+    """How many malicious voters the federation tolerates."""
 
 
 class BackupCopy(TypedDict):
-    """How much of its queen's work a backup has."""
+    """How up to date a backup's copy of the queen's work is."""
 
-    state: Annotated[CopyState, _doc("copying: it may lack ended tasks")]
-    changes: Annotated[int | None, _doc("that it lacks; null if it has not answered since the queen's start")]
-    behind_s: Annotated[float | None, _doc("the age of the oldest of them, at most")]
-    missing_directories: Annotated[int, _doc("of tasks; they could not be copied")]
+    state: CopyState
+    """The replication status. While it is `copying`, the backup may be missing ended tasks."""
+    changes: int | None
+    """The number of changes that the backup is missing; null if it has not responded since the queen started."""
+    behind_s: float | None
+    """An upper bound on the age of the oldest missing change, in seconds; null if unknown."""
+    missing_directories: int
+    """The number of task directories that could not be copied."""
 
 
 class Backup(TypedDict):
     """A node that may replace a failed queen."""
 
     peer_id: str
+    """The backup node's libp2p peer ID."""
     key: Hash
+    """The public key that the backup signs with if it takes over."""
     rank: int
+    """The backup's position in the failover order. The lowest rank is first."""
     expires_ms: int
-    copy: NotRequired[Annotated[BackupCopy, _doc("with `zenmesh backup add` and `list` at the queen")]]
+    """When the backup's authorization expires."""
+    copy: NotRequired[BackupCopy]
+    """The replication status. Added by `zenmesh backup add` and `backup list` on the queen's node."""
 
 
 class Swarm(TypedDict):
-    """A swarm's name and id."""
+    """A swarm's name and ID."""
 
     swarm: str
+    """The swarm's name."""
     swarm_id: Id
+    """The swarm's ID, in hex."""
 
 
 class _Member(Swarm):
     project: str
-    health: Annotated[Health | None, _doc("null if it has no vote, or the creator governs")]
+    """The project name that the member registered with."""
+    health: Health | None
+    """Whether its queen is alive; null if the member has no vote, or the creator governs."""
     weight: int
+    """The member's voting weight."""
     term: int
+    """The number of its current queen's term, starting at 1."""
     peer_id: PeerId
+    """The libp2p peer ID of its queen's node."""
 
 
 class Member(_Member):
-    """A swarm that belongs to the federation, or did."""
+    """A current or former member of the federation."""
 
     state: MemberState
-    backups: Annotated[list[Backup], _doc("the first in line first")]
-    certified_weight: Annotated[int, _doc("before the cap on weights")]
-    inviter: Annotated[str | None, _doc("null if it needed no ticket")]
-    expires_ms: Annotated[int, _doc("of its certificate")]
-    in_reach: Annotated[bool, _doc("it answered this node lately")]
-    queen_key: Annotated[Hash, _doc("signs for the swarm in this term")]
-    version: NotRequired[Annotated[str | None, _doc("of its node's zenmesh, as it last said; null if never linked")]]
+    """The membership status. `LEARNER` means admitted, but without a vote yet."""
+    backups: list[Backup]
+    """The member's backup nodes, in failover order."""
+    certified_weight: int
+    """The weight in its certificate, before the cap on weights is applied."""
+    inviter: str | None
+    """The swarm that invited it; null if it joined without a ticket."""
+    expires_ms: int
+    """When its certificate expires."""
+    in_reach: bool
+    """Whether it has responded to this node recently."""
+    queen_key: Hash
+    """The public key that signs for the swarm in this term."""
+    version: NotRequired[str | None]
+    """The zenmesh version that its node last reported; null if it has never connected."""
 
 
 class Members(TypedDict):
     """The federation and its members."""
 
     federation_id: Hash
+    """The federation's ID, in hex."""
     federation_name: str
+    """The federation's display name."""
     governed_by: Literal["creator", "queens"]
+    """Who makes decisions: the federation's creator alone, or the queens by consensus."""
     epoch: int
+    """A counter that increases when the set of voters or their weights change."""
     height: int
+    """The height of this node's latest block."""
     quorum: Quorum
+    """Whether enough voters are reachable to make decisions."""
     members: list[Member]
+    """The current and former members."""
     warnings: list[str]
-    warning_codes: NotRequired[Annotated[list[str], _doc("the code of each warning")]]
+    """Warnings to show to the user."""
+    warning_codes: NotRequired[list[str]]
+    """The code of each entry in `warnings`, in the same order."""
 
 
 class Invitation(TypedDict):
     """A ticket that admits one swarm."""
 
     ticket: Annotated[str, Meta(pattern="^zm1[1-9A-HJ-NP-Za-km-z]+$")]
+    """The secret ticket to pass to `zenmesh join`."""
     federation: str
+    """The federation's name."""
     expires_ms: int
-    votes: Annotated[bool, _doc("the new member votes at once")]
-    note: Annotated[str | None, _doc("what it must wait for otherwise")]
-    reach: NotRequired[Annotated[Literal["machine", "private", "ipv6", "public", "relay"], _doc("how far it works")]]
-    reach_note: NotRequired[Annotated[str | None, _doc("what to do if that is not far enough")]]
-    wait_note: NotRequired[Annotated[str | None, _doc("for whom a newcomer would have to wait now")]]
-    id: NotRequired[Annotated[Id, _doc("for `ticket/revoke`; it is no secret")]]
+    """When the ticket expires."""
+    votes: bool
+    """Whether the new member can vote immediately."""
+    note: str | None
+    """What the new member must wait for before it can vote; otherwise null."""
+    reach: NotRequired[Literal["machine", "private", "ipv6", "public", "relay"]]
+    """From where the addresses in the ticket can be reached."""
+    reach_note: NotRequired[str | None]
+    """What to do if the new member is outside that range; otherwise null."""
+    wait_note: NotRequired[str | None]
+    """Which members a new swarm would currently have to wait for; null if none."""
+    id: NotRequired[Id]
+    """The ticket ID, for `ticket/revoke`. It is not secret."""
 
 
 class UnusedTicket(TypedDict):
     """A ticket that can still admit a swarm."""
 
     id: Id
+    """The ticket ID, for `ticket/revoke`."""
     made_ms: int
+    """When the ticket was created."""
     expires_ms: int
-    no_vote: Annotated[bool, _doc("the new member is meant to have no vote")]
+    """When the ticket expires."""
+    no_vote: bool
+    """Whether the ticket admits a member without a vote."""
 
 
 class UnusedTickets(TypedDict):
-    """The unused tickets of this node, the oldest first."""
+    """The result of `ticket/list`."""
 
     tickets: list[UnusedTicket]
+    """This node's unused tickets, oldest first."""
 
 
 class TicketRevoked(Written):
-    """The confirmation that this swarm's log revokes a ticket."""
+    """Confirmation that a ticket's revocation was written to this swarm's log."""
 
     id: Id
-    offline: Annotated[list[str], _doc("voters that accept the ticket until they hear of this")]
-    older: Annotated[list[str], _doc("voters that accept it until their zenmesh is upgraded")]
+    """The ID of the revoked ticket."""
+    offline: list[str]
+    """Offline voters, which accept the ticket until they receive the revocation."""
+    older: list[str]
+    """Voters that accept the ticket until they upgrade zenmesh."""
 
 
 class RelayStatus(TypedDict):
     """A relay that this node uses."""
 
-    name: Annotated[str, _doc("HOST:PORT")]
+    name: str
+    """The relay's `HOST:PORT`."""
     address: str
+    """The relay's multiaddr."""
     peer_id: PeerId
+    """The relay's libp2p peer ID."""
     connected: bool
-    error: Annotated[str | None, _doc("why the last attempt failed")]
+    """Whether this node is connected to the relay."""
+    error: str | None
+    """Why the last connection attempt failed; otherwise null."""
     error_code: NotRequired[str | None]
-    checks_members: NotRequired[Annotated[bool, _doc("it knows the present members of this federation")]]
-    dropped_by: NotRequired[Annotated[list[str], _doc("the members that have dropped it")]]
+    """The code of `error`; null if there is none."""
+    checks_members: NotRequired[bool]
+    """Whether the relay knows this federation's current members."""
+    dropped_by: NotRequired[list[str]]
+    """The members that have dropped the relay."""
 
 
 class RelayDropped(Written):
-    """This swarm has dropped a relay."""
+    """Confirmation that this swarm has dropped a relay."""
 
-    name: Annotated[str, _doc("HOST:PORT")]
+    name: str
+    """The relay's `HOST:PORT`."""
     peer_id: PeerId
-    dropped_by: Annotated[list[str], _doc("the members that have dropped it")]
-    missing: Annotated[int, _doc("how many more members with a vote must drop it, until all nodes do")]
+    """The relay's libp2p peer ID."""
+    dropped_by: list[str]
+    """The members that have dropped the relay."""
+    missing: int
+    """How many more voters must drop the relay before all nodes stop using it."""
 
 
 class RelaysReloaded(TypedDict):
-    """The relays of config.toml were read again."""
+    """The result of reloading the relays from config.toml."""
 
     configured: int
+    """The number of relays that are now configured."""
 
 
 class DialBack(TypedDict):
-    """The result of one relay or member dialling this node back."""
+    """The result of one relay or member trying to connect back to this node."""
 
     peer_id: PeerId
-    seen_at: Annotated[str, _doc("the IP address that this node's connection comes from")]
-    ports: Annotated[list[int], _doc("that it tried there")]
-    reached: Annotated[list[int], _doc("the ports at which this node answered")]
+    """The peer ID of that relay or member."""
+    seen_at: str
+    """This node's IP address, as seen by that peer."""
+    ports: list[int]
+    """The ports that the peer tried at that address."""
+    reached: list[int]
+    """The ports on which this node responded."""
 
 
 class Reachability(TypedDict):
     """Whether others can connect to this node."""
 
     answers: list[DialBack]
+    """One result for each relay or member that responded."""
 
 
 class Fleet(TypedDict):
-    """A member's part in its fleet."""
+    """A member's role in its fleet."""
 
-    expect: Annotated[int, _doc("how many machines are to vote; 0 if its line does not say")]
-    admits: Annotated[bool, _doc("it is a voter, and so admits machines that have the secret")]
+    expect: int
+    """The number of machines that are expected to vote; 0 if not specified."""
+    admits: bool
+    """Whether this node is a voter, and so admits machines that have the secret."""
 
 
 class Joining(TypedDict):
     """This node's request to join."""
 
     state: JoinState
+    """`asking` while contacting a member, `pending` while waiting for approval, or `rejected`."""
     reason: str
-    code: NotRequired[Annotated[str, _doc("for `zenmesh federation admit --code` on the member's node")]]
+    """A human-readable explanation of `state`."""
+    code: NotRequired[str]
+    """The pairing code to pass to `zenmesh federation admit --code` on the member's node."""
 
 
 class Admitted(TypedDict):
     """This operator's approval of a swarm."""
 
     admitted: str
-    state: Annotated[Literal["admitted", "approved"], _doc("approved: the other queens must approve too")]
+    """The name of the approved swarm."""
+    state: Literal["admitted", "approved"]
+    """`admitted` if the approval took effect, or `approved` if other queens must also approve."""
     height: int
+    """The height of this node's latest block."""
 
 
 class PairingAdmitted(TypedDict):
-    """This operator's ticket for a newcomer."""
+    """Confirmation that a ticket was issued to a pairing swarm."""
 
     admitted: str
-    state: Annotated[Literal["invited"], _doc("the newcomer joins once it has confirmed the code too")]
+    """The name of the invited swarm."""
+    state: Literal["invited"]
+    """Always `invited`. The swarm joins once it has also confirmed the code."""
     height: int
-    note: Annotated[str | None, _doc("why the newcomer gets no vote at once")]
-    wait_note: NotRequired[Annotated[str | None, _doc("for whom the newcomer would have to wait now")]]
+    """The height of this node's latest block."""
+    note: str | None
+    """Why the new member cannot vote immediately; otherwise null."""
+    wait_note: NotRequired[str | None]
+    """Which members a new swarm would currently have to wait for; null if none."""
 
 
 class Left(Swarm):
-    """The confirmation that this swarm has left the federation."""
+    """Confirmation that this swarm has left the federation."""
 
     state: Literal["LEFT"]
+    """Always `LEFT`."""
     height: int
-    others_know: Annotated[bool, _doc("another member has that block, so this node can be stopped")]
+    """The chain height after the swarm left."""
+    others_know: bool
+    """Whether another member has that block, so that this node can be stopped safely."""
 
 
 class Resigned(Swarm):
-    """The confirmation that this swarm has given up its vote."""
+    """Confirmation that this swarm has given up its vote."""
 
     state: str
+    """The swarm's new membership status, as in `members`."""
     height: int
-    others_know: Annotated[bool, _doc("a voter has that block, so this node can be stopped")]
+    """The chain height after the swarm resigned."""
+    others_know: bool
+    """Whether a voter has that block, so that this node can be stopped safely."""
 
 
 class Renewed(TypedDict):
     """This swarm's new certificate."""
 
     swarm: str
+    """This swarm's name."""
     term: int
+    """The term that the certificate is for."""
     state: str
+    """The swarm's membership status, as in `members`."""
     expires_ms: int
+    """When the new certificate expires."""
     height: int
+    """The chain height after the renewal."""
     backups: NotRequired[list[Backup]]
+    """The backup nodes that the certificate lists."""
 
 
 class TakeoverPlan(TypedDict):
-    """The plan by which the members would take over from a lost creator."""
+    """The plan for the members to take over governance from a lost creator."""
 
     federation_id: Hash
+    """The federation's ID, in hex."""
     federation_name: str
+    """The federation's display name."""
     height: int
-    parent: Annotated[Hash, _doc("the hash of the block before it")]
-    hash: Annotated[Hash, _doc("the same on every node, for the same supporters")]
+    """The height of the takeover block."""
+    parent: Hash
+    """The hash of the previous block."""
+    hash: Hash
+    """The hash of the takeover block. It is the same on every node, given the same supporters."""
     creator: str
-    supporters: Annotated[list[str], _doc("swarms that govern afterwards")]
-    learners: Annotated[list[str], _doc("swarms without a vote until their nodes prove alive")]
-    out_of_reach: Annotated[list[str], _doc("unreachable members, which may hold a later block")]
-    needed: Annotated[int, _doc("how many members must sign")]
-    members: Annotated[list[Swarm], _doc("swarms whose root keys may sign")]
+    """The name of the lost creator's swarm."""
+    supporters: list[str]
+    """The swarms that govern after the takeover."""
+    learners: list[str]
+    """The swarms that have no vote until their nodes are seen to be alive."""
+    out_of_reach: list[str]
+    """Unreachable members, which may have a later block."""
+    needed: int
+    """How many members must sign."""
+    members: list[Swarm]
+    """The swarms whose root keys may sign."""
 
 
 class TakeoverDraft(TakeoverPlan):
-    """The block by which the members take over, for their root keys to sign."""
+    """A takeover plan, with the block that the members' root keys must sign."""
 
     block: Hex
+    """The encoded takeover block, in hex."""
 
 
 class TakenOver(TypedDict):
-    """The result of a completed takeover: the queens govern now."""
+    """The result of a completed takeover, after which the queens govern."""
 
     height: int
+    """The chain height after the takeover."""
     signed_by: list[str]
+    """The swarms whose root keys signed the block."""
     voters: list[str]
+    """The swarms that now govern."""
 
 
 # status
 
 
 class Peer(TypedDict):
-    """A link, or an attempt to make one."""
+    """A connection to a peer, or an attempt to connect."""
 
     peer_id: PeerId
-    swarm: Annotated[str | None, _doc("null for a peer that is no member")]
-    state: Annotated[
-        Literal["connected", "established", "dialing", "waiting", "no-address"],
-        _doc("connected: no handshake yet; waiting: for the next try"),
-    ]
+    """The peer's libp2p ID."""
+    swarm: str | None
+    """The peer's swarm; null for a non-member."""
+    state: Literal["connected", "established", "dialing", "waiting", "no-address"]
+    """The connection status. `connected` precedes the handshake, and `established` follows it. `waiting` is between
+    retries."""
     address: str | None
+    """The peer's multiaddr; null if none is known."""
     inbound: bool
-    carried_by: Annotated[str | None, _doc("the member, or `relay HOST:PORT`, that carries the link")]
+    """Whether the peer initiated the connection."""
+    carried_by: str | None
+    """The member, or `relay HOST:PORT`, that relays the connection; null if it is direct."""
     rtt_ms: float | None
-    clock_offset_ms: Annotated[int | None, _doc("its clock minus ours")]
+    """The round-trip time, in milliseconds; null if not measured."""
+    clock_offset_ms: int | None
+    """The peer's clock minus this node's, in milliseconds; null if not measured."""
     since_s: int | None
-    score: Annotated[float, _doc("0 is blameless; banned at -50")]
-    error: Annotated[str | None, _doc("why the last dial failed")]
+    """The connection's age, in seconds; null if not connected."""
+    score: float
+    """The peer's reputation. 0 means no misbehavior, and a peer is banned at -50."""
+    error: str | None
+    """Why the last connection attempt failed; otherwise null."""
 
 
 class Peers(TypedDict):
-    """This node's links."""
+    """The result of `peers`."""
 
     peers: list[Peer]
+    """This node's connections and connection attempts."""
 
 
 class Capabilities(TypedDict):
     """The capabilities that a swarm announces."""
 
     worker_types: list[str]
+    """The agent or worker types that the swarm provides."""
     max_workers: int
-    current_load: Annotated[float, _doc("from 0 to 1")]
-    memory_available: Annotated[int, _doc("bytes")]
+    """The maximum number of workers that it can run."""
+    current_load: float
+    """Its load, from 0 to 1."""
+    memory_available: int
+    """The available memory on its machine, in bytes."""
 
 
 class Announced(TypedDict):
-    """The confirmation that the node announces the given capabilities to the members."""
+    """Confirmation that the node is announcing the given capabilities."""
 
-    ends_ms: Annotated[int, _doc("it goes back to its own ones then")]
+    ends_ms: int
+    """When the node reverts to announcing its own pools."""
 
 
 class MemberStatus(_Member):
     """A member, as this node sees it."""
 
-    state: Annotated[
-        PresentState,
-        _doc("LEARNER: admitted, without a vote yet"),
-    ]
+    state: PresentState
+    """The membership status. `LEARNER` means admitted, but without a vote yet."""
     connected: bool
-    seq: Annotated[int, _doc("the last record of its log that this node holds")]
-    height: Annotated[int | None, _doc("of the chain, as it last said")]
+    """Whether this node is connected to the member. Always true for its own swarm."""
+    seq: int
+    """The position of the last record that this node has from the member's log."""
+    height: int | None
+    """The chain height that the member last reported; null if it is not connected."""
     capabilities: Capabilities | None
+    """What the member announces; null if no announcement was received."""
 
 
 class LogHead(TypedDict):
-    """The end of a swarm's log, in its newest term."""
+    """The end of a swarm's log, in its latest term."""
 
     term: int
+    """The number of that term."""
     seq: int
+    """The position of the last record."""
     head: Hash
+    """The hash at the end of the log."""
     state: LogState
+    """`LIVE` while the log can grow, `CLOSED` after its term ended, or `FORKED` if conflicting records were
+    signed."""
 
 
 class Handover(TypedDict):
-    """The reason why the creator still governs."""
+    """Why governance has not yet been transferred from the creator to the queens."""
 
     reason: str
+    """What is blocking the transfer."""
     remedy: str
+    """How to unblock it."""
 
 
 class Consensus(TypedDict):
-    """This node's part in ordering blocks."""
+    """This node's view of consensus."""
 
     governed_by: Literal["creator", "queens"]
+    """Who makes decisions: the federation's creator alone, or the queens by consensus."""
     handover: Handover | None
+    """Why the creator still governs; null if that does not apply."""
     view: int
-    leader: Annotated[str, _doc("the swarm that proposes the next block")]
+    """The PBFT view number. It increases when the leader is replaced."""
+    leader: str
+    """The swarm that proposes the next block."""
     voting: bool
-    pending: Annotated[int, _doc("transactions that wait here to be ordered")]
-    submitted: Annotated[int, _doc("this node's transactions that are not ordered yet")]
+    """Whether this node votes on blocks."""
+    pending: int
+    """The number of transactions on this node that are waiting to be ordered."""
+    submitted: int
+    """The number of this node's own transactions that are not ordered yet."""
     open_proposals: int
+    """The number of proposals that are open for voting."""
     protocol_version: int
+    """The version of the governance rules in effect."""
 
 
 class Applicant(TypedDict):
-    """A swarm that waits for this node's operator."""
+    """A swarm that is waiting for this node's operator to admit it."""
 
     swarm: str
+    """The name to pass to `admit`."""
 
 
 class Pairing(TypedDict):
-    """A newcomer that asks this node for a ticket. Its name is unproven: only the code says who it is."""
+    """A swarm that is asking this node for a ticket."""
 
     swarm: str
-    code: Annotated[str, _doc("six digits, which the newcomer must see too")]
+    """The name that it claims. Only the code proves its identity."""
+    code: str
+    """The six-digit code, which must match the one shown on the joining node."""
     left_s: int
+    """The seconds until the request expires."""
 
 
 class Clone(TypedDict):
-    """A swarm with two nodes that have the same keys, as after a machine was cloned."""
+    """A swarm with two nodes that use the same keys, for example after a machine was cloned."""
 
     swarm: str
+    """The affected swarm's name."""
     reason: str
+    """A human-readable description of the conflict."""
 
 
 class WithoutVote(TypedDict):
     """A member that has no vote until the others run `zenmesh federation admit`."""
 
     swarm: str
+    """The member's name."""
     reason: str
-    intended: NotRequired[Annotated[bool, _doc("it was invited so, or its vote was removed")]]
+    """Why it has no vote."""
+    intended: NotRequired[bool]
+    """Whether it was deliberately invited without a vote, or its vote was removed."""
 
 
 class Sync(TypedDict):
-    """Progress of the first sync, in records."""
+    """The progress of the initial sync."""
 
     received: int
+    """The number of log records received so far."""
     expected: int
+    """The total number of log records to receive."""
 
 
 class Work(TypedDict):
     """Counts of this node's tasks and agents."""
 
     tasks_queued: int
+    """The number of submitted tasks that are waiting to start."""
     tasks_running: int
+    """The number of submitted tasks that are running."""
     tasks_done: int
+    """The number of submitted tasks that succeeded."""
     tasks_failed: int
+    """The number of submitted tasks that failed."""
     tasks_cancelled: int
+    """The number of submitted tasks that were cancelled."""
     agents: int
+    """The number of agents on this node."""
     agents_busy: int
+    """The number of agents that are running a task."""
     draining: bool
+    """Whether the node is draining, and so is not accepting new tasks."""
     tokens_lent: NotRequired[int]
+    """The tokens spent on the node's own agents."""
     tokens_borrowed: NotRequired[int]
+    """The tokens spent by tasks that the node submitted."""
 
 
 class _Aged(TypedDict):
-    age_s: Annotated[float, _doc("seconds since the member said so")]
+    age_s: float
+    """The seconds since the member reported this."""
 
 
 class MemberActivity(_Aged):
     """The current activity of a member's node."""
 
     lifecycle: str
+    """The node's lifecycle state, as in `status`."""
     height: int
+    """The height of the node's latest block."""
     uptime_s: int
-    load: Annotated[float, _doc("the share of its agents that are busy, 0 to 1")]
+    """The seconds since the node started."""
+    load: float
+    """The fraction of its agents that are busy, from 0 to 1."""
     agents: int
+    """The number of agents on the node."""
     agents_busy: int
+    """The number of agents that are running a task."""
     draining: bool
+    """Whether the node is draining, and so is not accepting new tasks."""
     tasks_queued: int
+    """The number of submitted tasks that are waiting to start."""
     tasks_running: int
-    lent: Annotated[dict[str, int], _doc("how many of its agents each borrower has")]
+    """The number of submitted tasks that are running."""
+    lent: dict[str, int]
+    """The number of its agents that each borrower is using, by swarm name."""
     links: int
-    carried: Annotated[dict[str, str], _doc("the swarms that it reaches through a carrier, and that carrier")]
+    """The number of its peer connections."""
+    carried: dict[str, str]
+    """For each swarm that it reaches over a relayed connection, the relaying member or relay."""
     unlinked: list[str]
+    """The members that it is not connected to."""
 
 
 class AvailablePool(TypedDict):
     """Agents of one type."""
 
     type: str
+    """The agent type."""
     total: int
+    """The number of agents in the pool."""
     free: int
+    """The number of agents that are available."""
 
 
 class MemberAvailability(_Aged):
-    """The pools of a member that this swarm may borrow from."""
+    """A member's available agents."""
 
     pools: list[AvailablePool]
+    """The member's pools that this swarm may borrow from."""
 
 
 class MemberMetrics(_Aged):
-    """Totals of the tasks that a member submitted, and of its tokens."""
+    """A member's task and token totals."""
 
     tasks_done: int
+    """The number of submitted tasks that succeeded."""
     tasks_failed: int
+    """The number of submitted tasks that failed."""
     tokens_borrowed: int
+    """The tokens spent by tasks that the node submitted."""
     tokens_lent: int
+    """The tokens spent on the node's own agents."""
 
 
 class MemberReport(Swarm):
     """A member's report about itself."""
 
-    answer: Annotated[
-        ReportAnswer,
-        _doc("refused: this swarm may not read; unsupported: its node is too old"),
-    ]
+    answer: ReportAnswer
+    """How the member responded. `refused` means that this swarm lacks permission; `unsupported`, that its node is too
+    old."""
     status: MemberActivity | None
+    """Its current activity; null if not reported."""
     availability: MemberAvailability | None
+    """Its available agents; null if not reported."""
     metrics: MemberMetrics | None
+    """Its task and token totals; null if not reported."""
 
 
 class FederationTotals(TypedDict):
-    """Sums over the members that answered."""
+    """Totals across the members that responded."""
 
     agents: int
+    """The number of agents on their nodes."""
     agents_busy: int
+    """The number of agents that are running a task."""
     tasks_queued: int
+    """The number of submitted tasks that are waiting to start."""
     tasks_running: int
+    """The number of submitted tasks that are running."""
     tasks_done: int
+    """The number of submitted tasks that succeeded."""
     tasks_failed: int
+    """The number of submitted tasks that failed."""
     tokens: int
+    """The tokens spent on their agents."""
 
 
 class FederationStatus(TypedDict):
     """The reports of all members."""
 
     members: list[MemberReport]
+    """One report for each member."""
     totals: FederationTotals
+    """The totals across the members that responded."""
 
 
 class Status(Swarm):
-    """The whole visible state of a node."""
+    """A node's full status."""
 
-    waiting_for_you: NotRequired[Annotated[list[Waiting], _doc("`zenmesh status` adds it")]]
+    waiting_for_you: NotRequired[list[Waiting]]
+    """The conversations that need your attention. Added by `zenmesh status`."""
     project: str
+    """The project name that this swarm registered with."""
     peer_id: PeerId
-    addresses: Annotated[list[str], _doc("multiaddrs that end with /p2p/PEER_ID")]
+    """This node's libp2p peer ID."""
+    addresses: list[str]
+    """This node's multiaddrs, each ending in `/p2p/PEER_ID`."""
     lifecycle: Literal["INIT", "DISCOVERING", "CONNECTING", "SYNCING", "OPERATIONAL", "RECOVERING"]
+    """The node's startup or recovery phase. `OPERATIONAL` means that it is ready."""
     lifecycle_reason: str
-    waiting_for: NotRequired[Annotated[list[str], _doc("members or addresses, while the node is not OPERATIONAL")]]
+    """A human-readable explanation of `lifecycle`."""
+    waiting_for: NotRequired[list[str]]
+    """The members or addresses that the node is waiting for, while it is not `OPERATIONAL`."""
     federation_id: Hash | None
+    """The federation's ID, in hex; null if it is not known yet."""
     federation_name: str | None
-    role: Annotated[Literal["queen", "backup", "observer", "applicant"], _doc("applicant: in no federation yet")]
+    """The federation's display name; null before the node has joined."""
+    role: Literal["queen", "backup", "observer", "applicant"]
+    """The node's role in its swarm. `applicant` means that it has not joined a federation yet."""
     term: int
-    read_only: Annotated[str | None, _doc("why this node does not write")]
-    federation: NotRequired[Annotated[FederationStatus, _doc("with `zenmesh status --all`")]]
+    """The number of this swarm's current term; 0 before the node has joined."""
+    read_only: str | None
+    """Why this node cannot write; null if it can."""
+    federation: NotRequired[FederationStatus]
+    """The reports of all members. Added by `zenmesh status --all`."""
     members: list[MemberStatus]
+    """The current members, as this node sees them."""
     pools: NotRequired[list[PoolStatus]]
+    """The sandbox status of this node's pools."""
     peers: list[Peer]
+    """This node's connections and connection attempts."""
     relays: NotRequired[list[RelayStatus]]
+    """The relays that this node uses."""
     state_root: Hash | None
-    version_vector: Annotated[dict[str, LogHead], _doc("by swarm")]
+    """A hash of the replicated memory, equal on nodes that are in sync; null before the node has joined."""
+    version_vector: dict[str, LogHead]
+    """How much of each swarm's log this node has, by swarm name."""
     epoch: int
+    """A counter that increases when the set of voters or their weights change."""
     height: int
+    """The height of this node's latest block."""
     quorum: Quorum | None
+    """Whether enough voters are reachable to make decisions; null before the node has joined."""
     consensus: NotRequired[Consensus | None]
-    fleet: NotRequired[Annotated[Fleet, _doc("on a member that has a secret")]]
+    """The leader, view and pending transactions, if the node reports them."""
+    fleet: NotRequired[Fleet]
+    """This node's role in its fleet. Only present on a member that has a fleet secret."""
     pending_join: Joining | None
+    """This node's own request to join; null once it is a member."""
     pending_joins: list[Applicant]
+    """The swarms that are waiting for this node's operator to admit them."""
     pairings: NotRequired[list[Pairing]]
+    """The swarms that are asking this node for a ticket."""
     without_vote: list[WithoutVote]
-    proposals: NotRequired[Annotated[list[WaitingProposal], _doc("at most 8; those that wait for this node first")]]
+    """The members that have no vote, with the reasons."""
+    proposals: NotRequired[list[WaitingProposal]]
+    """Up to 8 open proposals. Those that need this node's vote are listed first."""
     sync: Sync
+    """The progress of the initial sync."""
     uptime_s: int
+    """The seconds since the node started."""
     counters: dict[str, int]
+    """Diagnostic event counts since the node started, by name."""
     warnings: list[str]
-    warning_codes: NotRequired[Annotated[list[str], _doc("the code of each warning")]]
+    """Warnings to show to the user."""
+    warning_codes: NotRequired[list[str]]
+    """The code of each entry in `warnings`, in the same order."""
     rss_bytes: int
-    cpu_s: Annotated[float, _doc("CPU time since the node started")]
+    """The resident memory of the node's process, in bytes."""
+    cpu_s: float
+    """The CPU time used since the node started, in seconds."""
     pid: int
+    """The node's process ID."""
     mdns_problems: list[str]
-    clones: NotRequired[Annotated[list[Clone], _doc("seen in the last three minutes")]]
-    slow_sync_s: NotRequired[Annotated[float | None, _doc("the longest recent write, while the disk is slow")]]
-    features: NotRequired[Annotated[list[str], _doc("the optional parts of the protocol that it knows")]]
+    """Errors that affect mDNS discovery."""
+    clones: NotRequired[list[Clone]]
+    """The swarms that were seen with duplicate nodes in the last three minutes."""
+    slow_sync_s: NotRequired[float | None]
+    """The duration of the slowest recent disk write, in seconds; null unless the disk is slow."""
+    features: NotRequired[list[str]]
+    """The optional protocol features that the node supports."""
     work: NotRequired[Work]
-    reviews: NotRequired[Annotated[int, _doc("changes that wait for this node's owner")]]
-    blocked: NotRequired[Annotated[list[str], _doc("members that are blocked, or have joined through one since")]]
-    backups: NotRequired[Annotated[dict[str, BackupCopy], _doc("of this queen, by peer id")]]
-    version: NotRequired[Annotated[str, _doc("of the zenmesh that the node runs, since 0.6")]]
+    """Counts of this node's tasks and agents."""
+    reviews: NotRequired[int]
+    """The number of changes that are waiting for this node's owner to review them."""
+    blocked: NotRequired[list[str]]
+    """The members that are blocked, or that have since joined through a blocked member."""
+    backups: NotRequired[dict[str, BackupCopy]]
+    """The replication status of this queen's backups, by peer ID."""
+    version: NotRequired[str]
+    """The zenmesh version that the node is running. Reported since 0.6."""
 
 
-# The result of each operation. With several, the request decides which.
+# The result of each operation. If there are several, the request determines which is returned.
 RESULTS: dict[str, tuple[type, ...]] = {
     "task/submit": (TaskInfo,),
     "task/show": (TaskInfo,),

@@ -1,9 +1,20 @@
-"""JSON schemas for each operation's request and result, generated from their types. The node does not import this."""
+"""JSON schemas for each operation's request and result, generated from their types. The node does not import this.
+
+A field's description is the docstring below it. Python discards those at compile time, so they cost a node no memory,
+and this module reads them from the source.
+"""
 
 from __future__ import annotations
 
+import ast
+import functools
 import inspect
+import itertools
+import operator
+import sys
 import typing
+from collections.abc import Iterable
+from types import ModuleType
 from typing import Any
 
 import msgspec
@@ -15,12 +26,12 @@ Schema = dict[str, Any]
 
 
 def request_schema(operation: str) -> Schema:
-    """Return the schema of the fields that `operation` takes."""
+    """Return the schema of the fields that `operation` accepts."""
     kind = OPERATIONS[operation]
     schema = schema_of(kind)
     for name, hint in typing.get_type_hints(kind, include_extras=True).items():
         if hint is bytes:  # `routes` passes these through as raw JSON text
-            schema["properties"][name] = {}
+            schema["properties"][name] = {"description": schema["properties"][name].get("description", "")}
     return schema | {"additionalProperties": False}
 
 
@@ -31,12 +42,64 @@ def result_schema(operation: str) -> Schema:
 
 def schema_of(*kinds: type) -> Schema:
     """Return one JSON schema that accepts a value of any of `kinds`. All references are inlined."""
+    schemas, named = components(*kinds)
+    inlined: list[Schema] = _inline(list(schemas), named)
+    return inlined[0] if len(inlined) == 1 else {"type": "object", "anyOf": inlined}
+
+
+def components(*kinds: type) -> tuple[tuple[Schema, ...], dict[str, Schema]]:
+    """Return a schema for each of `kinds`, and the object schemas that they refer to, by name."""
     schemas, named = msgspec.json.schema_components(kinds, schema_hook=_any_value, ref_template="{name}")
+    classes = {(kind.__name__, *sorted(fields)): kind for kind, fields in _classes_in(kinds).items()}
     for schema in named.values():
         if "description" in schema:
             schema["description"] = inspect.cleandoc(schema["description"])
-    inlined: list[Schema] = _inline(list(schemas), named)
-    return inlined[0] if len(inlined) == 1 else {"type": "object", "anyOf": inlined}
+        if "properties" in schema:
+            kind = classes[schema["title"], *sorted(schema["properties"])]  # names alone are not unique
+            for field, text in _field_docstrings(kind).items():
+                schema["properties"][field] = schema["properties"][field] | {"description": text}
+    return schemas, named
+
+
+def _classes_in(hints: Iterable[object]) -> dict[type, dict[str, object]]:
+    """Return the classes in these type hints and, recursively, in their fields. Each maps to its fields' types."""
+    found: dict[type, dict[str, object]] = {}
+    pending = list(hints)
+    while pending:
+        hint = pending.pop()
+        pending += typing.get_args(hint)
+        if isinstance(hint, type) and hint not in found:
+            found[hint] = typing.get_type_hints(hint)
+            pending += found[hint].values()
+    return found
+
+
+def _field_docstrings(kind: type) -> dict[str, str]:
+    """Return the docstring of each field of a class, including inherited fields."""
+    module = sys.modules.get(kind.__module__)
+    if module is None or kind.__name__ not in _parse_classes(module):
+        return {}
+    bases, own = _parse_classes(module)[kind.__name__]
+    inherited: dict[str, str] = {}
+    for name in bases:  # taken from the source, because a TypedDict does not record its bases in Python 3.11
+        if isinstance(base := operator.attrgetter(name)(module), type) and getattr(base, "__annotations__", None):
+            inherited |= _field_docstrings(base)
+    return inherited | own
+
+
+@functools.cache
+def _parse_classes(module: ModuleType) -> dict[str, tuple[list[str], dict[str, str]]]:
+    """Return the base names and field docstrings of each class in a module."""
+    classes = {}
+    for node in ast.parse(inspect.getsource(module)).body:
+        if isinstance(node, ast.ClassDef):
+            docstrings = {}
+            for pair in itertools.pairwise(node.body):
+                match pair:
+                    case ast.AnnAssign(target=ast.Name(id=field)), ast.Expr(value=ast.Constant(value=str(text))):
+                        docstrings[field] = " ".join(text.split())
+            classes[node.name] = [ast.unparse(base) for base in node.bases], docstrings
+    return classes
 
 
 def _any_value(kind: type) -> Schema:

@@ -173,10 +173,15 @@ class Service(msgspec.Struct, frozen=True, array_like=True):
     """A background process, such as a database, that runs alongside a project's setup, agent and check."""
 
     name: Annotated[str, Meta(min_length=1, max_length=32, pattern=SERVICE_NAME)]
-    command: Command  # must stay in the foreground
-    ready: Command  # readiness probe, repeated until it succeeds
-    timeout_s: Annotated[int, Meta(ge=1, le=MAX_READY_S)] = 60  # how long to wait for `ready` to succeed
-    after_setup: bool = False  # depends on the setup's result, so it does not run during setup
+    """A name that identifies the service."""
+    command: Command
+    """The shell command that runs the service. It must stay in the foreground."""
+    ready: Command
+    """A readiness probe: a shell command that is repeated until it succeeds."""
+    timeout_s: Annotated[int, Meta(ge=1, le=MAX_READY_S)] = 60
+    """How long to wait for `ready` to succeed, in seconds."""
+    after_setup: bool = False
+    """Start the service only after the setup, because it depends on the setup's result."""
 
 
 class Project(msgspec.Struct, frozen=True, array_like=True):

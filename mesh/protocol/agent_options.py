@@ -24,10 +24,12 @@ class AgentOptions:
     Field types must be bounded and must not contain floats. A field's default means "not set".
     """
 
-    memory_prefix: MemoryPrefix | None = None  # the task may access shared keys with this prefix
-    start_in: Subdirectory | None = None  # in a chat: the agent's working directory, relative to the root of `files`
-    # Offer the tools for other projects; using them still requires `ask` or the user's approval.
+    memory_prefix: MemoryPrefix | None = None
+    """Allow the task to access the shared keys that start with this prefix."""
+    start_in: Subdirectory | None = None
+    """In a chat: the agent's working directory, relative to the root of `files`."""
     project_tools: bool = False
+    """Offer the agent the tools for other projects. Using them still requires `ask` or the user's approval."""
 
 
 NO_OPTIONS = AgentOptions()

@@ -1,8 +1,10 @@
 """The commands that a local user sends to a running node, and their outcomes.
 
-Operations come from the control API (and so from the CLI); every one gets exactly one outcome. A `Success` carries a
-JSON object whose fields are the ones of the published schema; a `Failure` carries a sentence that says what
-happened, why, and what to do, and the kind that becomes the CLI's exit code.
+Operations arrive through the control API, which the CLI also uses. Each has exactly one outcome. A `Success` contains
+a JSON object that matches the published schema. A `Failure` contains an error message, and a kind that determines the
+CLI's exit code.
+
+The docstrings of an operation and its fields are published in the API reference and the JSON schemas.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from wire.errors import FailureKind as FailureKind
 GRACE_S = 60.0  # a request that waits for a decision may exceed its deadline by this long
 MAX_EXPIRY_S = 366 * 24 * 3600
 MAX_DEADLINE_S = 7 * 24 * 3600
-DEADLINE_FOR_PEOPLE_S = 6 * 24 * 3600  # below the limit, which a voter with a slower clock would see as passed
+DEADLINE_FOR_PEOPLE_S = 6 * 24 * 3600  # leaves a margin below the limit for voters with slower clocks
 MAX_BLOCK_DIGITS = 2 * 65 * 1024  # the largest transaction and a header, in hex
 
 
@@ -31,24 +33,24 @@ def rule(message: str, **constraints: Any) -> Meta:
 
 
 def one_of(*words: str) -> Meta:
-    return rule(f"{{name}} is {{value!r}}, it must be one of {', '.join(words)}", pattern=rf"^({'|'.join(words)})\Z")
+    return rule(f"{{name}} must be one of {', '.join(words)}, got {{value!r}}", pattern=rf"^({'|'.join(words)})\Z")
 
 
 def at_most(characters: int) -> Meta:
-    return rule(f"{{name}} has {{length}} characters, and the limit is {characters}", max_length=characters)
+    return rule(f"{{name}} exceeds the limit of {characters} characters: got {{length}}", max_length=characters)
 
 
-def seconds(most: int, remark: str = "") -> Meta:
+def seconds(most: int, note: str = "") -> Meta:
     """Return the rule for a duration of at least one second."""
-    return rule(f"{{name}} is {{value}}, it must be 1 to {most}{remark}", ge=1, le=most)
+    return rule(f"{{name}} must be between 1 and {most}{note}, got {{value}}", ge=1, le=most)
 
 
-_PEER = rule("peer is not a multiaddr like /ip4/192.0.2.1/tcp/4001/p2p/12D3…", pattern=r"^/.*/p2p/[A-Za-z0-9]+\Z")
+_PEER = rule("peer must be a multiaddr such as /ip4/192.0.2.1/tcp/4001/p2p/12D3…", pattern=r"^/.*/p2p/[A-Za-z0-9]+\Z")
 _FEDERATION = rule(
-    "federation is not a federation id: 64 hexadecimal digits, as `status` shows it", pattern=r"^[0-9a-f]{64}\Z"
+    "federation must be a federation ID: 64 hexadecimal digits, as shown by `status`", pattern=r"^[0-9a-f]{64}\Z"
 )
 _PROPOSAL = rule(
-    "proposal is not the id of a proposal, or its beginning: 1 to 32 hexadecimal digits", pattern=r"^[0-9a-f]{1,32}\Z"
+    "proposal must be a proposal ID or a prefix of one: 1 to 32 hexadecimal digits", pattern=r"^[0-9a-f]{1,32}\Z"
 )
 
 
@@ -76,12 +78,13 @@ Outcome = Success | Failure
 
 
 def not_now(what: str, reason: str, kind: FailureKind = FailureKind.REJECTED) -> Failure:
-    """Return a temporary refusal. `what` says what did not happen."""
+    """Return a temporary refusal. `what` describes the action that failed."""
     return Failure(kind=kind, message=f"{what}: {reason}", retry_after_s=1.0)
 
 
 class ServiceOperation:
-    """An operation that a service answers. `@operation` adds a frozen dataclass of this base to the control API."""
+    """An operation that a service handles. To expose one in the API, decorate a frozen dataclass with
+    `@operation`."""
 
     __slots__ = ()
 
@@ -110,127 +113,148 @@ def operation(path: str) -> Callable[[ServiceOperationT], ServiceOperationT]:
 @operation("status")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetStatus(ServiceOperation):
-    """The node's whole visible state (see the status schema)."""
+    """Return the node's full status."""
 
 
 @operation("peers")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetPeers(ServiceOperation):
-    """Links, pending dials, and failed dials with their causes."""
+    """List the node's connections, pending connection attempts, and failed attempts with their causes."""
 
 
 @operation("memory/put")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemoryPut(ServiceOperation):
-    """Write `value` (UTF-8 JSON text) under `key` in this swarm's namespace.
-
-    The reply comes once the write is durable here or, with `replicated`, once a weak quorum holds it.
-    """
+    """Write a JSON value to this swarm's namespace."""
 
     key: str
+    """The key to write."""
     value: bytes
+    """The value to store. It replaces any existing value."""
     replicated: bool = False
+    """Wait until enough other members have stored the write, not only until it is on this node's disk."""
 
 
 @operation("memory/get")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemoryGet(ServiceOperation):
-    """The value of `key` in every swarm's namespace, or in that of `swarm` (name or id) alone."""
+    """Read a key from every swarm's namespace, or from one swarm's."""
 
     key: str
+    """The key to read."""
     swarm: str | None = None
+    """The name or ID of the swarm to read from. If null, read from all swarms."""
 
 
 @operation("memory/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemoryList(ServiceOperation):
-    """List the keys that start with `prefix`, of every swarm or of one. With `limit`: one page, after `after`."""
+    """List the keys in every swarm's namespace, or in one swarm's."""
 
     prefix: str = ""
+    """Only list keys that start with this prefix."""
     swarm: str | None = None
+    """The name or ID of the swarm to list. If null, list all swarms."""
     limit: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
+    """The maximum number of keys per page. If null, return all keys."""
     after: str | None = None
+    """The `next` cursor of the previous page."""
 
 
 @operation("memory/remove")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemoryRemove(ServiceOperation):
-    """Remove `key` from this swarm's namespace."""
+    """Remove a key from this swarm's namespace."""
 
     key: str
+    """The key to remove."""
     replicated: bool = False
+    """Wait until enough other members have stored the write, not only until it is on this node's disk."""
 
 
 @operation("invite")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Invite(ServiceOperation):
-    """Mint a ticket that admits one swarm within `expires_s` seconds. With `no_vote`, it gets no vote."""
+    """Create a ticket that admits one swarm."""
 
     expires_s: Annotated[int, seconds(MAX_EXPIRY_S)] = 24 * 3600
+    """How long the ticket is valid, in seconds."""
     no_vote: bool = False
+    """Admit the swarm as a member without a vote."""
 
 
 @operation("ticket/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListTickets(ServiceOperation):
-    """List the tickets of this node that can still admit a swarm."""
+    """List this node's tickets that can still be used."""
 
 
 @operation("ticket/revoke")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RevokeTicket(ServiceOperation):
-    """Make an unused ticket of this swarm invalid. `ticket` is its text, or the first digits of its id."""
+    """Revoke one of this swarm's unused tickets."""
 
     ticket: str
+    """The ticket itself, or a prefix of its ID."""
 
 
 @operation("join")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Join(ServiceOperation):
-    """Ask to be admitted: by ticket, through one member's multiaddr (`peer`), or through any member on the LAN.
-
-    With `ask`, the first of these members that answers is asked, and gives a ticket for a code if one is needed.
-    """
+    """Ask to join a federation: with a ticket, through a specific member, or through any member on the LAN."""
 
     ticket: str | None = None
+    """A ticket from `invite`."""
     peer: Annotated[str, _PEER] | None = None
+    """The multiaddr of the member to ask."""
     lan: bool = False
+    """Ask the members that are discovered on the LAN."""
     federation: Annotated[str, _FEDERATION] | None = None
+    """Only join the federation with this ID."""
     ask: tuple[Annotated[str, _PEER], ...] = ()
+    """Multiaddrs of members. The first to respond is asked, and issues a ticket by pairing code if one is
+    required."""
 
 
 @operation("admit")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Admit(ServiceOperation):
-    """Approve a swarm whose request is pending, or a vote for a member. With `no_vote`, the swarm gets no vote."""
+    """Approve a swarm's pending request to join, or approve a vote for an existing member."""
 
     swarm: str
+    """The name of the swarm to approve."""
     no_vote: bool = False
+    """Admit the swarm as a member without a vote."""
 
 
 @operation("pairing/admit")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AdmitPairing(ServiceOperation):
-    """Give a ticket to the newcomer whose request has this name and this code."""
+    """Issue a ticket to a swarm that is waiting to pair with this node."""
 
     swarm: str
-    code: Annotated[str, rule("code is {value!r}, it must be six digits", pattern=r"^[0-9]{6}\Z")]
+    """The name in the pairing request."""
+    code: Annotated[str, rule("code must be six digits, got {value!r}", pattern=r"^[0-9]{6}\Z")]
+    """The six-digit code that the joining node shows."""
     no_vote: bool = False
+    """Admit the swarm as a member without a vote."""
 
 
 @operation("propose")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Propose(ServiceOperation):
-    """Ask the queens to decide. Answered once the chain has the proposal, or with `wait` once it is decided.
-
-    With the subject CUSTOM, `action` is a name of your own, and `details` is any object.
-    """
+    """Submit a proposal for the queens to vote on. By default, returns once the proposal is on the chain."""
 
     subject: Annotated[str, one_of("RESOURCE_ALLOCATION", "PRIORITY_CHANGE", "FEDERATION_POLICY", "CUSTOM")]
+    """The category of the proposal."""
     action: str
+    """The action to propose. With the subject `CUSTOM`, a name of your choice."""
     details: Mapping[str, object]
-    deadline_s: Annotated[int, seconds(MAX_DEADLINE_S, ": 7 days at most")] = 60
+    """The action's parameters. With the subject `CUSTOM`, any object."""
+    deadline_s: Annotated[int, seconds(MAX_DEADLINE_S, " (7 days)")] = 60
+    """How long voting is open, in seconds."""
     wait: bool = False
+    """Wait for the decision and return it."""
 
     def patience_s(self) -> float:
         return self.deadline_s + GRACE_S if self.wait else 0.0
@@ -239,41 +263,43 @@ class Propose(ServiceOperation):
 @operation("vote")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Vote(ServiceOperation):
-    """Cast this queen's vote on an open proposal. `proposal` is a prefix of its id.
-
-    Without a quorum it is refused. With `keep`, the node stores it until there is one.
-    """
+    """Cast this queen's vote on an open proposal."""
 
     proposal: Annotated[str, _PROPOSAL]
+    """The proposal ID, or a prefix of it."""
     choice: Annotated[str, one_of("approve", "reject", "abstain")]
+    """How to vote."""
     reason: str = ""
+    """The reason for the vote. All members can read it."""
     keep: bool = False
+    """If no quorum is reachable, store the vote and cast it later instead of failing."""
 
 
 @operation("members")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetMembers(ServiceOperation):
-    """The current and former members, their weights, and whether a quorum is reachable."""
+    """List the current and former members with their weights, and report whether a quorum is reachable."""
 
 
 @operation("proposals")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetProposals(ServiceOperation):
-    """The open proposals and their ballots."""
+    """List the open proposals and their votes."""
 
 
 @operation("decisions")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetDecisions(ServiceOperation):
-    """The decisions from height `since` on, or the newest `limit` of them.
+    """List decisions, or return one decision with its proof."""
 
-    With `proposal` (the beginning of its id): that decision with its proof. While it is open, wait up to `wait_s`.
-    """
-
-    since: Annotated[int, rule("since is {value}: a height is 0 or more", ge=0)] = 0
+    since: Annotated[int, rule("since must be 0 or greater, got {value}", ge=0)] = 0
+    """Only return decisions at this block height or later."""
     proposal: Annotated[str, _PROPOSAL] | None = None
+    """A proposal ID, or a prefix of it. If set, return only that decision, with its proof."""
     limit: Annotated[int, Meta(ge=1)] | None = None
+    """Only return this many of the newest decisions."""
     wait_s: Annotated[float, Meta(ge=0, le=8 * 24 * 3600)] = 0.0
+    """With `proposal`: how long to wait for the decision if voting is still open, in seconds."""
 
     def patience_s(self) -> float:
         return self.wait_s
@@ -282,10 +308,12 @@ class GetDecisions(ServiceOperation):
 @operation("decisions/follow")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FollowDecisions(ServiceOperation):
-    """The next decisions from height `since` on, without a gap. While there is none, wait up to `wait_s`."""
+    """Return the next decisions in order, without skipping any."""
 
-    since: Annotated[int, rule("since is {value}: a height is 0 or more", ge=0)] = 0
+    since: Annotated[int, rule("since must be 0 or greater, got {value}", ge=0)] = 0
+    """Only return decisions at this block height or later."""
     wait_s: Annotated[float, Meta(ge=0, le=3600)] = 0.0
+    """How long to wait if there is no new decision, in seconds."""
 
     def patience_s(self) -> float:
         return self.wait_s
@@ -294,59 +322,63 @@ class FollowDecisions(ServiceOperation):
 @operation("leave")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Leave(ServiceOperation):
-    """This swarm leaves the federation."""
+    """Leave the federation."""
 
 
 @operation("resign")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Resign(ServiceOperation):
-    """This swarm gives up its vote, and stays a member."""
+    """Give up this swarm's vote, but remain a member."""
 
 
 @operation("renew")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Renew(ServiceOperation):
-    """Replace this swarm's certificate by another of the current term (root-signed, in hex). It may name backups."""
+    """Replace this swarm's certificate with a new one for the current term."""
 
     certificate: str
+    """The new certificate, signed by the root key, in hex. It may list backups."""
 
 
 @operation("takeover/request")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DraftTakeover(ServiceOperation):
-    """Draft the block by which the ready members take over from a lost creator. Their root keys must sign it."""
+    """Draft the block with which the ready members take over from a lost creator. Their root keys must sign it."""
 
 
 @operation("takeover/submit")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TakeOver(ServiceOperation):
-    """Submit the takeover block and its signatures, in hex. Each is a swarm's id, then its root key's signature."""
+    """Submit a takeover block with its signatures."""
 
     block: Annotated[str, at_most(MAX_BLOCK_DIGITS)]
+    """The block from `takeover/request`, in hex."""
     signatures: tuple[str, ...]
+    """One hex string for each signer: its swarm ID followed by its root key's signature."""
 
 
 @operation("agents/reload")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReloadAgents(ServiceOperation):
-    """Read the pools of config.toml again. Running tasks go on."""
+    """Reload the pools from config.toml. Running tasks continue."""
 
 
 @operation("relays/reload")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReloadRelays(ServiceOperation):
-    """Read `relays` of config.toml again."""
+    """Reload `relays` from config.toml."""
 
 
 @operation("relays/drop")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DropRelay(ServiceOperation):
-    """Stop using a relay, by HOST:PORT or peer id. All nodes stop once most members with a vote have dropped it."""
+    """Stop using a relay. All nodes stop using it once a majority of the voters have dropped it."""
 
     relay: str
+    """The relay's `HOST:PORT` or peer ID."""
 
 
 @operation("reach")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckReach(ServiceOperation):
-    """Ask up to three relays or members to dial this node back, at the address that they see."""
+    """Ask up to three relays or members to connect back to this node, at the address that they see."""

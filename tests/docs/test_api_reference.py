@@ -3,12 +3,23 @@
 from __future__ import annotations
 
 from mesh.api.routes import OPERATIONS
-from tests.support.api_reference import ROOT, generated
+from tests.support.api_reference import ROOT, api_objects, generated
 from zenmesh.results import RESULTS
 
 
 def test_every_operation_has_a_typed_result() -> None:
     assert sorted(RESULTS) == sorted(OPERATIONS)
+
+
+def test_every_object_and_field_has_a_description() -> None:
+    missing = []
+    for schema in api_objects():
+        parts = {"": schema} | {f".{field}": rule for field, rule in schema["properties"].items()}
+        missing += [schema["title"] + name for name, part in parts.items() if not part.get("description")]
+    assert not missing, (
+        f"no description for {', '.join(missing)}. Add a docstring to the class, or on the line below the field. "
+        "Explain its purpose, its unit and what null means. Then run: python -m tests.support.api_reference"
+    )
 
 
 def test_the_generated_files_are_current() -> None:

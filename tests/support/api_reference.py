@@ -1,4 +1,4 @@
-"""Generates the API reference, and the schemas of the commands that print a result, from `zenmesh.results`.
+"""Generate the API reference and the commands' JSON schemas from the request and result types.
 
 python -m tests.support.api_reference
 """
@@ -18,7 +18,7 @@ from frontends.cli.main import FORMER_NAMES
 from frontends.cli.programs.hive import Attached
 from frontends.cli.work.pull_feedback import NothingToFix, PullStanding
 from mesh.api.routes import OPERATIONS
-from mesh.api.schemas import Schema, request_schema, result_schema, schema_of
+from mesh.api.schemas import Schema, components, request_schema, result_schema, schema_of
 from tests.support.command_results import LOCAL_RESULTS, Failed
 from tests.support.settings_table import tables
 from zenmesh import results
@@ -251,28 +251,35 @@ def generated() -> dict[Path, str]:
     return files
 
 
+def api_objects() -> list[Schema]:
+    """Return the schema of every object in the API's requests and results."""
+    _, named = components(*OPERATIONS.values(), *(kind for kinds in RESULTS.values() for kind in kinds))
+    return [schema for schema in named.values() if "properties" in schema]
+
+
 def _reference() -> Iterator[str]:
     objects: dict[str, Schema] = {}
+    # An inlined object has the description of the field that contains it, so look up the object's own.
+    own = {one["title"]: one.get("description", "") for one in api_objects()}
     yield "\n## Operations"
     for name in filter(OPERATIONS.__contains__, RESULTS):
         request = request_schema(name)
         yield f"\n### `{name}`\n\n{request['description']}\n\nReturns {_type(result_schema(name), objects)}."
         if request["properties"]:
-            yield "\n| field | type | default |\n|---|---|---|"
+            yield "\n| field | type | default | description |\n|---|---|---|---|"
         for field, rule in request["properties"].items():
             default = "required" if field in request["required"] else f"`{json.dumps(rule.get('default'))}`"
-            yield f"| `{field}` | {_type(rule, objects)} | {default} |"
+            yield f"| `{field}` | {_type(rule, objects)} | {default} | {rule.get('description', '')} |"
     yield "\n## Objects"
     done: set[str] = set()
     while left := [name for name in objects if name not in done]:
         schema = objects[left[0]]
         done.add(left[0])
-        yield f"\n### {left[0]} object\n\n{schema.get('description', '')}"
-        yield "\n| field | type | meaning |\n|---|---|---|"
+        yield f"\n### {left[0]} object\n\n{own[left[0]]}"
+        yield "\n| field | type | description |\n|---|---|---|"
         for field, rule in schema["properties"].items():
             optional = "" if field in schema["required"] else ", optional"
-            meaning = "" if "title" in rule else rule.get("description", "")
-            yield f"| `{field}` | {_type(rule, objects)}{optional} | {meaning} |"
+            yield f"| `{field}` | {_type(rule, objects)}{optional} | {rule.get('description', '')} |"
 
 
 def _type(rule: Schema, objects: dict[str, Schema]) -> str:

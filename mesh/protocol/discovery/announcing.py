@@ -28,7 +28,7 @@ from msgspec import Meta
 from mesh.protocol.commands import ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import AgentsChanged, HeartbeatReceived, Refuted, SigningChanged
-from mesh.protocol.core.reachability import among_few, is_large, is_large_mesh
+from mesh.protocol.core.reachability import is_randomly_selected, is_large, is_large_mesh
 from mesh.protocol.core.service import Gossip, OnCommand, OnNotice, Service
 from mesh.protocol.discovery.capabilities import OwnCapabilities, is_news, known_load
 from mesh.protocol.effects import Publish
@@ -64,8 +64,11 @@ class Announce(ServiceOperation):
     """
 
     worker_types: Annotated[tuple[_Label, ...], Meta(max_length=64)]
+    """The worker types that the runtime provides."""
     max_workers: Annotated[int, Meta(ge=0, le=1_000_000)]
+    """The maximum number of workers that the runtime can run."""
     current_load: Annotated[float, Meta(ge=0, le=1)]
+    """The runtime's load, from 0 (idle) to 1 (fully loaded)."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -209,7 +212,7 @@ class Announcing(Service):
 
         In a large federation only a few nodes check in each period, or on a slow network all would announce it.
         """
-        if not among_few(self._context):
+        if not is_randomly_selected(self._context):
             return True
         return body.chain_head in {self._head, *(beat.chain_head for beat in self.heartbeats.values())}
 

@@ -37,9 +37,10 @@ PATIENCE = seconds(5)  # timeout for a report
 @operation("federation/status")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetFederationStatus(ServiceOperation):
-    """Get every member's load, agents, tasks and token usage. Waits up to `wait_s` for fresh reports."""
+    """Get every member's load, agents, tasks and token usage."""
 
     wait_s: Annotated[float, Meta(ge=0, le=30)] = 0.0
+    """How long to wait for fresh reports, in seconds."""
 
     def patience_s(self) -> float:
         return self.wait_s
@@ -48,12 +49,10 @@ class GetFederationStatus(ServiceOperation):
 @operation("federation/agents")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetFederationAgents(ServiceOperation):
-    """List every member's pools and agents, who is using them, and what offline members last offered.
-
-    Waits up to `wait_s` for fresh reports.
-    """
+    """List every member's pools and agents, who is using them, and what offline members last offered."""
 
     wait_s: Annotated[float, Meta(ge=0, le=30)] = 0.0
+    """How long to wait for fresh reports, in seconds."""
 
     def patience_s(self) -> float:
         return self.wait_s

@@ -49,8 +49,11 @@ class SharedPut(ServiceOperation):
     """Write the shared JSON value at `key`. The last writer wins."""
 
     key: str
+    """The shared key to write."""
     value: bytes
+    """The value to store."""
     replicated: bool = False
+    """Wait until enough other members have stored the write, not only until it is on this node's disk."""
 
 
 @operation("shared/add")
@@ -59,8 +62,11 @@ class SharedAdd(ServiceOperation):
     """Add the JSON value `element` to the shared set at `key`."""
 
     key: str
+    """The set's key."""
     element: bytes
+    """The value to add."""
     replicated: bool = False
+    """Wait until enough other members have stored the write, not only until it is on this node's disk."""
 
 
 @operation("shared/discard")
@@ -69,19 +75,26 @@ class SharedDiscard(ServiceOperation):
     """Remove the JSON value `element` from the shared set at `key`, if it is present."""
 
     key: str
+    """The set's key."""
     element: bytes
+    """The value to remove."""
     replicated: bool = False
+    """Wait until enough other members have stored the write, not only until it is on this node's disk."""
 
 
 @operation("shared/increment")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedIncrement(ServiceOperation):
-    """Add `by` to the shared counter at `key`. Repeating a request with the same `id` has no further effect."""
+    """Add to the shared counter at `key`."""
 
     key: str
+    """The counter's key."""
     by: Annotated[int, Meta(ge=-MAX_STEP, le=MAX_STEP)] = 1
+    """The amount to add. Use a negative number to subtract."""
     id: Annotated[str, Meta(min_length=1, max_length=128)] | None = None
+    """An idempotency key. Repeating a request with the same ID has no further effect."""
     replicated: bool = False
+    """Wait until enough other members have stored the write, not only until it is on this node's disk."""
 
 
 @operation("shared/remove")
@@ -90,7 +103,9 @@ class SharedRemove(ServiceOperation):
     """Remove the shared value, set or counter at `key`."""
 
     key: str
+    """The shared key to remove."""
     replicated: bool = False
+    """Wait until enough other members have stored the write, not only until it is on this node's disk."""
 
 
 @operation("shared/get")
@@ -99,16 +114,20 @@ class SharedGet(ServiceOperation):
     """Get the kind and contents of the shared value, set or counter at `key`."""
 
     key: str
+    """The shared key to read."""
 
 
 @operation("shared/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SharedList(ServiceOperation):
-    """List the shared keys that start with `prefix`, by kind. Use `limit` and `after` to paginate."""
+    """List the shared keys, grouped by kind."""
 
     prefix: str = ""
+    """Only list keys that start with this prefix."""
     limit: Annotated[int, Meta(ge=1, le=1_000_000)] | None = None
+    """The maximum number of keys per page. If null, return all keys."""
     after: str | None = None
+    """The `next` cursor of the previous page."""
 
 
 class SharedMemory(Service):

@@ -17,36 +17,50 @@ Name = Annotated[str, Meta(pattern=r"^[\w][\w.-]{0,63}\Z")]
 
 
 class PlanStep(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One step of a plan. `needs` may name only earlier steps."""
+    """One step of a plan."""
 
     name: Name
+    """A name that is unique within the plan."""
     text: str
+    """The prompt for the step's agent."""
     options: TaskOptions
+    """The options for the step's task, as in `task/submit`."""
     needs: Annotated[tuple[Name, ...], Meta(max_length=MAX_AFTER)] = ()
-    merge: bool = False  # as in `task/submit`
+    """The names of the steps that must succeed first. They must be listed before this step."""
+    merge: bool = False
+    """Merge the changes of the steps in `needs`. An agent only runs if they conflict."""
 
 
 @operation("plan/run")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunPlan(ServiceOperation):
-    """Submit a task for each step, all or none. A step keeps its task from an earlier run if that has not failed, and
-    neither the step, its `files`, nor what it needs has changed. Tasks of the earlier run that no step keeps are
-    cancelled."""
+    """Submit one task for each step of a plan, atomically.
+
+    A step reuses its task from an earlier run if that task has not failed, and the step, its `files` and its
+    dependencies are unchanged. Earlier tasks that no step reuses are cancelled.
+    """
 
     name: Name
+    """The name that identifies the plan."""
     steps: Annotated[tuple[PlanStep, ...], Meta(min_length=1, max_length=MAX_STEPS)]
-    max_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None  # for all steps together
-    source: Id | None = None  # a hash of the file's path: two files cannot run under one name at once
-    dry_run: bool = False  # check it, and submit nothing
+    """The steps, each listed after the steps that it depends on."""
+    max_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None
+    """The maximum model cost for all steps together, in US dollars. If null, there is no overall limit."""
+    source: Id | None = None
+    """A hash of the plan file's path. It prevents two files from running concurrently under the same name."""
+    dry_run: bool = False
+    """Validate the plan without submitting anything."""
 
 
 @operation("plan/show")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShowPlan(ServiceOperation):
-    """Return a plan with its steps. Waits up to `wait_s` for the end of its last open step."""
+    """Return a plan with its steps."""
 
     name: Name
+    """The name that identifies the plan."""
     wait_s: Wait = 0
+    """How long to wait for all steps to end, in seconds."""
 
     def patience_s(self) -> float:
         return float(self.wait_s)
@@ -55,7 +69,7 @@ class ShowPlan(ServiceOperation):
 @operation("plan/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListPlans(ServiceOperation):
-    """The plans that this node keeps, the newest first, without their steps."""
+    """List this node's plans, newest first, without their steps."""
 
 
 @operation("plan/cancel")
@@ -64,3 +78,4 @@ class CancelPlan(ServiceOperation):
     """Cancel the steps of a plan that have not ended."""
 
     name: Name
+    """The name that identifies the plan."""

@@ -1,4 +1,4 @@
-"""The local commands for reviews: those of a project's owner, and those of the borrower who asked for a change."""
+"""Local commands for reviews, for both a project's owner and the borrower that requested a change."""
 
 from __future__ import annotations
 
@@ -14,28 +14,34 @@ MAX_BRANCH_S = 300.0
 @operation("review/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListReviews(ServiceOperation):
-    """The changes to this node's projects that wait for a review, the oldest first, without their diffs."""
+    """List the changes to this node's projects that are waiting for review, oldest first, without their diffs."""
 
-    all: bool = False  # include the decided reviews
+    all: bool = False
+    """Also list reviews that have been decided."""
 
 
 @operation("review/show")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShowReview(ServiceOperation):
-    """Return one review, by a prefix of its id. The change of a review is never modified."""
+    """Return one review. The change under review is immutable."""
 
     review: Id
+    """The review ID, or a prefix of it."""
 
 
 @operation("review/accept")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AcceptReview(ServiceOperation):
-    """Accept a change, and put it on a new branch. Answers when the branch exists. A repeat makes no second one."""
+    """Accept a change and create a branch for it. Returns once the branch exists. This operation is idempotent."""
 
     review: Id
+    """The review ID, or a prefix of it."""
     branch: BranchName | None = None
-    comment: Comment | None = None  # for the borrower
-    inert: bool = False  # zero-width spaces keep commit messages from mentioning anybody or closing an issue
+    """The name of the new branch. If null, `zenmesh/SWARM-ID`."""
+    comment: Comment | None = None
+    """A comment for the borrower."""
+    inert: bool = False
+    """Insert zero-width spaces in commit messages, so that they cannot mention users or close issues."""
 
     def patience_s(self) -> float:
         return MAX_BRANCH_S
@@ -44,29 +50,36 @@ class AcceptReview(ServiceOperation):
 @operation("review/reject")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RejectReview(ServiceOperation):
-    """Refuse a change. The borrower reads `comment`, and his tasks that need the change stop."""
+    """Reject a change. The borrower's tasks that depend on it are stopped."""
 
     review: Id
+    """The review ID, or a prefix of it."""
     comment: Comment | None = None
+    """An explanation for the borrower."""
 
 
 @operation("review/send-back")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SendReviewBack(ServiceOperation):
-    """Have the agent work on a change again. `comment` becomes the next turn of the borrower's conversation."""
+    """Send a change back to the agent for more work."""
 
     review: Id
+    """The review ID, or a prefix of it."""
     comment: Comment
+    """What the agent should change. This becomes the next turn of the borrower's conversation."""
 
 
 @operation("task/review")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskReview(ServiceOperation):
-    """Get the state of the review of a task's change. Waits up to `wait_s` for the decision."""
+    """Return the review status of a task's change."""
 
     task: Id
-    follow: bool = True  # follow the later turns after a send-back
+    """The task ID, or a prefix of it."""
+    follow: bool = True
+    """If the change was sent back, report the latest turn instead."""
     wait_s: Wait = 0
+    """How long to wait for the owner's decision, in seconds."""
 
     def patience_s(self) -> float:
         return float(self.wait_s)

@@ -36,20 +36,19 @@ KEEP_DAYS = 90
 @operation("usage")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetUsage(ServiceOperation):
-    """Return the spending of the last `days` days (UTC): by others here (`lent`), and by this node (`borrowed`)."""
+    """Return daily usage (UTC), both on this node's agents (`lent`) and by this node's tasks (`borrowed`)."""
 
     days: Annotated[int, Meta(ge=1, le=KEEP_DAYS)] = 30
+    """The number of most recent days to include."""
 
 
 @operation("usage/month")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GetMonthUsage(ServiceOperation):
-    """Return a month's totals (UTC) by swarm, type and model.
-
-    `month` is `this`, `last` or, for example, `2026-03`.
-    """
+    """Return a month's totals (UTC) by swarm, type and model."""
 
     month: Annotated[str, Meta(pattern=r"^(this|last|[0-9]{4}-(0[1-9]|1[0-2]))\Z")] = "this"
+    """`this`, `last`, or a specific month such as `2026-03`."""
 
 
 class Account(Struct, frozen=True, array_like=True, order=True):

@@ -37,12 +37,19 @@ class TaskStandby(ServiceOperation):
     """
 
     type: Type
+    """The agent type to pre-start."""
     swarms: Swarms = ()
+    """The swarms that may run the task. If empty, any lender."""
     despite_block: tuple[str, ...] = ()
+    """Which of `swarms` may be selected even if you have blocked them."""
     budget: Cost | None = None
+    """The maximum price of one agent, in resource units per hour. If null, there is no limit."""
     model: Choice | None = None
+    """The model that the lender must offer."""
     effort: Choice | None = None
+    """The reasoning effort that the lender must offer."""
     continues: Id | None = None
+    """The task ID of the turn that the task would continue."""
 
 
 class StandbyRequests(Service):

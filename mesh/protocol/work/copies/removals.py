@@ -49,7 +49,8 @@ ALL = 1 << 62  # as the limit of a search
 class RemoveConversation(ServiceOperation):
     """Remove a conversation with its attempts and subtasks, and ask its lenders to delete their copies."""
 
-    conversation: Id  # an ID prefix of any of its turns
+    conversation: Id
+    """The task ID of any turn in the conversation, or a prefix of it."""
 
     def patience_s(self) -> float:
         return float(MAX_WAIT_S)

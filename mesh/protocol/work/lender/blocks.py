@@ -19,7 +19,7 @@ from msgspec import Struct
 from mesh.protocol.commands import Outcome, ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import swarm_named
-from mesh.protocol.core.service import OnCommand, Service, at_once
+from mesh.protocol.core.service import OnCommand, Service, reply_immediately
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import Bytes16
 from mesh.protocol.outbox import Outbox
@@ -46,6 +46,7 @@ class Unblock(ServiceOperation):
     """Lift a block that this node inherited from an earlier queen. The node's own blocks are set in config.toml."""
 
     swarm: str
+    """The name of the swarm to unblock."""
 
 
 class Blocks(Service):
@@ -59,7 +60,7 @@ class Blocks(Service):
         self._begun: dict[str, Blocked] = {}
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {Unblock: at_once(self._unblock)}
+        return {Unblock: reply_immediately(self._unblock)}
 
     def status(self, now: Instant) -> Mapping[str, object]:
         others = (member for member in self._context.chain.members() if self.why_distrusted(member.swarm))

@@ -65,9 +65,13 @@ class TaskCheck(ServiceOperation):
     """
 
     tasks: Annotated[tuple[Id, ...], Meta(min_length=1, max_length=MAX_BEST_OF)]
-    setup: Command | None = None  # None: use the first task's setup command
-    check: Command | None = None  # None: use the first task's check command
-    key: Key | None = None  # a repeated key returns the same task
+    """The IDs of the tasks whose results to check."""
+    setup: Command | None = None
+    """The setup command. If null, use the first task's."""
+    check: Command | None = None
+    """The check command. If null, use the first task's."""
+    key: Key | None = None
+    """An idempotency key. Repeating it returns the same task."""
 
 
 class BestOf(Service):

@@ -36,21 +36,27 @@ PAGE = 64  # tasks per search
 @operation("conversation/list")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListConversations(ServiceOperation):
-    """List the `limit` most recently active conversations. For the next page, pass `next` as `before`."""
+    """List the most recently active conversations."""
 
-    origin: Id | None = None  # as in `task/submit`
+    origin: Id | None = None
+    """Only list conversations that were submitted with this `origin`."""
     limit: Annotated[int, Meta(ge=1, le=200)] = 50
+    """The maximum number of conversations to return."""
     before: Cursor | None = None
+    """The `next` cursor of the previous response. If null, start with the newest entries."""
 
 
 @operation("conversation/show")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ShowConversation(ServiceOperation):
-    """Return one conversation with its turns. `conversation` is an ID prefix of any of its turns."""
+    """Return one conversation with its turns."""
 
     conversation: Id
-    after: Id | None = None  # only the turns after this one
-    results: bool = True  # false: `result` is null in each turn
+    """The task ID of any turn in the conversation, or a prefix of it."""
+    after: Id | None = None
+    """Only return the turns after the one with this task ID."""
+    results: bool = True
+    """Include results. If false, `result` is null in every turn."""
 
 
 @operation("conversation/dismiss")
@@ -59,6 +65,7 @@ class DismissConversation(ServiceOperation):
     """Remove a conversation from the list of those awaiting the user, until its next turn ends. Its work is kept."""
 
     conversation: Id
+    """The task ID of any turn in the conversation, or a prefix of it."""
 
 
 class ConversationList(Service):

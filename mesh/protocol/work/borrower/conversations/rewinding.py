@@ -37,6 +37,7 @@ class RewindConversation(ServiceOperation):
     """
 
     task: Id
+    """The task ID of the turn to rewind to, or a prefix of it."""
 
 
 class Rewinding(Service):

@@ -49,10 +49,15 @@ class LentList(ServiceOperation):
     """List the runs on this node's agents, newest last: all current runs, and those recorded in the last 90 days."""
 
     swarm: Type | None = None
+    """Only list runs for this borrower."""
     type: Type | None = None
-    task: Key | None = None  # a task ID prefix
+    """Only list runs of this agent type."""
+    task: Key | None = None
+    """Only list runs whose task ID starts with this prefix."""
     limit: Annotated[int, Meta(ge=1, le=1000)] = 50
+    """The maximum number of runs to return."""
     before: Cursor | None = None
+    """The `next` cursor of the previous response. If null, start with the newest entries."""
 
 
 @operation("lent/show")
@@ -60,7 +65,8 @@ class LentList(ServiceOperation):
 class LentShow(ServiceOperation):
     """List a task's latest runs like `lent/list`, including each run's commands and changed files."""
 
-    task: Key  # a task ID prefix
+    task: Key
+    """The task ID, or a prefix of it."""
 
 
 @operation("lent/stop")
@@ -68,9 +74,12 @@ class LentShow(ServiceOperation):
 class LentStop(ServiceOperation):
     """Stop a task that is running on this node's agents. The task fails, and its borrower sees `reason`."""
 
-    task: Key  # a task ID prefix
+    task: Key
+    """The task ID, or a prefix of it."""
     reason: Annotated[str, Meta(max_length=SUMMARY)] = ""
-    swarm: Type | None = None  # the borrower, if two tasks have the same ID
+    """An explanation for the borrower."""
+    swarm: Type | None = None
+    """The borrower. Only required if two borrowers' tasks have the same ID."""
 
 
 class Counts(Struct, frozen=True, array_like=True):
@@ -163,7 +172,7 @@ class History(Service):
             entry = replace(entry, hosts=hosts, refused_hosts=refused, counts=counts)
             self._change(entry, now, out, usage=run.spent, models=models)
 
-    def saw(self, run: Run, events: Iterable[Pair], out: Outbox) -> None:
+    def record_events(self, run: Run, events: Iterable[Pair], out: Outbox) -> None:
         """Record the commands in a run's events, and track its edits and its check."""
         commands = []
         for kind, text in events:
