@@ -1,4 +1,4 @@
-"""The adapter that makes a coding agent of the Agent Client Protocol (ACP) a `lines` agent.
+"""The adapter that wraps an Agent Client Protocol (ACP) coding agent as a `lines` agent.
 
-It runs inside the closed sandbox, beside the borrower's code, so the node trusts it no more than any agent.
+It runs inside the closed sandbox alongside the borrower's code, so the node trusts it no more than any other agent.
 """

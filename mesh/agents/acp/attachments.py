@@ -1,7 +1,7 @@
-"""Put the borrower's attached files into a prompt.
+"""Add the borrower's attached files to a prompt.
 
-Each file is copied into the agent's home, so its tools can read it in all later turns. The model sees images and
-short texts at once, and a PDF if the agent can send one.
+Each file is copied into the agent's home, so its tools can read it in all later turns. Images and short text files
+are sent inline to the model, as are PDFs if the agent supports them.
 """
 
 from __future__ import annotations
@@ -57,9 +57,9 @@ def _blocks(file: Path, accepts: schema.PromptCapabilities, preset: str) -> list
     named = f"The user has attached the file {file}"
     is_image, fits = type_.startswith("image/"), len(data) <= MAX_INLINE
     if is_image and not (accepts.image and Ability.IMAGES in declared_by(preset)):
-        raise TurnFailed(f"this agent takes no images, such as {file.name}")
+        raise TurnFailed(f"cannot attach {file.name}: this agent does not support images")
     if is_image and not fits:
-        raise TurnFailed(f"the image {file.name} has more than {MAX_INLINE >> 20} MiB")
+        raise TurnFailed(f"the image {file.name} exceeds the limit of {MAX_INLINE >> 20} MiB")
     if is_image or (type_ and fits and dialect_of(preset).pdf == "image"):
         image = schema.ImageContentBlock(type="image", mime_type=type_, data=base64.b64encode(data).decode())
         return [text_block(f"{named}:"), image]

@@ -1,7 +1,7 @@
-"""Finds and kills the commands that an agent still has running when it ends its turn.
+"""Finds and kills the commands that an agent leaves running at the end of its turn.
 
 No agent waits for such a command: it polls until the command is done, or its preset makes it run each command in the
-foreground. What is left, such as a server, ends with the turn, and the borrower is told.
+foreground. Anything left over, such as a server, is killed when the turn ends, and the borrower is warned.
 """
 
 from __future__ import annotations
@@ -30,15 +30,15 @@ def sparing(pid: int) -> Iterator[None]:
 
 
 def leftovers(before: Collection[int]) -> str:
-    """Return a warning that names the commands that run now and did not run `before`, if there are any."""
+    """Return a warning that lists the running commands that were not running `before`, if there are any."""
     left = [command for session, command in running_commands().items() if session not in before]
     more = f" and {len(left) - MAX_NAMED} more" if left[MAX_NAMED:] else ""
     named = ", ".join(f"`{command}`" for command in left[:MAX_NAMED]) + more
-    return named and f"background commands ended with the turn: {named}"
+    return named and f"background commands were stopped at the end of the turn: {named}"
 
 
 def end_commands(before: Collection[int]) -> None:
-    """Kill the commands which run now and did not run `before`. The sandbox may stay for the next turn."""
+    """Kill the running commands that were not running `before`. The sandbox may be reused for the next turn."""
     for _ in range(MAX_ROUNDS):
         if not (left := [pid for pid, session, _ in _processes() if session not in before]):
             return
@@ -53,7 +53,7 @@ def running_commands() -> dict[int, str]:
 
 
 def _processes() -> Iterator[tuple[int, int, str]]:
-    """The id, the session and the command of each process in the sandbox."""
+    """Yield the ID, session and command of each process in the sandbox."""
     if not _is_in_sandbox():
         return
     for pid in sorted(int(name) for name in os.listdir("/proc") if name.isdigit()):
@@ -74,7 +74,7 @@ def _is_spared(pid: int) -> bool:
 
 
 def _lives(pid: int) -> bool:
-    """Return True if a thread of the process has not ended. It may have outlived the first thread."""
+    """Return True if any thread of the process is alive. Other threads may outlive the main thread."""
     return _status(pid)[:1] not in ([b"Z"], [b"X"], []) or len(os.listdir(f"/proc/{pid}/task")) > 1
 
 

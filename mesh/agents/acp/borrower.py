@@ -13,7 +13,7 @@ from mesh.protocol.agent_options import AgentOptions
 
 
 class Message(msgspec.Struct, frozen=True):
-    """A message for the agent. Messages from the adapter itself have an empty id."""
+    """A message for the agent. Messages from the adapter itself have an empty ID."""
 
     id: str
     text: str
@@ -29,15 +29,16 @@ class Borrower:
         self.effort: str = order.get("effort", "")
         self.plan: bool = order.get("plan", False)
         self.attachments: list[str] = order.get("attachments", [])
-        self.personal: str = order.get("personal", "")  # names the version of his personal files
+        self.personal: str = order.get("personal", "")  # identifies the version of the borrower's personal files
         self.links: Mapping[str, str] = order.get("links", {})  # from the home to these files
         self.options = msgspec.convert(order.get("options", {}), AgentOptions)
         self.attended: bool = order.get("attended", False)
         self.unheard = [msgspec.convert(one, Message) for one in order.get("unheard", ())]  # by their tasks' ids
-        self.answer: str = order.get("answer", "")  # if set, the turn is not for the agent, and ends with this
+        # If set, the agent is not invoked and the turn ends with this answer.
+        self.answer: str = order.get("answer", "")
         self.on_planning = on_planning
         self.waiting: list[Message] = []  # messages that the agent has not received yet
-        self.approval = ""  # the id of the borrower's last reply, if it approves a plan and came as a message
+        self.approval = ""  # the ID of the borrower's last reply, if it approves a plan and came as a message
         self._seen: set[str] = set()
         self._replies: dict[str, Reply | None] = {}  # by the id of an open question
         self._changed = asyncio.Event()

@@ -1,7 +1,7 @@
-"""Imports the ACP library in half of the usual time, which is most of the start of a coding agent.
+"""Imports the ACP library in half the usual time. The import dominates a coding agent's startup.
 
 The library defines 300 pydantic models. By default, each one parses its own source for descriptions, which zenmesh
-never shows, and builds its validator at once, although a turn uses few of them.
+never shows, and builds its validator eagerly, although a turn uses few of them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The settings of a session: its model, its effort, and whether it plans. Each agent has other names for them."""
+"""A session's settings: its model, reasoning effort and plan mode. Each agent names them differently."""
 
 from __future__ import annotations
 
@@ -59,20 +59,22 @@ class Options:
         """Set the model or the effort. Raises TurnFailed."""
         option = self._find(name)
         if option is None:
-            raise TurnFailed(f"this agent has no choice of {name}" + " with this model" * (name == "effort"))
+            raise TurnFailed(
+                f"this agent does not support selecting the {name}" + " with this model" * (name == "effort")
+            )
         offered = _values(option)
         spelled = next((one for one in offered if value in (one, one.partition("/")[2])), value)  # PROVIDER/MODEL
         try:
             await self._set(option, spelled)
         except acp.RequestError:
-            raise TurnFailed(f"the agent does not know the {name} {value}; choose {' or '.join(offered)}") from None
+            raise TurnFailed(f"unknown {name} {value} for this agent: expected {' or '.join(offered)}") from None
 
     async def set_planning(self, plans: bool) -> None:
         """Enter or leave plan mode. Raises TurnFailed."""
         option = self._find(self._dialect.plan_option) or (None if self._modes else self._find("mode"))
         modes = _values(option) if option else self._modes
         if plans and PLAN not in modes:
-            raise TurnFailed("this agent has no plan mode")
+            raise TurnFailed("this agent does not support plan mode")
         if plans:
             mode = PLAN
         elif not (mode := self._usual_mode) and self.plans:

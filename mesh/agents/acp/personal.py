@@ -1,6 +1,6 @@
-"""Links the places where the agent looks for personal files to the copy that the node shows it, read-only.
+"""Symlinks the paths where the agent looks for personal files to the read-only copy that the node provides.
 
-So the history holds only links, and a file that the borrower no longer sends is gone with the next turn.
+The history therefore contains only symlinks, and a file that the borrower stops sending is gone by the next turn.
 """
 
 from __future__ import annotations
@@ -14,7 +14,10 @@ from mesh.agents.acp.process import TurnFailed
 
 
 def link(places: Mapping[str, str], home: str) -> None:
-    """Link each place to its target beside the sockets, or remove its link if there is none. Raises TurnFailed."""
+    """Symlink each path to its target next to the sockets, or remove the symlink if it has none.
+
+    Raises TurnFailed.
+    """
     beside = Path(os.environ.get("ZENMESH_SOCKET", "")).parent
     for place, name in places.items():
         path, target = Path(home, place), beside / name
@@ -29,11 +32,11 @@ def link(places: Mapping[str, str], home: str) -> None:
                 path.parent.mkdir(parents=True, exist_ok=True)
                 path.symlink_to(target)
         except OSError as error:
-            raise TurnFailed(f"your personal files cannot be put at ~/{place}: {error.strerror}") from None
+            raise TurnFailed(f"failed to install your personal files at ~/{place}: {error.strerror}") from None
 
 
 def _set_aside(path: Path) -> None:
-    """Keep what the agent or a set-up has put at this place."""
+    """Move aside whatever the agent or a setup command has put at this path."""
     if path.exists():
         aside = path.with_name(f"{path.name}.before")
         shutil.rmtree(aside, ignore_errors=True)

@@ -28,7 +28,7 @@ MAX_MESSAGE = 64 * 1024 * 1024
 
 
 class TurnFailed(Exception):
-    """The turn has no answer. The message is for the borrower."""
+    """Raised when a turn ends without an answer. The message is shown to the borrower."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,7 +51,7 @@ class Agent:
         return self.dialect.rewinds
 
     def may(self, ability: Ability) -> bool:
-        """Return False if its preset does not declare this ability, whatever the agent says of itself."""
+        """Return False if the preset does not declare this ability, regardless of what the agent advertises."""
         return ability in declared_by(self.preset)
 
     def variables(self, model: str) -> dict[str, str]:
@@ -110,7 +110,7 @@ async def _connected(agent: Agent, client: acp.Client, process: Popen[bytes]) ->
     except ConnectionError:
         raise TurnFailed("the agent exited before it answered") from None
     except TimeoutError:
-        raise TurnFailed("the agent does not answer in the Agent Client Protocol") from None
+        raise TurnFailed("the agent did not respond with valid Agent Client Protocol messages") from None
     finally:
         writer.close()
         await _end_group(process)
@@ -120,7 +120,10 @@ async def _connected(agent: Agent, client: acp.Client, process: Popen[bytes]) ->
 
 
 async def _end_group(process: Popen[bytes]) -> None:
-    """Wait for all processes of the agent, because a child may still write the history. Signal those that stay."""
+    """Wait for all of the agent's processes, since a child may still be writing the history.
+
+    Signal any that linger.
+    """
     with suppress(ProcessLookupError):
         for patience, number in ((LINGER_S, signal.SIGTERM), (EXIT_S, signal.SIGKILL)):
             for _ in range(round(patience / _POLL_S)):

@@ -1,8 +1,8 @@
-"""The tools with which a coding agent finds and asks other projects. Lent agents and `zenmesh mcp` share them.
+"""The tools that let a coding agent find and query other projects. Lent agents and `zenmesh mcp` share them.
 
-Each is one call to the user's node, which checks the right, and knows a repeated question. So they keep no state.
-A model reads the docstrings of the public methods. They name no project, because Claude Code keeps the first
-descriptions for a whole conversation.
+Each tool is one call to the user's node, which checks permissions and recognizes repeated questions, so the tools are
+stateless. The docstrings of the public methods are shown to the model. They do not name any project, because Claude
+Code caches the first descriptions for the whole conversation.
 """
 
 from __future__ import annotations
@@ -24,19 +24,21 @@ _SHOWN = ("name", "owner", "about", "commit", "takes_changes", "unavailable")
 _COMMIT = re.compile(r"[0-9a-f]{7,64}(-dirty)?")
 _REASON_BYTES = 2000
 _AWAIT = (
-    "The request is made. Do not wait for the owner's decision, and do not assume that she accepts. Do the work that "
-    "does not depend on it, tell the user what is left, and end your turn."
+    "The request has been submitted. Do not wait for the owner's decision, and do not assume that it will be"
+    " accepted. Do the work that does not depend on it, tell the user what is left, and end your turn."
 )
 _NOT_SENT = (
-    "These words were NOT sent, because you have already made the request below to this project. If it lacks "
-    "something that you need, tell the user what. You can request that in a later turn, once this request has ended."
+    "This request was NOT sent, because you have already sent the request below to this project. If that one is"
+    " missing something you need, tell the user. You can request it in a later turn, once the current request has"
+    " ended."
 )
 
 
 class ProjectTools:
     """Each public method is one tool. `call` sends an operation to the node, and raises ZenmeshError.
 
-    `follow_up` tells an agent how to learn of an owner's decision, if its next turn does not bring it.
+    `follow_up` tells an agent how to find out an owner's decision, if the decision is not delivered with its next
+    turn.
     """
 
     def __init__(self, call: Callable[[str, Json], Mapping[str, Any]], follow_up: str = "") -> None:
@@ -44,24 +46,25 @@ class ProjectTools:
         self._await = f"{_AWAIT} {follow_up}".strip()
 
     def projects(self) -> str:
-        """List the projects of other teams that you can ask: name, owner, description and commit.
+        """List the other teams' projects that you can ask questions: name, owner, description and commit.
 
-        Use it when your work depends on code that is not in this repository, such as an API, a service or a library.
-        `takes_changes` says whether a project takes requests for changes.
+        Use this when your work depends on code that is not in this repository, such as an API, a service or a
+        library. `takes_changes` indicates whether a project accepts change requests.
         """
         rows = self._call("project/askable", {})["projects"]
         if not rows:
-            return "There is no project that you may ask now."
+            return "No projects are currently available to ask."
         return quoted([{name: row[name] for name in _SHOWN if row.get(name) not in (None, "")} for row in rows])
 
     def ask(self, project: str, question: str, offset: int = 0) -> str:
-        """Ask the agent of another team's project, which reads that project's code. Do this instead of guessing.
+        """Ask a question of another team's project. Its agent reads that project's code. Use this instead of
+        guessing.
 
-        `project` is a name from the tool projects. That agent sees neither your files nor this conversation, so
-        write a complete question, in at most 4000 characters. It remembers your earlier questions, and changes
-        nothing. The other team can read the question: send no secrets, and quote only the code that it needs.
-        Each new question costs money. If the answer is not ready after 40 seconds, call again with exactly the same
-        words, which is free. `offset` reads on in a long answer.
+        `project` is a name returned by the `projects` tool. That agent cannot see your files or this conversation, so
+        write a self-contained question of at most 4000 characters. It remembers your earlier questions and does not
+        change anything. The other team can read the question: do not send secrets, and quote only the code that is
+        needed. Each new question costs money. If the answer is not ready after 40 seconds, call again with exactly
+        the same question, which is free. Use `offset` to continue reading a long answer.
         """
         asked = self._poll("project/ask", {"project": project, "text": question})
         if asked["state"] == "answered":
@@ -70,20 +73,23 @@ class ProjectTools:
             return f"This answer is about {about}.\n{quoted(asked['text'], max(0, offset))}"
         why = quoted(asked["text"], max_bytes=_REASON_BYTES)
         if asked["state"] == "waiting":
-            return f"There is no answer yet. Call ask again with exactly the same words, which is free.\n{why}"
-        return f"The project has not answered. Go on without it, and tell the user what you could not check.\n{why}"
+            return (
+                f"The answer is not ready yet. Call ask again with exactly the same question, which is free.\n{why}"
+            )
+        return f"The project did not answer. Continue without it, and tell the user what you could not verify.\n{why}"
 
     def request_change(self, project: str, request: str) -> str:
-        """Request a change to another team's project that your work needs, such as a new field in its API.
+        """Request a change that your work needs in another team's project, such as a new field in its API.
 
-        The user must agree first. Then the project's agent makes the change, and its owner reviews it, which can take
-        days. That agent sees neither your files nor this conversation: say what must change and why, in at most 4000
-        characters, and send no secrets. Put all that you need from one project into one request. To learn its state,
-        call again with exactly the same words, which is free and sends nothing.
+        The user must approve the request first. The project's agent then makes the change and its owner reviews it,
+        which can take days. That agent cannot see your files or this conversation: explain what must change and why
+        in at most 4000 characters, and do not send secrets. Put everything that you need from one project into a
+        single request. To check its status, call again with exactly the same request, which is free and sends
+        nothing.
         """
         row = self._poll("project/request", {"project": project, "text": request})
         if row["state"] == "unapproved":
-            return "The user has not answered yet. Call request_change again with exactly the same words."
+            return "The user has not answered yet. Call request_change again with exactly the same request."
         advice = self._await if row["state"] in ("queued", "running", "waiting") else "The request has ended."
         if row["request"] != escaped(request.strip()):
             advice = _NOT_SENT

@@ -15,7 +15,7 @@ from acp.client.connection import ClientSideConnection
 from zenmesh.presets.preset import PLAIN_ACP, SESSION_TITLE, Dialect
 
 CHOOSING = ("/model", "/effort")  # an agent's commands that change the option of that name
-ANNOUNCE_S = 5.0  # for an agent to name its commands, which it does just after it has opened a session
+ANNOUNCE_S = 5.0  # how long an agent has to announce its commands, which it does just after opening a session
 
 McpServer = schema.HttpMcpServer
 
@@ -36,7 +36,7 @@ class Commands:
         self._announced.set()
 
     def lack(self, prompt: str) -> bool:
-        """Return True if the prompt begins with what could be a command, but is none of those announced so far."""
+        """Return True if the prompt starts with something like a command that the agent has not announced."""
         return (found := _FIRST_NAME.match(prompt)) is not None and found[1] not in self._names
 
     async def refusal(self, prompt: str) -> str:
@@ -44,8 +44,8 @@ class Commands:
         if (found := _ONLY_A_NAME.match(prompt)) is None or await self._has(name := found[1]):
             return ""
         near = difflib.get_close_matches(name, [f"/{one}" for one in sorted(self._names)], n=1, cutoff=0.8)
-        hint = f"Did you mean {near[0]}?" if near else "To send it as words, put a space before it."
-        return f"This agent has no command {name}, so nothing went to its model. {hint}"
+        hint = f"Did you mean {near[0]}?" if near else "To send it as a message, start it with a space."
+        return f"This agent has no command {name}, so nothing was sent to the model. {hint}"
 
     async def _has(self, command: str) -> bool:
         with suppress(TimeoutError):
@@ -76,7 +76,7 @@ async def new_session(
     servers: Sequence[McpServer] = (),
     dialect: Dialect = PLAIN_ACP,
 ) -> schema.NewSessionResponse:
-    """Open a session that has a title, so the agent asks no model for one."""
+    """Open a session with a preset title, so that the agent does not ask a model to generate one."""
     session = await connection.new_session(cwd=work, mcp_servers=[*servers], **dialect.session_meta)
     if can.title is not None:
         with suppress(acp.RequestError):

@@ -58,7 +58,7 @@ class Form:
         return [(name, texts) for name, texts in given if texts]
 
     def _text(self, field: Json) -> str:
-        """Return a field's question. The only field of a form may leave it to the message."""
+        """Return a field's question. A form with a single field may use the form's message instead."""
         title = field.get("title", "") if len(self._fields) > 1 else ""
         return str(field.get("description") or title or self._message)
 

@@ -1,4 +1,4 @@
-"""The adapter's record of a conversation. It is stored beside the agent's history, and travels with it."""
+"""The adapter's record of a conversation. It is stored next to the agent's history and transferred with it."""
 
 from __future__ import annotations
 
@@ -35,13 +35,15 @@ class Record(msgspec.Struct):
 
     @classmethod
     def load(cls, home: str) -> Record:
-        """Read the record in an agent's home, or begin one. Raises TurnFailed."""
+        """Read the record from an agent's home, or create a new one. Raises TurnFailed."""
         try:
             return msgspec.json.decode(Path(home, RECORD).read_bytes(), type=cls)
         except FileNotFoundError:
             return cls()
         except (OSError, ValueError):
-            raise TurnFailed("an earlier turn damaged the record of this conversation; start a new one") from None
+            raise TurnFailed(
+                "an earlier turn corrupted this conversation's record: start a new conversation"
+            ) from None
 
     def save(self, home: str) -> None:
         """Replace the record in an agent's home."""

@@ -31,10 +31,10 @@ _CLIENT = schema.ClientCapabilities(
 
 
 class Listener(Protocol):
-    """Takes what the agent sends during a turn."""
+    """Receives what the agent sends during a turn."""
 
     async def update(self, update: object) -> None:
-        """Take an update of the session."""
+        """Handle a session update."""
 
     async def permit(
         self, call: schema.ToolCallUpdate, options: list[schema.PermissionOption]
@@ -65,7 +65,7 @@ class Session:
 
     @property
     def accepts(self) -> schema.PromptCapabilities:
-        """Return the kinds of content that a prompt may hold beside text."""
+        """Return the content types that a prompt may contain in addition to text."""
         can = self._hello.agent_capabilities
         return (can and can.prompt_capabilities) or schema.PromptCapabilities()
 
@@ -102,7 +102,7 @@ class Session:
         await self._stack.__aexit__(type(error) if error else None, error, None)
 
     async def steer(self, blocks: list[Block]) -> bool:
-        """Add a message to the running turn. Return False if the agent has not taken it."""
+        """Add a message to the running turn. Return False if the agent did not accept it."""
         if not self.steers:
             return False
         prompt = [block.model_dump(by_alias=True, exclude_none=True) for block in blocks]
@@ -117,7 +117,7 @@ class Session:
 
     @property
     def steers(self) -> bool:
-        """Whether the agent takes messages in a running turn."""
+        """Whether the agent accepts messages during a turn."""
         steering = self._meta("steering")
         return self.agent.may(Ability.STEER) and isinstance(steering, dict) and steering.get("supported") is True
 
@@ -194,7 +194,7 @@ class Session:
             client = _CLIENT.model_copy(update={"auth": schema.AuthCapabilities(field_meta={method: True})})
         self._hello = await self.connection.initialize(acp.PROTOCOL_VERSION, client_capabilities=client)
         if any(offered.id == method for offered in self._hello.auth_methods or ()):
-            with suppress(acp.RequestError):  # it works without
+            with suppress(acp.RequestError):  # optional: the session works without it
                 await self.connection.authenticate(method_id=method)
 
     def _serve_tools(self, record: Record) -> McpServer:
@@ -216,8 +216,8 @@ class Session:
             opened: Opened = await load(session_id=record.session, cwd=work, mcp_servers=[*servers])
         except acp.RequestError as error:
             if record.turns:
-                raise TurnFailed(f"the agent cannot load the conversation: {explained(error)}") from None
-            return None  # the first turn was cut before the agent had saved anything
+                raise TurnFailed(f"the agent failed to load the conversation: {explained(error)}") from None
+            return None  # the first turn was interrupted before the agent saved anything
         if doubts:
             await self._responds()  # a round trip: the replay's last updates are handled by then
             history = "".join(self._replayed)
@@ -227,5 +227,5 @@ class Session:
 
 
 def _below(work: str, directory: str) -> str:
-    """Return a directory of the task, or its top if no file of that directory was sent."""
+    """Return a subdirectory of the task, or the task's root if no file in that subdirectory was sent."""
     return inner if directory and os.path.isdir(inner := f"{work}/{directory}") else work

@@ -34,7 +34,7 @@ NAME = "zenmesh"
 VERSIONS = ("2025-06-18", "2025-03-26", "2025-11-25")  # the first is for a client that asks for an unknown one
 MAX_REQUEST = 1 << 20  # bytes
 _TYPES = {"string": str, "integer": int}
-_NO_SUCH_METHOD = {"code": -32601, "message": "no such method"}
+_NO_SUCH_METHOD = {"code": -32601, "message": "method not found"}
 
 
 def project_tools() -> dict[str, Tool]:
@@ -65,7 +65,7 @@ def serving(tools: Mapping[str, Tool], meta: Json) -> Iterator[schema.HttpMcpSer
 
 class _Server(ThreadingTCPServer):
     daemon_threads = True
-    request_queue_size = 64  # a model may call many tools at once
+    request_queue_size = 64  # a model may call many tools concurrently
     timeout = 0  # `handle_request` must not block the event loop
 
     def __init__(self, tools: Mapping[str, Tool], meta: Json) -> None:
@@ -160,11 +160,11 @@ def _described(name: str, tool: Tool) -> Json:
 
 
 def _checked(tool: Tool, arguments: object) -> Json:
-    """Return the arguments that `tool` knows. Raises UsageError, which tells the model what to change."""
+    """Validate a call's arguments and return those that `tool` accepts. Raises UsageError, which the model sees."""
     known = tool.required | tool.optional
     given = {name: arguments.get(name) for name in known} if isinstance(arguments, dict) else dict.fromkeys(known)
     given = {name: value for name, value in given.items() if value is not None or name in tool.required}
     for name, value in given.items():
         if type(value) is not _TYPES[known[name]["type"]]:
-            raise UsageError(f"this tool needs `{name}` as a JSON {known[name]['type']}")
+            raise UsageError(f"this tool requires `{name}` as a JSON {known[name]['type']}")
     return given

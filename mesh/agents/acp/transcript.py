@@ -42,7 +42,7 @@ class Transcript:
 
     @property
     def answer(self) -> str:
-        """The agent's last message. What it said between its tool calls is only in the live output."""
+        """The agent's last message. Text between its tool calls appears only in the live output."""
         return bounded(self._answer.strip())
 
     def begin(self) -> None:
@@ -133,7 +133,7 @@ class Transcript:
             self._partial = asyncio.get_running_loop().call_later(PARTIAL_S, self._show_partial)
 
     def _show_parts(self, line: str) -> str:
-        """Show a long line in parts, if possible of whole words. Return the last part."""
+        """Emit a long line in parts, split at word boundaries if possible. Return the last part."""
         start = 0
         while len(line) - start > MAX_LINE:
             end = line.rfind(" ", start + MAX_LINE // 2, start + MAX_LINE) + 1 or start + MAX_LINE
@@ -173,7 +173,11 @@ class Transcript:
 
 def bounded(answer: str) -> str:
     """Truncate an answer so that it fits into a result."""
-    return answer if len(answer) <= MAX_ANSWER else answer[:MAX_ANSWER] + "\n[zenmesh: the rest of the answer is cut]"
+    return (
+        answer
+        if len(answer) <= MAX_ANSWER
+        else answer[:MAX_ANSWER] + "\n[zenmesh: the rest of the answer was truncated]"
+    )
 
 
 def choice(options: Sequence[schema.PermissionOption], *kinds: str) -> schema.RequestPermissionResponse:

@@ -34,21 +34,21 @@ REPLY_S = 0.2  # the time for the agent to read a reply; it may delay a message 
 BEGINNING = 200  # characters by which the record recognises a message
 
 UNKNOWN_OUTCOME = (
-    "Your last turn was interrupted, and all processes that it had started have ended. If a tool call was under way, "
-    "its outcome is unknown, whatever its result says: check the files before you repeat it."
+    "Your last turn was interrupted, and all processes that it started have been stopped. If a tool call was in"
+    " progress, its outcome is unknown regardless of its result: check the files before you repeat it."
 )
-GO_ON = "Go on with this request, and keep the work that is already done:"
+GO_ON = "Continue with this request, and keep the work that is already done:"
 UNHEARD = "The user sent this earlier, and it did not reach you. Act on it only if the new message asks for that:"
-DECIDE = "Nobody is there to answer. Decide yourself, go on, and say in your answer what you have decided."
+DECIDE = "No user is available to answer. Decide for yourself, continue, and state your decision in your answer."
 APPROVED = "The plan is approved. Carry it out."
 REJECTED = "The plan is not approved. Revise it, and propose it again:"
 NOBODY = "nobody is attached"
-NOT_APPROVED = "the answer is a plan that nobody has approved yet"
-NO_TOOLS = "this agent has no tools for the shared memory, because it cannot use an MCP server over HTTP"
+NOT_APPROVED = "the answer is a plan that has not been approved yet"
+NO_TOOLS = "the shared memory tools are unavailable, because this agent does not support MCP servers over HTTP"
 PROJECTS = (
-    "If your work depends on a project of another team, do not guess how it works: the tools projects and ask of the "
-    "MCP server zenmesh list such projects, and put a question to an agent that reads their code. If you need "
-    "a change there, request_change asks its owner. Her decision comes with a later message."
+    "If your work depends on another team's project, do not guess how it works. The zenmesh MCP server has tools for"
+    " this: projects lists such projects, and ask sends a question to an agent that reads their code. If you need a"
+    " change there, use request_change to ask its owner. The owner's decision arrives in a later message."
 )
 _UNFINISHED = {
     "max_tokens": "the model's answer reached its length limit",
@@ -71,16 +71,16 @@ async def take_turn(
     borrower: Borrower | None = None,
     session: Session | None = None,
 ) -> str:
-    """Return the agent's answer. Raises TurnFailed. A turn that is cancelled can be taken again, anywhere.
+    """Run one turn and return the agent's answer. Raises TurnFailed. A cancelled turn can be retried on any node.
 
-    `notes` are the node's words to the agent. With `repeats`, the prompt is the same in all attempts at `task`.
-    A `session` may stay open afterwards.
+    `notes` are the node's instructions to the agent. With `repeats`, the prompt is the same in all attempts at
+    `task`. A `session` may stay open afterwards.
     """
     used, borrower, record = session or Session(agent), borrower or Borrower({}), Record.load(home)
     if not (record.last or record.start_in) and borrower.options.start_in:
         record.start_in = borrower.options.start_in
         if not agent.dialect.resumes_anywhere:
-            notes = [*notes, f"The user is in the directory {record.start_in}, and names files from there."]
+            notes = [*notes, f"The user is in the directory {record.start_in}, and gives file paths relative to it."]
     if borrower.answer:
         transcript.command = prompt
         _skip_turn(record, notes, False, home)
@@ -95,7 +95,8 @@ async def take_turn(
     record.personal, record.memory_prefix = borrower.personal, borrower.options.memory_prefix or ""
     turn = _Turn(used, transcript, borrower, record, home)
     try:
-        if used.commands.lack(prompt):  # it may be new in her files, which an agent surely reads only at its start
+        # The command may be new in the user's files, which an agent may read only at startup.
+        if used.commands.lack(prompt):
             await used.close()
         async with used.turn(record, work, home, borrower.model or record.model):
             if record.memory_prefix and not used.takes_tools:
@@ -141,7 +142,7 @@ def _skip_turn(record: Record, notes: Sequence[str], is_new: bool, home: str) ->
 
 
 def _unheard(borrower: Borrower, record: Record, task: str) -> list[Message]:
-    """Return the earlier prompts that came after the last one that the agent got."""
+    """Return the earlier prompts that were submitted after the last one that the agent received."""
     ids = [*(words.id for words in borrower.unheard), task]
     return borrower.unheard[ids.index(record.last) + 1 :] if record.last in ids else borrower.unheard
 
@@ -160,8 +161,8 @@ def _notes(agent: Agent, record: Record, task: str | None) -> list[str]:
 def _memory_note(prefix: str) -> str:
     if not prefix:
         return "You can no longer use the shared memory."
-    tools = "the tools memory_list, memory_read and memory_write of the MCP server zenmesh"
-    return f"You can use the shared memory with {tools}, for the keys that begin with {prefix}"
+    tools = "the memory_list, memory_read and memory_write tools of the zenmesh MCP server"
+    return f"You can access the shared memory with {tools}, for keys that start with {prefix}"
 
 
 class _Turn:
@@ -207,7 +208,7 @@ class _Turn:
         except TurnFailed as error:
             if value != earlier:
                 raise
-            self._transcript.warn(f"this turn does without the {name} {value}: {error}")
+            self._transcript.warn(f"running this turn without the {name} {value}: {error}")
         return value
 
     async def talk(self, prompt: str, notes: Sequence[str], attachments: Sequence[str]) -> str:
@@ -269,8 +270,8 @@ class _Turn:
         try:
             attached = self._attached(words.attachments)
         except TurnFailed as error:  # a bad attachment must not fail the turn
-            self._transcript.warn(f"an attachment was left out: {error}")
-            attached = [text_block(f"(An attachment was left out: {error}.)")]
+            self._transcript.warn(f"an attachment was skipped: {error}")
+            attached = [text_block(f"(An attachment was skipped: {error}.)")]
         return [*([text_block(text)] if text.strip() else []), *attached]
 
     def _attached(self, directories: Sequence[str]) -> list[Block]:
@@ -360,7 +361,7 @@ class _Turn:
         if waits:
             self._add_reply(reply, "")
             return fields.values(given)
-        self._add_reply(reply, f"To your question ({question.text}): {fields.summary(given)}")
+        self._add_reply(reply, f"In answer to your question ({question.text}): {fields.summary(given)}")
         return {}
 
     async def _review(self, plan: str, *, goes_on: bool = True) -> bool:
@@ -391,7 +392,7 @@ class _Turn:
                 self._transcript.emit(event)
                 return await self._borrower.reply_to(event.id)
         except asyncio.CancelledError:
-            self._transcript.emit(Answered(id=event.id, text="the agent has withdrawn it"))
+            self._transcript.emit(Answered(id=event.id, text="withdrawn by the agent"))
             raise
         finally:
             self._open -= 1
@@ -403,7 +404,7 @@ class _Turn:
         self._borrower.notify()
 
     def _add_reply(self, reply: Reply | None, text: str) -> None:
-        """Queue `text` as the message for a reply. If `text` is empty, mark the reply as delivered at once."""
+        """Queue `text` as the message for a reply. If `text` is empty, mark the reply as delivered immediately."""
         words = Message(reply.id if reply else "", text, is_reply=True)
         self._borrower.waiting.insert(0, words)
         if not text:

@@ -1,7 +1,7 @@
-"""Spawns the process of a vendor's agent. Some presets are *preloaded*: they start before their task has come.
+"""Spawns the process of a vendor's agent. Some presets are *preloaded*: they start before their task arrives.
 
-Such an agent reads nothing of its project or its home until it gets its first message. The adapter starts it before
-its own imports, so this module imports little.
+Such an agent reads nothing from its project or home until it receives its first message. The adapter starts it before
+its own imports, so this module keeps its imports minimal.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
-PRELOAD = "ZENMESH_PRELOAD"  # the variable with the directory of the coming task
+PRELOAD = "ZENMESH_PRELOAD"  # the environment variable that holds the upcoming task's directory
 LOAD_S = 10.0
 _POLL_S = 0.01
 
@@ -40,8 +40,11 @@ class Spawned:
         )
 
     def await_load(self) -> bool:
-        """Wait until it reads its input, or else kill it. It gets a space, with which the first message may begin."""
-        assert self.process.stdin is not None, "it is a pipe"
+        """Wait until the agent reads its input, and kill it if it does not.
+
+        The probe is a space, which is valid JSON padding.
+        """
+        assert self.process.stdin is not None, "stdin must be a pipe"
         deadline = time.monotonic() + LOAD_S
         with suppress(BrokenPipeError):
             self.process.stdin.write(b" ")
@@ -53,7 +56,7 @@ class Spawned:
         return False
 
     def kill(self) -> None:
-        """End a process that has had no message, with all that it has started."""
+        """Kill a process that has not received any message, along with its descendants."""
         with suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGKILL)
         with self.process, self.log:
@@ -61,7 +64,7 @@ class Spawned:
 
 
 def preload() -> Spawned | None:
-    """Start the agent on the adapter's command line, if the node asks for it. If that fails, the turn says why."""
+    """Start the agent from the adapter's command line, if the node requests it. The turn reports any failure."""
     if not (work := os.environ.pop(PRELOAD, "")):
         return None
     os.write(1, b'{"op": "loading"}\n')  # the sandbox has its mounts

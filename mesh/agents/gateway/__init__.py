@@ -1,7 +1,8 @@
-"""The model gateway: the only way out of a closed sandbox.
+"""The model gateway: the only network egress from a closed sandbox.
 
     agent → bridge (in the sandbox) → Unix socket → server (a process beside the node) → model server
 
-The gateway adds the lender's key, passes only requests for inference, and counts tokens. Each run has a socket of its
-own, so the gateway knows who spends without trusting a request. The node imports only `control` and `messages`.
+The gateway adds the lender's API key, forwards only inference requests, and counts tokens. Each run has its own
+socket, so the gateway can attribute usage without trusting the request. The node imports only `control` and
+`messages`.
 """

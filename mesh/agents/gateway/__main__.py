@@ -1,4 +1,4 @@
-"""Start the gateway process. It takes the node's orders on standard input, and a table of prices as its argument."""
+"""The gateway process's entry point. It reads the node's orders from stdin; its argument is a price table."""
 
 import sys
 

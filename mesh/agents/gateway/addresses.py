@@ -1,6 +1,6 @@
-"""Reads a model server's address: the URL of each request, the header for the key, and the cloud that it is in.
+"""Derives request URLs, the API key header and the cloud provider from a model server's address.
 
-The clouds' rules are those of the vendors' Python libraries: `anthropic/_cloud_clients` and `openai/lib/azure.py`.
+The rules for each cloud follow the vendors' Python libraries: `anthropic/_cloud_clients` and `openai/lib/azure.py`.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def is_loopback(entry: str) -> bool:
 
 
 def is_address(host: str) -> bool:
-    """Return True if `host` is an IP address, and no name."""
+    """Return True if `host` is an IP address rather than a name."""
     with suppress(ValueError):
         return bool(ip_address(host))
     return False
@@ -85,10 +85,10 @@ def key_headers(api: str, url: str) -> tuple[tuple[str, str], ...]:
 
 
 def request_url(api: str, url: str, target: str, model: str) -> str:
-    """Return where the request for `target` goes. Raises ValueError if `model` cannot be a part of the URL.
+    """Return the upstream URL for `target`. Raises ValueError if `model` cannot be part of a URL.
 
-    An address for OpenAI's libraries has its version anywhere, as in /v1beta/openai. For the other APIs, a version in
-    the middle belongs to a proxy. The only query that an address may have is Azure's `api-version`.
+    An address for OpenAI's libraries may have its version anywhere, as in /v1beta/openai. For the other APIs, a
+    version in the middle belongs to a proxy. The only query parameter allowed in an address is Azure's `api-version`.
     """
     server, base = urlsplit(url), _base(api, url)
     path, _, query = target.partition("?")
@@ -107,7 +107,10 @@ def request_url(api: str, url: str, target: str, model: str) -> str:
 
 
 def _base(api: str, url: str) -> str:
-    """Return the path before an API's own. People paste a whole endpoint, or only a cloud's host or project."""
+    """Return the base path that precedes the API's own paths.
+
+    Users may paste a full endpoint, or just a host or project.
+    """
     server = urlsplit(url)
     base, at_azure = _ENDPOINT.sub("", server.path.rstrip("/")), _AZURE.fullmatch(server.hostname or "")
     if base and not (at_azure and _PROJECT.fullmatch(base)):

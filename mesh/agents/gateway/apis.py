@@ -1,4 +1,4 @@
-"""The model APIs that the gateway speaks, as data: their addresses, paths and keys."""
+"""The model APIs that the gateway supports, as data: their addresses, paths and keys."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ class Api:
     counting: str  # paths that only count the tokens of a prompt
     key_header: str
     key_prefix: str = ""
-    environment: Mapping[str, str]  # leads the vendor's libraries to the gateway
+    environment: Mapping[str, str]  # points the vendor's libraries at the gateway
 
     @property
     def key_variable(self) -> str:
-        """The variable in which the vendor's libraries look for the key."""
+        """The environment variable from which the vendor's libraries read the key."""
         return next(name for name, value in self.environment.items() if value == PLACEHOLDER_KEY)
 
     def is_vendor(self, url: str) -> bool:
@@ -59,7 +59,7 @@ APIS: Mapping[str, Api] = {
 
 
 def smallest_request(url: str, model: str) -> dict[str, object]:
-    """A request for inference that every working server at `url` accepts. It costs about 30 tokens."""
+    """Return a minimal inference request that every working server at `url` accepts. It costs about 30 tokens."""
     path, prompt, most = urlsplit(url).path, "Say OK.", 16
     messages = [{"role": "user", "content": prompt}]
     if path.endswith("/messages"):

@@ -1,6 +1,6 @@
-"""The certificates that the user's own programs trust. A company that inspects TLS adds its own to them.
+"""Collects the CA certificates that the user's programs trust, including those of a company that inspects TLS.
 
-uv and Node.js bring their own lists, and an image has its own store. So a sandbox gets all of them in one file.
+uv and Node.js ship their own lists, and an image has its own store, so a sandbox receives all of them in one bundle.
 """
 
 from __future__ import annotations
@@ -23,19 +23,22 @@ _ADDED = (  # by an administrator to the system's store: on Debian, Red Hat, SUS
 
 
 def named_authorities() -> list[bytes]:
-    """Return the certificates that the user's variables and package settings name."""
+    """Return the CA certificates referenced by the user's environment variables and package manager settings."""
     return _certificates_in(values_of("certificates"))
 
 
 def has_own_authorities() -> bool:
-    """Return True if the user or her administrator has added to the usual certificates."""
+    """Return True if the user or an administrator has added custom CA certificates."""
     is_added = any(files for directory in _ADDED for _, _, files in os.walk(directory))
     return is_added or bool(os.environ.get("SSL_CERT_DIR") or values_of("certificates"))
 
 
 def bundle(more: bytes = b"") -> bytes:
-    """Return all certificates as one file, also the usual ones: most variables replace a program's own list."""
-    import ssl  # a node imports this module, and never makes a bundle
+    """Return all CA certificates as one bundle.
+
+    It includes the defaults, since most variables replace a program's list.
+    """
+    import ssl  # a node imports this module but never builds a bundle
 
     import certifi
 

@@ -1,6 +1,6 @@
-"""Computes the most that a request can cost, and what it did cost.
+"""Computes a request's maximum cost and its actual cost.
 
-A server reports the tokens of a complete answer. For an interrupted answer they are estimated from its text, the
+A server reports the tokens of a complete response. For an interrupted response they are estimated from its text, the
 cached share of the run's last prompt, and this server's earlier output rate.
 """
 
@@ -18,7 +18,7 @@ from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, Usage
 
 @dataclass(slots=True)
 class OutputRate:
-    """The highest rate of output tokens that a server has shown in a whole answer."""
+    """The highest output token rate observed in any complete response from a server."""
 
     tokens_per_s: float = 0
 

@@ -72,7 +72,7 @@ def _connect(agent: socket.socket, path: str, host: str) -> None:
 
 
 def _own_server(request: bytes) -> socket.socket | None:
-    """Connect to the server in the sandbox that a request for the proxy names, if there is one."""
+    """Connect to the in-sandbox server that a proxy request is addressed to, if there is one."""
     target = request[:1024].partition(b" ")[2].partition(b" ")[0].removeprefix(b"http://").partition(b"/")[0]
     name, _, port = target.decode("ascii", "replace").lower().rpartition(":")
     if name == socket.gethostname().lower() or name.endswith(".localhost"):
@@ -88,7 +88,10 @@ def _is_loopback_address(name: str) -> bool:
 
 
 def _for_server(request: bytes) -> bytes:
-    """Turn the beginning of a request for a proxy into one for its server. The next one may be for another server."""
+    """Rewrite the head of a proxy request as a direct request.
+
+    Disable keep-alive: the next may be for another server.
+    """
     head, end, body = request.partition(b"\r\n\r\n")
     if head.startswith(b"CONNECT "):
         return body
@@ -110,7 +113,10 @@ def _join(agent: socket.socket, far: socket.socket, begun: bytes) -> None:
 
 
 def _tunnel(gateway: socket.socket, host: str) -> bool:
-    """Ask the gateway for a tunnel to `host`. Read only its answer, since the server's data may follow at once."""
+    """Request a tunnel to `host` from the gateway.
+
+    Read only its response, since server data may follow immediately.
+    """
     gateway.sendall(f"CONNECT {host} HTTP/1.1\r\nhost: {host}\r\n\r\n".encode())
     answer = b""
     while not answer.endswith(b"\r\n\r\n") and (byte := gateway.recv(1)):

@@ -1,12 +1,12 @@
-"""Enforces the limits of a task and its borrower's daily quota: reserve before a request, settle after it.
+"""Enforces a task's limits and its borrower's daily quota: reserve before a request, settle after it.
 
-Nobody knows the cost of a request before its answer. So each request reserves the most that it can cost, and starts
-only while the spent and the reserved amounts are below the limits. Otherwise it waits for the requests under way.
+The cost of a request is unknown until it completes. Each request therefore reserves its maximum cost, and starts only
+while the spent and reserved amounts are below the limits. Otherwise it waits for the requests in flight.
 
-Towards the day's quota, the largest reservation of each *other* task is left out. So a task seldom waits for another,
-and when the last request has started, only one request of each task can lie beyond the quota.
+For the daily quota, the largest reservation of each *other* task is ignored. As a result, a task seldom waits for
+another, and once the last request has started, at most one request per task can exceed the quota.
 
-A borrower allows a task's limit in parts. A request beyond the allowed part waits a while for the next one.
+A borrower releases a task's limit in increments. A request beyond the released amount waits a while for the next one.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Budget:
         self._allowed = NO_LIMITS
 
     def allow(self, allowed: Limits) -> None:
-        """Set the part of the limit that may be spent for now."""
+        """Set how much of the limit may be spent for now."""
         self._allowed = allowed
         self.account.notify()
 
@@ -89,7 +89,7 @@ class Budget:
         return False
 
     def settle(self, reserved: Usage, used: Usage) -> None:
-        """Replace a reservation by what the request has cost."""
+        """Replace a reservation with the request's actual cost."""
         account = self.account
         account.reserved[self].remove(reserved)
         if not account.reserved[self]:

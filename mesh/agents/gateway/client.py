@@ -1,4 +1,4 @@
-"""The gateway's HTTP client, with the machine's certificates and proxy, and the causes of its failures."""
+"""The gateway's HTTP client. It uses the machine's CA certificates and proxy, and classifies transport failures."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _PROXY_SCHEMES = {"http": "http", "https": "https", "socks": "socks5h", "socks5"
 
 @cache
 def client_for(url: str, proxy: str | None = None) -> httpx.AsyncClient:
-    """Return the shared client for a server, by default with the proxy of a model server. Raises ValueError."""
+    """Return the shared client for a server. By default it uses the proxy for model servers. Raises ValueError."""
     tls = tls_context() if url.startswith("https:") else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     proxy = proxy_for(url) if proxy is None else proxy
     return httpx.AsyncClient(
@@ -55,7 +55,7 @@ def is_exempt(url: str, no_proxy: str) -> bool:
 
 
 def failure_of_transport(error: httpx.HTTPError, url: str, key: str) -> UpstreamError:
-    """Return why a request to `url` got no whole answer."""
+    """Return the reason why a request to `url` did not get a complete response."""
     cause: BaseException | None = error
     while cause is not None and not isinstance(cause, ssl.SSLError):
         cause = cause.__cause__ or cause.__context__
@@ -63,16 +63,17 @@ def failure_of_transport(error: httpx.HTTPError, url: str, key: str) -> Upstream
         return replace(BAD_CERTIFICATE, words=words_of(getattr(cause, "verify_message", cause), key))
     words = words_of(str(error) or cause or "", key)  # httpx has no text for an error of TLS
     if isinstance(error, httpx.ReadTimeout):
-        return SILENT if is_local(url) else replace(CUT, words=f"nothing for {SILENCE_S} s")
+        return SILENT if is_local(url) else replace(CUT, words=f"no response for {SILENCE_S} s")
     if not isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.ProxyError):
         return replace(CUT, words=words)
     return replace(NO_PROXY if proxy_for(url) else UNREACHABLE, words=words)
 
 
 def tls_context() -> ssl.SSLContext:
-    """Trust the authorities that the user names. Without OpenSSL's variables, trust the system's and certifi's too.
+    """Trust the user's CA certificates and, unless OpenSSL's variables are set, the system's and certifi's.
 
-    Unlike the default context of Python 3.13, this one is not strict about extensions: many companies' CAs lack some.
+    Unlike the default context of Python 3.13, this one is not strict about extensions, because many corporate CAs
+    lack some.
     """
     file, directory = os.environ.get("SSL_CERT_FILE"), os.environ.get("SSL_CERT_DIR")
     context = (ssl.SSLContext if file or directory else truststore.SSLContext)(ssl.PROTOCOL_TLS_CLIENT)
@@ -83,7 +84,9 @@ def tls_context() -> ssl.SSLContext:
         else:
             context.load_verify_locations(file or certifi.where())
     except OSError as error:
-        raise ValueError(f"SSL_CERT_FILE must name certificates in PEM format: {file}: {error.strerror}") from None
+        raise ValueError(
+            f"SSL_CERT_FILE must point to certificates in PEM format: {file}: {error.strerror}"
+        ) from None
     for certificate in named_authorities():
         with suppress(ssl.SSLError, UnicodeDecodeError):
             context.load_verify_locations(cadata=certificate.decode("ascii"))
@@ -102,7 +105,7 @@ def parsed_proxy(proxy: str) -> httpx.Proxy:
             auth=(user, password) if login else None,
             ssl_context=tls_context() if scheme == "https" else None,
         )
-    raise ValueError("HTTPS_PROXY or ALL_PROXY must be HOST:PORT after http://, https:// or socks5://")
+    raise ValueError("HTTPS_PROXY or ALL_PROXY must be http://HOST:PORT, https://HOST:PORT or socks5://HOST:PORT")
 
 
 def _exempts(entry: str, url: str) -> bool:

@@ -1,4 +1,4 @@
-"""One HTTP request of an agent and its answer. Local connections are cheap, so each carries a single request."""
+"""One HTTP request from an agent, and its response. Local connections are cheap, so each carries one request."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ import trio
 from zenmesh.codes import plain
 
 MAX_BODY = 32 * 1024 * 1024  # the largest request that the vendors take
-STALL_S = 60.0  # an agent that neither sends nor reads for so long has gone
+STALL_S = 60.0  # an agent that neither sends nor reads for this long is considered gone
 LINGER_S = 2.0
 
 _ERROR_TYPES = {403: "permission_error", 404: "not_found_error", 413: "request_too_large", 502: "api_error"}
 
 
 class Refused(Exception):
-    """The gateway answers a request itself, with this HTTP status."""
+    """Raised to make the gateway reject a request itself, with this HTTP status."""
 
     def __init__(self, message: str, status: int = 400) -> None:
         super().__init__(message)
@@ -56,7 +56,7 @@ class Connection:
         while isinstance(event := await self._next(), h11.Data):
             body += event.data
             if len(body) > MAX_BODY:
-                raise Refused(f"a request may have at most {MAX_BODY >> 20} MiB", 413)
+                raise Refused(f"the request exceeds the limit of {MAX_BODY >> 20} MiB", 413)
         return bytes(body)
 
     @asynccontextmanager
@@ -97,7 +97,7 @@ class Connection:
         await self._send(h11.Data(data=data))
 
     async def end(self) -> None:
-        """Mark the answer as complete. Without this, the agent sees that it was cut."""
+        """Mark the response as complete. Without this, the agent sees a truncated response."""
         await self._send(h11.EndOfMessage())
 
     async def refuse(self, refused: Refused) -> None:
@@ -129,7 +129,7 @@ class Connection:
                 with trio.fail_after(STALL_S):
                     self._http.receive_data(await self.stream.receive_some())
         except (h11.RemoteProtocolError, trio.BrokenResourceError, trio.TooSlowError):
-            raise Refused("the request is not complete and valid HTTP") from None
+            raise Refused("the request is incomplete or is not valid HTTP") from None
         return event
 
     async def _send(self, event: h11.Event) -> None:

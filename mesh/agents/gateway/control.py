@@ -1,7 +1,7 @@
-"""The node's side of the gateway: it keeps the gateway process alive, and asks it for a socket for each run.
+"""The node's side of the gateway: it supervises the gateway process, and requests a socket for each run.
 
-The gateway of coding agents runs only from the time that a run is expected until `warm_s` after the last one. Its end
-loses nothing: the node has booked what was spent, and each `Open` brings the borrower's quota.
+For coding agents, the gateway runs only from when a run is expected until `warm_s` after the last one. Stopping it
+loses nothing: the node has recorded all spending, and each `Open` includes the borrower's quota.
 """
 
 from __future__ import annotations
@@ -52,15 +52,15 @@ __all__ = ["Gateway", "UpstreamError", "json_lines", "key_problem", "uses_gatewa
 
 LOGGER = logging.getLogger("zenmesh.agents")
 
-ANSWER_S = 60.0  # for the process to answer an order, its own start included
+ANSWER_S = 60.0  # the timeout for the process to answer an order, including its startup
 RESTART_S = 1.0
-LAST_USAGE_S = 2.0  # for the process to count the requests that the node's stop cuts
-LINGER_S = 3.0  # the least time that it stays after a run, which may open it again for a check
+LAST_USAGE_S = 2.0  # the time allowed for counting the requests that are aborted when the node stops
+LINGER_S = 3.0  # the minimum time that it stays up after a run, which may reopen it for a check
 _STOPPED = UpstreamError(reason="the lender's model gateway stopped")
 
 
 def uses_gateway(pool: Pool) -> bool:
-    """Return True if the agents of `pool` have a model, hosts or mirrors to reach."""
+    """Return True if the agents of `pool` need access to a model, allowed hosts or mirrors."""
     return bool(pool.model_api or pool.allow_hosts or pool.indexes)
 
 
@@ -122,7 +122,7 @@ class Gateway:
             try:
                 await self._serve_on_demand()
             except (OSError, FilesChanged) as error:
-                LOGGER.error("the gateway of %s cannot start: %s", self._pool.type, error)
+                LOGGER.error("failed to start the gateway for %s: %s", self._pool.type, error)
             finally:
                 self._orders, self._unsent = trio.open_memory_channel[Order](float("inf"))
                 cut = [run for run in self._runs.values() if not run.closed.is_set()]
@@ -131,18 +131,18 @@ class Gateway:
                     run.error, run.trouble = _STOPPED.reason, run.trouble or _STOPPED
                     run.opened.set()
                     run.closed.set()
-            LOGGER.warning("the gateway of %s stopped; it starts again", self._pool.type)
+            LOGGER.warning("the gateway for %s stopped; restarting it", self._pool.type)
             for run in working:
                 run.on_trouble(_STOPPED)
             await trio.sleep(RESTART_S)
 
     def expect(self, run: str, *, comes: bool = True) -> None:
-        """Have the process ready for `run`, until that is closed or no longer `comes`."""
+        """Keep the process running for `run`, until the run is closed or `comes` is set to False."""
         (self._expected.add if comes and uses_gateway(self._pool) else self._expected.discard)(run)
         self._need_changed.set()
 
     def linger(self) -> None:
-        """Have the process ready for the pool's `warm_s` from now."""
+        """Keep the process running for another `warm_s` seconds."""
         self._needed_until = max(self._needed_until, trio.current_time() + max(self._pool.warm_s, LINGER_S))
         self._need_changed.set()
 
@@ -165,12 +165,13 @@ class Gateway:
         pool: Pool | None = None,
         on_refused_package: Callable[[str], object] = lambda why: None,
     ) -> None:
-        """Put a socket for `run` into `directory`. The lender can replace the key in its file at any time.
+        """Create a socket for `run` in `directory`. The lender can replace the key in its file at any time.
 
-        After each request, `on_spent` gets all that the run has used, and `on_usage` its input and output tokens.
-        `on_trouble` is called when the run cannot go on. Raises OSError with a message that the borrower may read.
-        `model` is the borrower's choice among those that are lent. It takes the place of the default.
-        `pool` has the rights of this run, if they are not the usual ones.
+        After each request, `on_spent` receives the run's total usage, and `on_usage` its input and output tokens.
+        `on_trouble` is called when the run cannot continue. `model` is the borrower's choice among the lent models,
+        and replaces the default. `pool` overrides the permissions of this run.
+
+        Raises OSError with a message that is safe to show to the borrower.
         """
         order = Open(
             run=run,
@@ -190,7 +191,7 @@ class Gateway:
             on_refused,
             on_wait,
             on_refused_package,
-            error="the lender's model gateway does not answer",
+            error="the lender's model gateway is not responding",
         )
         self._orders.send_nowait(order)
         self._need_changed.set()
@@ -301,7 +302,7 @@ class Gateway:
                 await process.wait()
 
     async def _read_last_usage(self, orders: trio.abc.SendStream, reports: trio.abc.ReceiveStream) -> None:
-        """Let the process end by itself, so that it reports the requests under way."""
+        """Let the process exit by itself, so that it reports the usage of requests in flight."""
         if not any(run.opened.is_set() for run in self._runs.values()):
             return
         with trio.move_on_after(LAST_USAGE_S):

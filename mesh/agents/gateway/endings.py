@@ -1,4 +1,4 @@
-"""Read how a model's answer ends. Agents hide that: some report success after a blocked or a cut answer."""
+"""Detects how a model's response ends. Some agents report success even after a blocked or truncated response."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Ending:
         self._has_text = False
 
     def read(self, event: dict[str, Any]) -> None:
-        """Take one event."""
+        """Process one event."""
         for part in _parts(event):
             kind = str(part.get("type"))
             if part.get("thought") or "reasoning" in kind:

@@ -1,7 +1,7 @@
-"""Recognises the errors of the lender's proxy, and keeps its password out of those that agents get.
+"""Recognises errors from the lender's proxy, and keeps the proxy password out of the errors that agents see.
 
-A proxy's error page may quote the request to the proxy, with the password. A proxy that inspects TLS shows such pages
-inside the tunnel, where they look like answers of the server.
+A proxy's error page may quote the request, including the password. A proxy that inspects TLS returns such pages
+inside the tunnel, where they look like responses from the server.
 """
 
 from __future__ import annotations
@@ -23,12 +23,15 @@ _IGNORED = re.compile(r"[\s\\]")  # a page may break lines, and JSON may escape 
 
 
 def has_login(proxy: httpx.Proxy | None) -> bool:
-    """Return True if requests to this proxy carry a password. That of SOCKS is in no request."""
+    """Return True if requests to this proxy carry a password. A SOCKS password is never part of a request."""
     return proxy is not None and proxy.raw_auth is not None and proxy.url.scheme in ("http", "https")
 
 
 def is_of_proxy(status: int, headers: Iterable[tuple[bytes, bytes]]) -> bool:
-    """Return True if the proxy has made this error itself. Squid marks its pages; others may go unnoticed."""
+    """Return True if the proxy itself generated this error.
+
+    Squid marks its pages; other proxies may go undetected.
+    """
     is_marked = status >= httpx.codes.BAD_REQUEST and any(name.lower() == b"x-squid-error" for name, _ in headers)
     return is_marked or status == httpx.codes.PROXY_AUTHENTICATION_REQUIRED
 
@@ -55,7 +58,7 @@ async def safe_error(proxy: httpx.Proxy, answer: h11.Response, http: h11.Connect
 
 
 async def _body(http: h11.Connection, far: trio.abc.Stream) -> bytes:
-    """Return the body, or nothing if it is too long or not whole."""
+    """Return the body, or nothing if it is too long or incomplete."""
     body = bytearray()
     try:
         while len(body) <= MAX_ERROR:

@@ -23,7 +23,7 @@ from zenmesh.common.old_sentences import frozen
 REPAIR_S = 60  # the retry delay when a person has to fix a key or an account
 LONGEST_WAIT_S = 3600
 MAX_WORDS = 400  # characters of a server's error
-LARGER_CONTEXT = "give the server a larger context, and name its size with --context-window"
+LARGER_CONTEXT = "increase the server's context size, and specify it with --context-window"
 
 BAD_KEY = UpstreamError(
     reason=str(frozen("reason", Code.BAD_KEY)),  # it reaches borrowers in an offer, which has no code
@@ -31,45 +31,45 @@ BAD_KEY = UpstreamError(
     remedy="save a valid API key for this server in the key file",
 )
 BAD_VENDOR_KEY = UpstreamError(
-    reason="the model vendor refuses the key of the lender's LiteLLM",
+    reason="the model vendor rejected the API key of the lender's LiteLLM proxy",
     retry_after_s=REPAIR_S,
-    remedy="have the operator of LiteLLM renew its key for this vendor; your own key was accepted",
+    remedy="ask the LiteLLM operator to renew its key for this vendor; your own key was accepted",
 )
 NO_BUDGET = UpstreamError(
-    reason="the lender's budget at LiteLLM is used up",
+    reason="the lender's LiteLLM budget is exhausted",
     retry_after_s=REPAIR_S,
-    remedy="have the operator of LiteLLM raise the budget of your key, user or team",
+    remedy="ask the LiteLLM operator to raise the budget for your key, user or team",
 )
 NO_QUOTA = UpstreamError(
     reason="the lender's key has no quota for this model",
     retry_after_s=LONGEST_WAIT_S,
     never_passes=True,
-    remedy="name a model that the key may use with --model; or pay for this one, and run `zenmesh reload`",
+    remedy="use --model to select a model that the key has access to, or pay for this one and run `zenmesh reload`",
 )
 DAILY_QUOTA = UpstreamError(
     reason="the lender's key has used up today's quota for this model",
     retry_after_s=LONGEST_WAIT_S,
-    remedy="wait for the vendor's next day, or name another model with --model",
+    remedy="wait until the vendor resets the daily quota, or select another model with --model",
 )
 NO_CREDIT = UpstreamError(
-    reason="the lender's account at the model vendor has no credit left",
+    reason="the lender's account with the model vendor is out of credit",
     retry_after_s=REPAIR_S,
-    remedy="add credit, or raise the spending limit, at the vendor",
+    remedy="add credit or raise the spending limit in your vendor account",
 )
 NO_HEADER = UpstreamError(
-    reason="the model server wants a workspace, organization or project with the lender's key",
+    reason="the model server requires a workspace, organization or project for the lender's key",
     retry_after_s=REPAIR_S,
-    remedy='name it with --model-header, such as --model-header "anthropic-workspace-id: ID"',
+    remedy='specify it with --model-header, for example --model-header "anthropic-workspace-id: ID"',
 )
 REFUSES_ALL = UpstreamError(
-    reason="the lender's model server refuses every request",
+    reason="the lender's model server rejects every request",
     retry_after_s=REPAIR_S,
     remedy="check --model, --model-api and --model-header",
 )
 TOO_OLD = UpstreamError(
     reason="the lender's coding agent is too old for this model",
     retry_after_s=REPAIR_S,
-    remedy="run `zenmesh lent update`; the agent's own updater does not reach the copy that zenmesh runs",
+    remedy="run `zenmesh lent update`; the agent's own updater does not update the copy that zenmesh runs",
 )
 UNREACHABLE = UpstreamError(
     reason="the lender's model server cannot be reached", remedy="start the server, or correct --model-url"
@@ -85,13 +85,15 @@ BAD_CERTIFICATE = UpstreamError(
     "which replaces them, and restart the node",
 )
 SILENT = UpstreamError(
-    reason="the lender's model server was silent for too long",
+    reason="the lender's model server timed out",
     retry_after_s=LONGEST_WAIT_S,
-    remedy="name a faster model, or lower --count or --context-window; if the server hung, restart it, and run "
-    "`zenmesh reload`",
+    remedy=(
+        "select a faster model, or lower --count or --context-window; if the server hung, restart it and run `zenmesh"
+        " reload`"
+    ),
 )
 CUT = UpstreamError(
-    reason="the lender's model server broke off its answer", remedy="check --model-url, and read the server's log"
+    reason="the lender's model server aborted its response", remedy="check --model-url, and read the server's log"
 )
 
 # The HTTP status that corresponds to each type of error event in a stream.
@@ -111,7 +113,7 @@ _STATUS = {
     "timeout_error": 504,
     "overloaded_error": 529,
 }
-# The types and codes of such events that blame the request. Any other event is a failure of the server.
+# The types and codes of error events that are caused by the request. Any other event is a server failure.
 _OF_THE_REQUEST = re.compile(r"invalid|bad.?request|validation|unsupported|image|policy|filter|safety", re.IGNORECASE)
 _NO_CREDIT_CODE = re.compile(
     r"insufficient_quota|credit_balance_exhausted|\w+_(spend|usage)_limit_(exceeded|reached)|billing_\w+"
@@ -123,7 +125,8 @@ _NO_CREDIT = re.compile(
 )
 _NO_BUDGET = re.compile(r"Budget has been exceeded|ExceededBudget:")  # LiteLLM's Anthropic API drops the type
 _NO_MODEL = re.compile(r"[\w ]+ not allowed to access model")  # of LiteLLM
-# Any other 404 may pass: a router gives it while its server restarts, and vendors for a missing part of a request.
+# Any other 404 may be temporary: a router returns it while its server restarts, and vendors for a missing part of a
+# request.
 _OF_A_MODEL = re.compile(r"\bmodel|DeploymentNotFound", re.IGNORECASE)
 _NO_QUOTA = re.compile(r"^\* Quota exceeded for metric: \S+ limit: 0\b", re.MULTILINE)  # of Google
 _NO_HEADER = re.compile(r"anthropic-workspace-id\b|OpenAI-(Organization|Project) header")
@@ -132,7 +135,7 @@ _TOO_LONG = re.compile(r"too (long|large)|context.(size|length|window)|maximum n
 
 
 def error_in(body: bytes) -> dict[str, Any]:
-    """Return the error object in a failed response. If there is none, make one with the text as its message."""
+    """Return the error object in a failed response. If there is none, create one with the text as its message."""
     try:
         value = msgspec.json.decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -165,28 +168,30 @@ def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[st
             retry_after_s=REPAIR_S,
             of_one_model=True,
             never_passes=status >= 400 and _OF_A_MODEL.search(f"{code} {message}") is not None,
-            remedy="name a model that the key may use with --model, and check --model-url and --model-api; "
-            "or give the server this model, and run `zenmesh reload`",
+            remedy=(
+                "use --model to select a model that the key has access to, and check --model-url and --model-api; or"
+                " install this model on the server and run `zenmesh reload`"
+            ),
         )
     if status in (401, 403) or any(detail.get("reason") == "API_KEY_INVALID" for detail in details):
         return BAD_VENDOR_KEY if error.get(OF_VENDOR) else BAD_KEY
-    if status == 429 and _NO_QUOTA.search(message):  # Google names a delay of seconds for these two as well
+    if status == 429 and _NO_QUOTA.search(message):  # Google specifies a delay of a few seconds for these two as well
         return NO_QUOTA
     if status == 429 and any("PerDay" in str(detail.get("violations")) for detail in details):
         return DAILY_QUOTA
     wait = _seconds(headers.get("retry-after"), *(detail.get("retryDelay") for detail in details))
     if status == 429:
         return UpstreamError(
-            reason="the model server limits the lender's rate (HTTP 429)",
+            reason="the model server is rate limiting the lender (HTTP 429)",
             rate_limit=True,
             retry_after_s=wait,
-            remedy="this is temporary; if it happens often, lower --count or ask the vendor for a higher rate",
+            remedy="this is temporary; if it happens often, lower --count or ask the vendor for a higher rate limit",
         )
     if status >= 500 or status == 408:
         return UpstreamError(
-            reason=f"the lender's model server fails (HTTP {status})",
+            reason=f"the lender's model server returned an error (HTTP {status})",
             retry_after_s=wait,
-            remedy="if the server is yours, read its log; a vendor's error usually passes",
+            remedy="if you run the server, check its log; errors at a vendor are usually temporary",
         )
     return None
 
@@ -201,7 +206,7 @@ def _status_of_event(error: Mapping[str, Any]) -> int:
 
 
 def is_too_long(error: Mapping[str, Any]) -> bool:
-    """Return True if the server says that the prompt does not fit its model."""
+    """Return True if the server reports that the prompt exceeds the model's context window."""
     return _TOO_LONG.search(f"{error.get('code')} {error.get('message')}") is not None
 
 

@@ -1,4 +1,4 @@
-"""Passes an agent's bytes on to a host that is connected already: a whole tunnel, or one request."""
+"""Forwards an agent's traffic to an already connected host: either a whole tunnel or a single request."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _NOT_PASSED = (
 
 @dataclass(frozen=True, slots=True)
 class Forwarded:
-    """An agent's request, as it goes to the host."""
+    """An agent's request, as forwarded to the host."""
 
     method: bytes
     path: str
@@ -34,7 +34,7 @@ class Forwarded:
     async def read(cls, request: h11.Request, connection: Connection, authority: str, path: str) -> Forwarded:
         """Read the body of `request`. Raises Refused."""
         if request.method not in _METHODS or not path.startswith("/"):
-            raise Refused("the proxy takes CONNECT, and the usual methods for http:// addresses")
+            raise Refused("the proxy only supports CONNECT, and the standard methods for http:// URLs")
         body = await connection.body()
         headers = [(name, value) for name, value in request.headers if name not in _NOT_PASSED]
         headers += [(b"host", authority.encode()), (b"connection", b"close")]
@@ -51,9 +51,10 @@ class Forwarded:
         origin: str = "",
         failures: Container[int] = (),
     ) -> None:
-        """Send it to `far`, and the answer to `near`. With `origin`, `far` is the proxy itself, which asks there.
+        """Send the request to `far`, and relay the response to `near`. With `origin`, `far` is a proxy that forwards
+        it.
 
-        Raises Refused, also for an answer whose status is one of `failures`.
+        Raises Refused, including for a response whose status is one of `failures`.
         """
         http, address = h11.Connection(h11.CLIENT), dict(self.headers)[b"host"].decode()
         login = way_out.login_of(proxy) if proxy and origin else []
@@ -77,7 +78,7 @@ class Forwarded:
 
 
 async def join(near: trio.abc.Stream, far: trio.abc.Stream, unread: bytes) -> None:
-    """Copy in both directions, until the host has no more to send. `unread` has come from `near` already."""
+    """Copy in both directions until the host stops sending. `unread` was already received from `near`."""
 
     async def upwards(scope: trio.CancelScope) -> None:
         await _copy(near, far, unread)

@@ -1,15 +1,16 @@
-"""An HTTP proxy to the hosts that `allow_hosts` names, so that an agent can install packages.
+"""An HTTP proxy for the hosts in `allow_hosts`, so that an agent can install packages.
 
-A name is resolved once, and the connection goes to an address that was checked. An address that is not public must
-stand in `allow_hosts` itself: the owner of a name could otherwise point it into the lender's network. Nobody else
-controls the name `localhost`, so it is never resolved, and means the lender's loopback.
+A name is resolved once, and the gateway connects to an address that it has checked. A non-public address must itself
+be listed in `allow_hosts`, or the name's owner could point it into the lender's network. No one else controls the
+name `localhost`, so it is never resolved and always means the lender's loopback.
 
-The lender's own proxy may resolve a name to any address. Yet its rules go by names, and in many companies only it can
-resolve public names. So it gets a name only for TLS that the gateway itself speaks, and the server must prove on that
-very connection that the name is its own. A server of the lender's network cannot do that for a stranger's name. The
-agent's TLS then ends at the gateway. For all else, the proxy gets an address that was checked.
+The lender's upstream proxy may resolve a name to any address. However, its rules are based on names, and in many
+companies only the proxy can resolve public names. It is therefore given a name only when the gateway itself makes the
+TLS connection and verifies the server's certificate on it. A server inside the lender's network cannot present a
+valid certificate for someone else's name. The gateway then terminates the agent's TLS. In all other cases, the proxy
+is given a checked address.
 
-If the proxy has a password, the gateway reads each answer: see `error_pages.py`.
+If the proxy has a password, the gateway inspects each response: see `error_pages.py`.
 """
 
 from __future__ import annotations
@@ -47,16 +48,16 @@ Resolver = Callable[[str], Awaitable[list[str]]]
 
 _ENTRY = re.compile(r"([a-z0-9][a-z0-9._-]{0,252}|\[[0-9a-f:.]{2,45}\])(:\d+)?", re.ASCII)  # the agent chose it
 _NAT64 = ip_network("64:ff9b::/96")
-_UNREACHED = (502, 503)  # by these, a proxy that inspects TLS says that a server has no HTTPS
+_UNREACHED = (502, 503)  # a proxy that inspects TLS returns these when a server does not support HTTPS
 _WITHOUT_TLS = (22, 80)  # ports
 
 
 class Unresolved(Refused):
-    """This machine has no address for an allowed name."""
+    """This machine cannot resolve an allowed host name."""
 
 
 class Unproved(Refused):
-    """The server behind the lender's proxy has not proved its name."""
+    """TLS verification failed for a server reached through the lender's proxy."""
 
 
 class NotAllowed(Refused):
@@ -69,7 +70,7 @@ class NotAllowed(Refused):
 
 
 class Far(NamedTuple):
-    """A connection to a host. If `is_proved`, it is the gateway's own TLS, and the server has proved its name."""
+    """A connection to a host. If `is_proved`, the gateway set up TLS itself and verified the server's certificate."""
 
     stream: trio.abc.Stream
     is_proved: bool = False
@@ -93,7 +94,7 @@ class Proxy:
     @cached_property
     def identity(self) -> Identity:
         """The gateway's certificate for the allowed hosts."""
-        from mesh.agents.gateway.private.certificates import identity_for  # its libraries take memory
+        from mesh.agents.gateway.private.certificates import identity_for  # imported lazily to save memory
 
         return identity_for(frozenset(urlsplit(f"//{entry}").hostname or "" for entry in self._allowed))
 
@@ -108,11 +109,12 @@ class Proxy:
         """Open a tunnel for CONNECT, or pass on one request of plain HTTP. Raises Refused."""
         target, host, port = target_of(request)
         if target.scheme != "http":
-            raise Refused("the proxy takes CONNECT, and the usual methods for http:// addresses")
+            raise Refused("the proxy only supports CONNECT, and the standard methods for http:// URLs")
         self.demand(host, port)
         if request.method != b"CONNECT":
             await self._pass_on(request, connection, host, port, path_of(target))
-        elif port == 80 and (proxy := way_out.proxy_to("http", host, port)):  # most open tunnels only to port 443
+        # Most proxies allow tunnels only to port 443.
+        elif port == 80 and (proxy := way_out.proxy_to("http", host, port)):
             await self._addresses(proxy, host, port)
             async with connection.tunnel() as inner:
                 request = await inner.request()
@@ -154,15 +156,18 @@ class Proxy:
             return []
 
     async def _prove(self, proxy: httpx.Proxy, host: str, port: int) -> trio.abc.Stream:
-        """Ask the proxy for a name, and begin TLS. Raises Unproved, and Refused for a refusal of the proxy."""
+        """Open a tunnel by host name and start TLS. Raises Unproved, or Refused if the proxy rejects the request."""
         tls = self._tls
         secure = await way_out.secured(await way_out.tunnel(proxy, host, port), host, tls)
         if isinstance(secure, str):
-            raise Unproved(f"the lender's proxy reaches {host}, but {secure}", 502)
+            raise Unproved(f"the lender's proxy connected to {host}, but {secure}", 502)
         return secure
 
     async def _pass_on(self, request: h11.Request, connection: Connection, host: str, port: int, path: str) -> None:
-        """Pass on a request of plain HTTP. It goes as HTTPS if only so the proxy can be asked for the name."""
+        """Forward a plain HTTP request.
+
+        It is upgraded to HTTPS if that is the only way to pass the name to the proxy.
+        """
         forwarded = await Forwarded.read(request, connection, joined(host, port).removesuffix(":80"), path)
         proxy = way_out.proxy_to("http", host, port)
         addresses = await self._addresses(proxy, host, port)
@@ -247,7 +252,7 @@ async def allowed_addresses(
     try:
         addresses = await resolve(host)
     except (OSError, UnicodeError):
-        raise Unresolved(f"{host} cannot be resolved", 502) from None
+        raise Unresolved(f"failed to resolve {host}", 502) from None
     usable = [address for address in addresses if address in names or _is_public(ip_address(address))]
     if usable and (usable == addresses or not each):
         return usable
@@ -269,7 +274,7 @@ def target_of(request: h11.Request) -> tuple[SplitResult, str, int]:
         target = urlsplit(("http://" if request.method == b"CONNECT" else "") + request.target.decode())
         return target, target.hostname or "", target.port or 80
     except ValueError:
-        raise Refused("the request names no host") from None
+        raise Refused("the request does not specify a host") from None
 
 
 def path_of(target: SplitResult) -> str:
@@ -283,5 +288,5 @@ async def serve_host(
     allowed: Iterable[str],
     on_reached: Callable[[str], None] | None = None,
 ) -> None:
-    """Answer one request outside of a run, where nobody is told of a refused host. Raises Refused."""
+    """Serve one request outside of a run, without reporting blocked hosts. Raises Refused."""
     await Proxy(allowed, lambda host: None, on_reached).serve(request, connection)

@@ -1,4 +1,4 @@
-"""Pass the requests of one run to the model server, within its budget."""
+"""Forward a run's requests to the model server, within the run's budget."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _Note = Callable[[UpstreamError | Ending], None]
 
 
 class Inference:
-    """Serves the model requests of one run. `on_failed` is called once, when the run cannot go on."""
+    """Serves the model requests of one run. `on_failed` is called once, when the run cannot continue."""
 
     def __init__(
         self,
@@ -106,17 +106,19 @@ class Inference:
 
     def _lacks_price(self, model: str) -> UpstreamError | None:
         """Return an error if a limit in dollars applies and the model has no price."""
-        unknown = f"the lender knows no price for the model {model[:MAX_NAME]!r}"
+        unknown = f"the lender has no price for the model {model[:MAX_NAME]!r}"
         if self._prices.of(model) is not None:
             return None
         self._on_omitted(Omission.PRICE, model)
         if self._budget.account.limits.need_a_price:
             return UpstreamError(
-                reason=f"{unknown}, and has a quota in dollars", remedy=NAME_A_PRICE, retry_after_s=REPAIR_S
+                reason=f"{unknown}, so its dollar quota cannot be enforced",
+                remedy=NAME_A_PRICE,
+                retry_after_s=REPAIR_S,
             )
         if self._budget.limit.need_a_price:
             advice = "use --max-tokens, or ask the lender to run `zenmesh lent update`"
-            return UpstreamError(reason=f"{unknown}, so --max-usd cannot hold; {advice}", of_task=True)
+            return UpstreamError(reason=f"{unknown}, so --max-usd cannot be enforced; {advice}", of_task=True)
         return None
 
     async def _forward(self, upstream: Upstream, reserved: Usage, connection: Connection) -> None:
@@ -183,7 +185,7 @@ class Inference:
         try:
             async for part in answer.aiter_bytes():
                 if answer.num_bytes_downloaded > MAX_ANSWER:
-                    raise httpx.ReadError("the answer does not end")
+                    raise httpx.ReadError("the response ended prematurely")
                 self.waits.heard()
                 await write(meter.feed(part))
             await write(meter.finish())
@@ -198,7 +200,7 @@ class Inference:
     ) -> None:
         proxy = parsed_proxy(address) if (address := proxy_for(self._access.url)) else None
         if proxy is not None and is_of_proxy(answer.status_code, answer.headers.raw):
-            raise httpx.ProxyError(f"the proxy answers with status {answer.status_code}")
+            raise httpx.ProxyError(f"the proxy returned HTTP {answer.status_code}")
         body = safe_body(proxy, answer.headers.get("content-type", ""), await answer.aread())
         error = error_in(body)
         failure = failure_of(answer.status_code, error, answer.headers, upstream.key)

@@ -1,4 +1,4 @@
-"""Extracts the API key from a file in any common format, or says what is wrong. No error quotes the file."""
+"""Extracts an API key from a file in any common format. Errors explain the problem but never quote the file."""
 
 from __future__ import annotations
 
@@ -26,11 +26,13 @@ _ASSIGNMENT = re.compile(
 )
 _NOT_KEYS = {
     r"\{\\rtf.*": "is rich text: save it as plain text",
-    r".*\"private_key\".*": "holds a service account of Google Cloud: use a key of the Gemini API",
-    r"(.*[\s=])?A[KS]IA[A-Z0-9]{16}(\s.*)?": "holds an access key of AWS: use an API key of Bedrock",
-    r".*(sk-ant-oat|\"(access_token|accessToken)\").*": "holds a subscription login: use an API key",
-    r"\W*sk-(ant-)?admin.*": "holds an admin key, which cannot use models: use an API key",
-    r"\S+(\.\.\.|\u2026|\*\*\*)\S*": "holds a shortened key: the vendor shows the whole key only when you create it",
+    r".*\"private_key\".*": "contains a Google Cloud service account: use a Gemini API key instead",
+    r"(.*[\s=])?A[KS]IA[A-Z0-9]{16}(\s.*)?": "contains an AWS access key: use a Bedrock API key instead",
+    r".*(sk-ant-oat|\"(access_token|accessToken)\").*": "contains a subscription login: use an API key instead",
+    r"\W*sk-(ant-)?admin.*": "contains an admin key, which cannot access models: use an API key instead",
+    r"\S+(\.\.\.|\u2026|\*\*\*)\S*": (
+        "contains a truncated key: the vendor shows the full key only when you create it"
+    ),
 }
 _VENDORS = {"sk-ant-": "anthropic", "sk-proj-": "openai", "sk-svcacct-": "openai", "AIza": "gemini", "sk-or-": ""}
 
@@ -44,11 +46,14 @@ def read_key(pool: Pool) -> str:
     try:
         return _key_in(os.environ.get(pool.key_env, ""), pool.model_api, pool.model_url)
     except ValueError as error:
-        raise ValueError(f"the variable {pool.key_env} {error}") from None
+        raise ValueError(f"the environment variable {pool.key_env} {error}") from None
 
 
 def renewed(access: Access) -> Access:
-    """Return `access` with the key that its file has now. While the file is being rewritten, the last key stays."""
+    """Return `access` with the key reloaded from its file.
+
+    The previous key is kept while the file is being rewritten.
+    """
     if access.key_file:
         with suppress(ValueError):
             return replace(access, key=_key_in_file(access.key_file, access.api, access.url))
@@ -63,7 +68,7 @@ def _key_in_file(path: str, api: str, url: str) -> str:
     except OSError as error:
         raise ValueError(f"{source} cannot be read: {error.strerror}") from None
     except UnicodeDecodeError:
-        raise ValueError(f"{source} is not text") from None
+        raise ValueError(f"{source} is not a text file") from None
     except ValueError as error:
         raise ValueError(f"{source} {error}") from None
 
@@ -84,7 +89,7 @@ def _key_in(text: str, api_name: str, url: str) -> str:
         if re.fullmatch(pattern, key, re.DOTALL):
             raise ValueError(problem)
     if not _KEY.fullmatch(key):
-        raise ValueError("must hold one API key and nothing else" if key else "is empty")
+        raise ValueError("must contain exactly one API key and nothing else" if key else "is empty")
     if at_vendor and any(key.startswith(start) and name != api_name for start, name in _VENDORS.items()):
-        raise ValueError(f"holds a key that is not for {url}: name its server with --model-url")
+        raise ValueError(f"contains a key that is not for {url}: specify its server with --model-url")
     return key

@@ -31,7 +31,7 @@ def unwrapped(error: dict[str, Any]) -> dict[str, Any]:
     if literal := _BYTES.match(text):
         text = ast.literal_eval(literal[0]).decode(errors="replace")
     found = {**error, "message": text, **_error_at_start(text), OF_VENDOR: True}
-    if "ContextWindowExceededError" in prefix[0]:  # LiteLLM knows the wordings of more vendors
+    if "ContextWindowExceededError" in prefix[0]:  # LiteLLM recognizes this error for more vendors
         found["code"] = "context_length_exceeded"
     return found
 

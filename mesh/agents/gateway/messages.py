@@ -22,8 +22,8 @@ class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
     words: str = ""  # the model server's own message; it may name the lender's account
     remedy: str = ""
     rate_limit: bool = False
-    of_one_model: bool = False  # the run goes on despite `retry_after_s`, since its agent may have another model
-    never_passes: bool = False  # this key does not get this model, however long one waits
+    of_one_model: bool = False  # the run continues despite `retry_after_s`, since its agent may use another model
+    never_passes: bool = False  # permanent: this key has no access to this model
 
     @property
     def told(self) -> str:
@@ -34,7 +34,7 @@ class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
         return self.told + (f". To fix it: {self.remedy}" if self.remedy else "")
 
 
-NOT_ASKED = UpstreamError(reason="the agent ended its turn without an answer from its model", of_task=True)
+NOT_ASKED = UpstreamError(reason="the agent ended its turn without a response from its model", of_task=True)
 
 
 class PrivateIndex(msgspec.Struct, frozen=True, kw_only=True):
@@ -42,7 +42,7 @@ class PrivateIndex(msgspec.Struct, frozen=True, kw_only=True):
 
     kind: str
     url: str
-    user: str | None  # None: `secret` is a token of its own
+    user: str | None  # None: `secret` is a standalone token
     secret: str  # empty: it needs no login
     file: str = ""  # the login is read from it again for each request
 
@@ -68,7 +68,7 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Learned(msgspec.Struct, frozen=True, kw_only=True):
-    """What a gateway has found out about its model server. The node keeps it for the gateway's next process."""
+    """What a gateway has learned about its model server. The node passes it to the next gateway process."""
 
     tokens_per_s: float = 0  # see `OutputRate`
     other_key_header: bool = False  # see `KeyHeader`
@@ -89,7 +89,7 @@ class Open(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Limit(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Replace the run's limit of tokens, which includes what it has spent, and its borrower's quota."""
+    """Replace the run's token limit, which includes what it has already spent, and its borrower's quota."""
 
     run: str
     max_tokens: int | None
@@ -98,7 +98,7 @@ class Limit(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Close(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Cut the run's connections and count what they used. The answer is `Closed`."""
+    """Close the run's connections and count their usage. The reply is `Closed`."""
 
     run: str
 
@@ -122,7 +122,7 @@ class Waiting(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Failed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Reports that the run cannot go on. The gateway refuses all its further requests."""
+    """Reports that the run cannot continue. The gateway rejects all its further requests."""
 
     run: str
     trouble: UpstreamError
@@ -136,7 +136,7 @@ class HostRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class PackageRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """An index of the lender has refused the run a package."""
+    """One of the lender's indexes has denied the run access to a package."""
 
     run: str
     failure: UpstreamError

@@ -66,7 +66,7 @@ class Meter:
         self._uncounted_bytes = 0  # of text after the last count
 
     def feed(self, part: bytes) -> bytes:
-        """Take a part of the answer, and return what the agent gets now."""
+        """Process a chunk of the response, and return the bytes to forward to the agent now."""
         searched = max(0, len(self._unread) - 3)
         self._unread += part
         if not self.streamed:

@@ -42,10 +42,10 @@ class ModelServer:
         self._probed = False
 
     async def send(self, upstream: Upstream) -> httpx.Response:
-        """Return the answer as a stream, which the caller closes.
+        """Return the response as a stream, which the caller must close.
 
-        OpenAI encrypts a model's reasoning for one organization, and refuses it in another. A conversation that has
-        moved goes on without that reasoning. It keeps its messages and its tool calls.
+        OpenAI encrypts a model's reasoning for one organization, and rejects it in another. A conversation that has
+        moved continues without that reasoning, but keeps its messages and tool calls.
         """
         answer = await self._post(upstream, self._without_foreign(upstream.body))
         if answer.status_code == 400 and _FOREIGN in await answer.aread():
@@ -82,7 +82,10 @@ class ModelServer:
         return second
 
     async def _post_with(self, headers: dict[bytes, bytes], url: str, body: bytes) -> httpx.Response:
-        """Send a request without the betas that the server refuses. Bedrock does not say which: it gets none."""
+        """Send a request without the betas that the server rejects.
+
+        Bedrock does not say which, so it is sent none.
+        """
         wanted = headers.get(_BETAS, b"").decode("latin-1").replace(",", " ").split()
         others = {name: value for name, value in headers.items() if name != _BETAS}
         while True:
@@ -96,7 +99,7 @@ class ModelServer:
             self._refused_betas.update([beta for beta in betas if beta in (unknown[1] or "")] or betas)
 
     async def _connect_and_send(self, request: httpx.Request) -> httpx.Response:
-        """httpx has no timeout for the handshake with a SOCKS proxy, and no error of its own for a wrong reply."""
+        """Send a request, adding the timeout and the error handling that httpx lacks for a SOCKS handshake."""
 
         async def trace(event: str, _: object) -> None:
             in_handshake = event.endswith("setup_socks5_connection.started")
@@ -107,7 +110,7 @@ class ModelServer:
             request.extensions["timeout"] = {**self._client.timeout.as_dict(), "read": LOCAL_SILENCE_S}
         with trio.CancelScope() as handshake, suppress(socksio.SOCKSError):
             return await self._client.send(request, stream=True)
-        raise httpx.ProxyError("the proxy does not answer as SOCKS 5")
+        raise httpx.ProxyError("the proxy's response is not valid SOCKS 5")
 
     def _without_foreign(self, encoded: bytes) -> bytes:
         if not self._foreign or not isinstance((body := msgspec.json.decode(encoded)).get("input"), list):
@@ -115,7 +118,7 @@ class ModelServer:
         body["input"] = [item for item in body["input"] if _hash_of(item) not in self._foreign]
         for item in map(as_object, body["input"]):
             if item.get("type") in ("message", "function_call", "custom_tool_call"):
-                item.pop("id", None)  # with its id, the server demands the reasoning that led to an item
+                item.pop("id", None)  # if an item has an ID, the server requires the reasoning that led to it
         return msgspec.json.encode(body)
 
 

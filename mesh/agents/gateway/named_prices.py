@@ -1,4 +1,4 @@
-"""Read the prices that a lender names for her models."""
+"""Parse the model prices that a lender configures."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from typing import NamedTuple
 
 ANY_MODEL = "*"
 PRICE_FORM = (
-    "MODEL=INPUT,OUTPUT[,CACHE_READ[,CACHE_WRITE[,CACHE_WRITE_1H]]] in dollars for a million tokens, "
-    "such as my-model=0.5,2"
+    "MODEL=INPUT,OUTPUT[,CACHE_READ[,CACHE_WRITE[,CACHE_WRITE_1H]]] in dollars per million tokens, such as"
+    " my-model=0.5,2"
 )
 NAME_A_PRICE = "run `zenmesh lent update`, or `zenmesh lend TYPE --price MODEL=INPUT,OUTPUT,CACHE_READ,CACHE_WRITE`"
 
@@ -20,7 +20,7 @@ _PRICE = re.compile(r"(\S{1,200})=((?:\d{1,6}(?:\.\d{1,9})?(?:, ?(?=\d)|\Z)){2,5
 
 
 class NamedPrice(NamedTuple):
-    """Dollars for a million tokens."""
+    """A model's prices, in dollars per million tokens."""
 
     model: str
     input: Decimal
@@ -31,14 +31,17 @@ class NamedPrice(NamedTuple):
 
     @property
     def cache_write_1h(self) -> Decimal:
-        """The price of a write to the cache of one hour."""
+        """The price of a write to the one-hour cache."""
         if self.given_for_1h is not None:
             return self.given_for_1h
         return max(self.cache_write, _HOUR_RATE * self.input)
 
 
 def named_price(text: str) -> NamedPrice:
-    """Read `PRICE_FORM`. Missing rates are those of the model's family, or that of input. Raises ValueError."""
+    """Parse `PRICE_FORM`.
+
+    Missing rates default to the model family's, or else to the input rate. Raises ValueError.
+    """
     if not (found := _PRICE.fullmatch(text)):
         raise ValueError(PRICE_FORM)
     rates = [Decimal(rate) for rate in found[2].split(",")]

@@ -1,6 +1,7 @@
-"""Tells the lender once what her gateway removes from requests, and what it cannot count.
+"""Notifies the lender, once, of what the gateway removes from requests and what it cannot count.
 
-Vendors add tools, headers and kinds of tokens at any time. Without a note, she would learn of them from her bill.
+Vendors add tools, headers and token types at any time. Without a warning, the lender would only find out from the
+bill.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from mesh.agents.gateway.named_prices import NAME_A_PRICE
 
 LOGGER = logging.getLogger("zenmesh.agents")
 
-MAX_NAMES = 8  # of one kind, since an agent chooses them
+MAX_NAMES = 8  # per kind; bounded because the agent chooses the names
 
 _NAME = re.compile(r"[\w./:@\[\]-]{1,80}", re.ASCII)
 
@@ -21,18 +22,21 @@ _NAME = re.compile(r"[\w./:@\[\]-]{1,80}", re.ASCII)
 class Omission(StrEnum):
     """A kind of thing that the gateway leaves out. Its value is the note for the lender."""
 
-    TOOL = "the gateway removes the tool {}, which may run at the vendor; --vendor-tools allows all such tools"
-    TIER = "the gateway removes the field {}, which may raise the price; --premium-tiers allows it"
-    HEADER = "the gateway removes the header {}; --model-header sends it with a fixed value"
-    FIELD = "the gateway refuses requests with the field {}"
-    PATH = "the gateway does not pass requests for {}"
-    TOKENS = "the gateway cannot count {} in the model's answers, so costs may be too low"
-    COUNTS = "the server reports no tokens for {}, so the gateway estimates them"
-    PRICE = f"no price is known for {{}}, so costs leave it out; {NAME_A_PRICE}"
+    TOOL = (
+        "the gateway removed the tool {}, which may run on the vendor's servers; use --vendor-tools to allow all such"
+        " tools"
+    )
+    TIER = "the gateway removed the field {}, which may increase the price; use --premium-tiers to allow it"
+    HEADER = "the gateway removed the header {}; use --model-header to send it with a fixed value"
+    FIELD = "the gateway rejects requests with the field {}"
+    PATH = "the gateway does not forward requests for {}"
+    TOKENS = "the gateway cannot count {} in the model's responses, so reported costs may be too low"
+    COUNTS = "the server does not report token counts for {}, so the gateway estimates them"
+    PRICE = f"no price is known for {{}}, so it is not included in costs; {NAME_A_PRICE}"
 
 
 class Omissions:
-    """The omissions that are known, of one run or of one pool."""
+    """The omissions recorded for one run or one pool."""
 
     def __init__(self) -> None:
         self._names: dict[Omission, list[str]] = {}

@@ -1,7 +1,8 @@
-"""Reads what the user has told her own package managers: indexes, a proxy and certificates.
+"""Reads the user's package manager configuration: indexes, proxy and CA certificates.
 
-Each program has its own files and names, so all become rows with common names. A missing or broken file has no rows.
-A value may hold a password: only `without_login` makes one fit for a sandbox, a config file or a message.
+Each program has its own files and setting names, so all are normalized to rows with common names. A missing or
+malformed file yields no rows. A value may contain a password: pass it through `without_login` before using it in a
+sandbox, a config file or a message.
 """
 
 from __future__ import annotations
@@ -98,7 +99,7 @@ class Setting(NamedTuple):
 
 
 def own_settings() -> list[Setting]:
-    """Return all settings, the strongest first."""
+    """Return all settings, highest precedence first."""
     variables = {name.upper(): value for name in VARIABLES if (value := os.environ.get(name, "").strip())}
     found = [Setting(*meaning, variables[name]) for name, meaning in _VARIABLES.items() if name in variables]
     variables.setdefault("XDG_CONFIG_HOME", "~/.config")
@@ -112,7 +113,7 @@ def own_settings() -> list[Setting]:
 
 
 def values_of(name: str, *programs: str) -> list[str]:
-    """Return what these programs, or else all, have for one setting, the strongest first."""
+    """Return the values of one setting for these programs (default: all), highest precedence first."""
     return [one.value for one in own_settings() if one.name == name and (one.program in programs or not programs)]
 
 
@@ -127,7 +128,7 @@ def own_indexes() -> dict[str, str]:
 
 
 def extra_indexes() -> list[str]:
-    """Return the addresses of pip's further indexes, without their passwords."""
+    """Return the URLs of pip's extra indexes, without their passwords."""
     return list(map(without_login, " ".join(values_of("extra", "pip")[:1]).split()))
 
 
@@ -137,7 +138,7 @@ def scoped_indexes() -> dict[str, str]:
 
 
 def has_proxy() -> bool:
-    """Return True if the user has a proxy for some hosts. The rule is that of `urllib.request`, which takes 2 MB."""
+    """Return True if the user has configured a proxy. This mirrors `urllib.request`, which costs 2 MB to import."""
     variables = {name.lower(): value for name, value in sorted(os.environ.items())}  # so the lower case wins
     return any(variables.get(f"{scheme}_proxy") for scheme in ("http", "https", "all")) or bool(values_of("proxy"))
 
@@ -160,9 +161,9 @@ def _known_hosts(kind: str) -> tuple[str, ...]:
 
 
 def without_login(url: str) -> str:
-    """Return an address without its password and its query, or "" if it is no address of the web.
+    """Return a URL without its password and query, or "" if it is not a web URL.
 
-    A slash in a password makes it none, because the login then stands in the place of the host and the port.
+    A slash in the password makes the URL invalid, because the login is then parsed as the host and port.
     """
     found = _URL.match(url)
     return found[1] + found[2] if found and _SERVER.match(found[2]) else ""
@@ -175,14 +176,14 @@ def _host_of(url: str) -> str | None:
 
 
 def _expanded(place: str, variables: Mapping[str, str]) -> str:
-    """Put in the variable with which a path begins. Raises KeyError."""
+    """Expand the environment variable at the start of a path. Raises KeyError."""
     return re.sub(r"\$(\w+)", lambda name: variables[name[1]], place)
 
 
 def _pairs(program: str, text: str) -> Iterator[tuple[str, str]]:
     """Yield the keys and values of a file. Raises ValueError."""
     if program == "pip":
-        import configparser  # only a lender needs its memory
+        import configparser  # imported lazily: only a lender needs it
 
         parser = configparser.RawConfigParser()
         try:

@@ -1,6 +1,6 @@
-"""Chooses the copy of `genai-prices` that a process uses: a fetched one, or the one that zenmesh came with.
+"""Selects the copy of `genai-prices` that a process uses: a downloaded one, or the one installed with zenmesh.
 
-That package has its table as code, so a process can load only one. `rates_in` tries another in a child process.
+That package stores its table as code, so a process can load only one. `rates_in` tests another in a child process.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ def rates_in(directory: str, models: Sequence[tuple[str, str]]) -> list[Rates]:
     try:
         ran = subprocess.run(command, input=asked, capture_output=True, timeout=TRIAL_S)
     except subprocess.TimeoutExpired:
-        raise ZenmeshError("the table does not load") from None
+        raise ZenmeshError("failed to load the price table") from None
     if ran.returncode:
         why = ran.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        raise ZenmeshError(f"this zenmesh cannot use the table: {why}")
+        raise ZenmeshError(f"this version of zenmesh cannot use the price table: {why}")
     return list(json.loads(ran.stdout))
 
 
@@ -60,7 +60,7 @@ def _print_rates() -> None:
         return None if price is None else [priced(usage, price).micro_usd / few for usage in samples]
 
     if rates("", "sample", "sample=2,8,1,3") != [2, 8, 1, 3] or not rates("", "gpt-4o"):
-        sys.exit("it computes wrong costs")
+        sys.exit("it computes incorrect costs")
     json.dump([rates(url, model) for url, model in json.load(sys.stdin)], sys.stdout)
 
 

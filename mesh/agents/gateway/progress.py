@@ -1,9 +1,9 @@
-"""Judge from the results of its requests whether a run can go on, and whether it may count as done.
+"""Decides from a run's request results whether the run can continue, and whether it may count as done.
 
-Agents cannot be trusted to report that their model failed: some call it a success, others try again for ever.
+Agents cannot be trusted to report that their model failed: some report success, and others retry forever.
 
-A request that offers the agent's tools is *work*. The others are *helpers*: they ask for a title, a summary or the
-choice of a model. A helper's success clears no failure. Its failure counts only if the work then stops unfinished.
+A request that offers the agent's tools is *work*. The others are *helpers*: they ask for a title, a summary or a
+model choice. A helper's success does not clear a failure. Its failure counts only if the work then stops unfinished.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ PATIENCE_S = 30  # the run also ends if the server asks for a longer pause
 
 @dataclass(frozen=True, slots=True)
 class PendingRequest:
-    """A request under way."""
+    """A request in flight."""
 
     is_work: bool
     model: str
@@ -31,10 +31,10 @@ class PendingRequest:
 
 
 class Progress:
-    """The results of one run's requests. `on_failed` is called once, when the run cannot go on."""
+    """The results of one run's requests. `on_failed` is called once, when the run cannot continue."""
 
     def __init__(self, access: Access, on_failed: Callable[[UpstreamError], None]) -> None:
-        self.final: UpstreamError | None = None  # why the run cannot go on
+        self.final: UpstreamError | None = None  # why the run cannot continue
         self.accepted = False  # the server has answered a request
         self._takes_turns = access.takes_turns
         self._uses_tools = access.preset  # if a program has no tools, all its requests are work
@@ -91,7 +91,8 @@ class Progress:
     def refused(self, why: str) -> None:
         """Record a request that the gateway itself refused. Its purpose is unknown, so it counts as a helper."""
         self.failed(
-            PendingRequest(False, "", 0), UpstreamError(reason=f"the lender refused a request: {why}", of_task=True)
+            PendingRequest(False, "", 0),
+            UpstreamError(reason=f"the lender's gateway rejected a request: {why}", of_task=True),
         )
 
     def give_up(self, failure: UpstreamError) -> None:

@@ -1,7 +1,7 @@
-"""Tries the hosts and indexes of pools in the way that the gateway reaches them, for `zenmesh doctor`.
+"""Tests connectivity to the pools' hosts and indexes the same way as the gateway, for `zenmesh doctor`.
 
-It is a program, so that it can run with the variables of the node. It reads a list of `Targets`, and prints a list of
-lists of `Tried`, both as JSON. It sends no token.
+It is a separate program so that it can run with the node's environment variables. It reads a list of `Targets`, and
+prints a list of lists of `Tried`, both as JSON. It never sends a token.
 """
 
 from __future__ import annotations
@@ -44,13 +44,13 @@ class Tried(msgspec.Struct, frozen=True):
 
 
 async def try_all(pools: list[Targets]) -> list[list[Tried]]:
-    """Try all targets at once."""
+    """Test all targets concurrently."""
     outcomes: list[list[Tried]] = [[] for _ in pools]
 
     async def note(
         found: list[Tried], attempt: Callable[[str, Targets], Awaitable[str]], name: str, of: Targets
     ) -> None:
-        problem = f"it has not answered for {TRY_S:.0f} s"
+        problem = f"timed out after {TRY_S:.0f} s"
         with trio.move_on_after(TRY_S):
             try:
                 problem = await attempt(name, of)
@@ -68,7 +68,10 @@ async def try_all(pools: list[Targets]) -> list[list[Tried]]:
 
 
 def _hosts_to_try(targets: Targets) -> list[str]:
-    """Leave out the hosts of indexes, and addresses beside names: those are often listed for a name's sake."""
+    """Return the hosts to test.
+
+    Skip index hosts, and IP addresses listed alongside names, which they often only support.
+    """
     hosts = [host for host in targets.hosts if not is_address(urlsplit(f"//{host}").hostname or "")] or targets.hosts
     return [host for host in hosts if host not in {urlsplit(url).netloc for url in targets.indexes}]
 
@@ -80,7 +83,7 @@ async def _try_index(url: str, targets: Targets) -> str:
         return str(error) or type(error).__name__
     if is_of_proxy(answer.status_code, answer.headers.raw):
         raise way_out.refusal(answer.status_code, url)
-    return f"the answer has status {answer.status_code}" if answer.status_code in _UNREACHED else ""
+    return f"the server returned HTTP {answer.status_code}" if answer.status_code in _UNREACHED else ""
 
 
 async def _try_host(entry: str, targets: Targets) -> str:
@@ -114,7 +117,8 @@ async def _answers_without_tls(allowed: tuple[str, ...], address: str) -> bool:
     with suppress(Refused):
         await serve_host(await connection.request(), connection, allowed)
         status = (await agent.receive_some()).partition(b" ")[2][:3]
-        return status.isdigit() and status != b"403" and not status.startswith(b"5")  # so a proxy refuses
+        # These statuses are how a proxy rejects a request.
+        return status.isdigit() and status != b"403" and not status.startswith(b"5")
     return False
 
 

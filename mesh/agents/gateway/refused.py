@@ -1,4 +1,4 @@
-"""The hosts that tasks were refused, and the messages about them for borrower and lender."""
+"""Tracks the hosts that tasks were blocked from, and builds the messages for borrower and lender."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ LOGGER = logging.getLogger("zenmesh.agents")
 
 
 class RefusedHosts:
-    """The hosts most recently refused to a pool's tasks. The list is reset when the pool changes."""
+    """The hosts most recently blocked for a pool's tasks. The list is reset when the pool changes."""
 
     def __init__(self, pool: Pool) -> None:
         self.hosts: list[str] = []
@@ -28,16 +28,20 @@ class RefusedHosts:
         if host not in self.hosts:
             self.hosts = [*self.hosts, host][-MAX_REFUSED:]
             advice = f"if you trust it, run `{allow_command(pool, host)}`"
-            LOGGER.warning("agents of type %s: a task was refused the host %s; %s", pool.type, host, advice)
+            LOGGER.warning("agents of type %s: a task was blocked from accessing %s; %s", pool.type, host, advice)
         return True
 
 
 def with_refused(warning: str, hosts: Sequence[str]) -> str:
-    """Add the hosts that a task was refused to a warning for its borrower."""
-    refusal = f"the task may not reach {', '.join(hosts)} (`zenmesh agents` shows the allowed hosts)" if hosts else ""
+    """Append the hosts that a task was blocked from to a warning for its borrower."""
+    refusal = (
+        f"the task is not allowed to access {', '.join(hosts)} (`zenmesh agents` shows the allowed hosts)"
+        if hosts
+        else ""
+    )
     return "; ".join(filter(None, (refusal, warning)))
 
 
 def allow_command(pool: Pool, host: str) -> str:
-    """The command that adds `host`."""
+    """Return the command that adds `host` to the pool's allowed hosts."""
     return shlex.join(["zenmesh", "lend", pool.type, "--add-host", host])

@@ -49,7 +49,7 @@ _OPAQUE = frozenset(
     {"inputschema", "inputexamples", "parameters", "parametersjsonschema", "schema", "outputschema", "jsonschema"}
     | {"responseschema", "responsejsonschema", "args", "arguments", "response", "metadata"}
 )
-_NO_VENDOR_TOOLS = "the lender does not allow tools that run at the vendor, such as web search"
+_NO_VENDOR_TOOLS = "the lender does not allow tools that run on the vendor's servers, such as web search"
 _LOCAL_TOOL = re.compile(r"function|custom|namespace|local_shell|apply_patch|(bash|text_editor|memory)_\d+")
 
 
@@ -75,7 +75,7 @@ def check_request(
 ) -> Upstream:
     """Return what to send for `request`. Raises Refused."""
     if not access.api:
-        raise Refused("this agent has no model", 404)
+        raise Refused("no model is configured for this agent", 404)
     api = APIS[access.api]
     path, _, query = request.target.decode().partition("?")
     counting = re.fullmatch(api.counting, path)
@@ -83,7 +83,7 @@ def check_request(
     if request.method != b"POST" or route is None:
         if request.method == b"POST":  # with other methods, agents only probe
             on_omitted(Omission.PATH, path)
-        raise Refused(f"only requests for inference of the {access.api} API are lent", 404)
+        raise Refused(f"only inference requests to the {access.api} API are allowed", 404)
     body = _decode(content)
     model = route.groupdict().get("model", body.get("model"))
     if access.preset and access.models and model not in access.models:
@@ -171,7 +171,7 @@ def _offers_vendor_tools(body: Json) -> bool:
 
 def _decode(content: bytes) -> Json:
     if sum(map(content.count, (b",", b"[", b"{"))) > MAX_VALUES:
-        raise Refused(f"a request may have at most {MAX_VALUES:,} values", 413)
+        raise Refused(f"the request exceeds the limit of {MAX_VALUES:,} values", 413)
     try:
         return msgspec.json.decode(content, type=Json)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -188,7 +188,7 @@ def _fields(value: object) -> Json:
         return {}
     fields = {_plain(name): inner for name, inner in value.items()}
     if len(fields) < len(value):
-        raise Refused("a field is given twice")
+        raise Refused("the request contains a duplicate field")
     return fields
 
 
@@ -202,7 +202,7 @@ def _check_options(body: Json, access: Access, on_omitted: OnOmitted) -> Json:
     fields = _fields(body)
     options = [*fields.items(), *_fields(fields.get("generationconfig")).items()]
     if any(name in _CHOICES and value not in (None, 1) for name, value in options):
-        raise Refused("ask for one answer in each request")
+        raise Refused("only one completion per request is allowed")
     return dict(options)
 
 
@@ -210,7 +210,7 @@ def _check_content(body: Json, access: Access, on_omitted: OnOmitted) -> None:
     """Refuse a request that makes the server fetch something, and remove tools that would run at the vendor."""
     for fields in _objects(body):
         if _names_stored(fields):
-            raise Refused("files and items that the lender's account stores are not lent")
+            raise Refused("access to files and items stored in the lender's account is not allowed")
         if access.vendor_tools:
             listed = fields["tools"] if isinstance(fields.get("tools"), list) else []
             for tool in map(_fields, (*listed, fields.get("definition"))):
@@ -218,7 +218,7 @@ def _check_content(body: Json, access: Access, on_omitted: OnOmitted) -> None:
                     _check_model(tool["model"], access)
             continue
         if any(isinstance(link := fields.get(name), str) and not link.startswith("data:") for name in _LINKS):
-            raise Refused("the model server may not fetch addresses; send the content itself")
+            raise Refused("the model server is not allowed to fetch URLs; send the content inline")
         if fields.get("type") == "tool_definition" and not _runs_at_the_agent(fields.get("definition")):
             raise Refused(_NO_VENDOR_TOOLS)
         if tools := fields.get("tools"):
@@ -232,7 +232,7 @@ def _check_content(body: Json, access: Access, on_omitted: OnOmitted) -> None:
 
 def _check_model(model: object, access: Access) -> None:
     if access.models and model not in access.models:
-        raise Refused("this model is not lent; use " + " or ".join(access.models))
+        raise Refused("the lender does not offer this model; use " + " or ".join(access.models))
     if not (access.models or access.vendor_tools) and "online" in str(model).split(":")[1:]:  # OpenRouter's search
         raise Refused(_NO_VENDOR_TOOLS)
 

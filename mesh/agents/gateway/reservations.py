@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-LONGEST_ANSWER = 128_000  # tokens, for a request that names no limit
+LONGEST_ANSWER = 128_000  # tokens, for a request that specifies no limit
 PROMPT_OVERHEAD = 2_000  # tokens that a server may add to a prompt
 IMAGE_TOKENS = 10_000
 UNSEEN_TOKENS = 200_000  # for the documents of a request, and for what the vendor's tools find

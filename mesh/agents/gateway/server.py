@@ -100,7 +100,7 @@ class _Run:
 
 
 async def serve() -> None:
-    """Follow the node's orders until its pipe closes."""
+    """Execute the node's orders until its pipe closes."""
     runs: dict[str, _Run] = {}
     accounts: defaultdict[str, Account] = defaultdict(Account)  # one for each borrower
     pace, key_header, has_opened = OutputRate(), KeyHeader(), False
@@ -146,8 +146,8 @@ async def _serve_run(state: _Run, pace: OutputRate, key_header: KeyHeader) -> No
         _write_certificates(order, proxy, relay)
         listener = _listen(order.directory)
     except (OSError, ValueError, ZenmeshError) as error:
-        LOGGER.error("the gateway cannot open: %s", error)
-        _report(Opened(run=run, error="the lender's model gateway cannot open; the lender's log says why"))
+        LOGGER.error("failed to open the gateway: %s", error)
+        _report(Opened(run=run, error="failed to open the lender's model gateway; see the lender's log for details"))
         return
     model = state.model = Inference(
         order.access,
@@ -176,7 +176,7 @@ def _relay_for(state: _Run, proxy: Proxy) -> Relay | None:
     access = state.order.access
     if not (access.indexes or access.mirrors or access.with_tokens):
         return None
-    from mesh.agents.gateway.private.relay import Relay  # few pools need it, and its libraries take memory
+    from mesh.agents.gateway.private.relay import Relay  # imported lazily: few pools need it, and it uses memory
 
     return Relay(access, proxy, state.reached, state.refused_package)
 
@@ -184,7 +184,7 @@ def _relay_for(state: _Run, proxy: Proxy) -> Relay | None:
 def _write_certificates(order: Open, proxy: Proxy, relay: Relay | None) -> None:
     directory, of_relay = Path(os.fsdecode(order.directory)), relay.authority if relay else b""
     if order.access.hosts and has_proxy():
-        from mesh.agents.gateway.private.certificates import java_store  # its libraries take memory
+        from mesh.agents.gateway.private.certificates import java_store  # imported lazily to save memory
 
         (directory / BUNDLE).write_bytes(certificates := bundle(of_relay + proxy.identity.authority))
         (directory / JAVA_BUNDLE).write_bytes(java_store(certificates, JAVA_PASSWORD))

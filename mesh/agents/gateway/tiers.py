@@ -1,7 +1,7 @@
 """Keep requests at the vendor's standard price.
 
-Vendors sell speed and regions for up to several times that price. A setting in a borrower's repository is enough to
-make an agent ask for them, so the gateway removes the choice and the request goes on.
+Vendors charge up to several times that price for faster tiers and specific regions. A setting in a borrower's
+repository is enough to make an agent request them, so the gateway removes the option and forwards the request.
 """
 
 from __future__ import annotations

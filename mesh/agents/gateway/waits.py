@@ -13,11 +13,13 @@ from mesh.protocol.task_events import Wait
 
 NOTICE_S = 60  # the borrower is told of a silence this long
 
-SLOW = Wait(what="model", text="its server has sent nothing for over a minute; a long prompt can take many minutes")
+SLOW = Wait(
+    what="model", text="the model server has sent nothing for over a minute; a long prompt can take many minutes"
+)
 
 
 class Waits:
-    """Follows the requests of one run. A run waits for one thing at a time, and `tell` gets each change."""
+    """Tracks the requests of one run. A run waits for one thing at a time, and `tell` is called on each change."""
 
     def __init__(self, tell: Callable[[Wait], None]) -> None:
         self._tell = tell
@@ -26,7 +28,7 @@ class Waits:
         self._silence = trio.CancelScope()  # its deadline is the time of the next notice
 
     async def watch(self) -> None:
-        """Tell of each long silence of the model, until cancelled."""
+        """Report each long period without model output, until cancelled."""
         while True:
             with self._silence:
                 await trio.sleep(math.inf)
@@ -52,7 +54,7 @@ class Waits:
         if failure is None or failure.of_task:
             self._set(None)
         elif failure.rate_limit:
-            pause = f", and asks for {failure.retry_after_s} s" if failure.retry_after_s else ""
+            pause = f"; it asks to retry after {failure.retry_after_s} s" if failure.retry_after_s else ""
             self._set(Wait(what="rate_limit", text=failure.reason + pause))
         else:
             self._set(Wait(what="model", text=failure.reason))

@@ -1,6 +1,6 @@
-"""Connects to a host as the lender's own programs do: through her proxy, if she has one for it.
+"""Connects to a host as the lender's own programs do: through the upstream proxy, if one is configured for it.
 
-The proxy's password never leaves this process. No error quotes the proxy's own pages, which may repeat it.
+The proxy's password never leaves this process. Errors never quote the proxy's own pages, which may contain it.
 """
 
 from __future__ import annotations
@@ -39,9 +39,10 @@ def proxy_to(scheme: str, host: str, port: int) -> httpx.Proxy | None:
 
 
 def package_client(url: httpx.URL) -> httpx.AsyncClient:
-    """Return the shared client for an index. Raises ValueError if the lender's settings are wrong.
+    """Return the shared client for an index. Raises ValueError if the lender's settings are invalid.
 
-    Unlike a model server, an index of plain HTTP gets the proxy: only one on loopback can have a token.
+    Unlike a model server, a plain HTTP index does use the proxy, because it can only have a token if it is on
+    loopback.
     """
     proxy = _address_of_proxy(url.scheme, url.host, url.port or _PORTS.get(url.scheme, 80))
     return client_for(f"{url.scheme}://{url.netloc.decode()}", proxy)
@@ -63,7 +64,9 @@ async def connect(host: str, addresses: Sequence[str], port: int) -> trio.Socket
     for address in addresses:
         with suppress(OSError), trio.move_on_after(CONNECT_S):
             return await trio.open_tcp_stream(address, port)
-    raise Refused(f"{joined(host, port)} cannot be reached, and the lender's node has no proxy for it", 502)
+    raise Refused(
+        f"failed to connect to {joined(host, port)}, and the lender's node has no proxy configured for it", 502
+    )
 
 
 async def connect_to_proxy(proxy: httpx.Proxy) -> trio.abc.Stream:
@@ -74,7 +77,7 @@ async def connect_to_proxy(proxy: httpx.Proxy) -> trio.abc.Stream:
         if proxy.ssl_context is None:
             return stream
         return trio.SSLStream(stream, proxy.ssl_context, server_hostname=host, https_compatible=True)
-    raise Refused("the lender's proxy cannot be reached", 502)
+    raise Refused("failed to connect to the lender's proxy", 502)
 
 
 async def tunnel(proxy: httpx.Proxy, host: str, port: int) -> trio.abc.Stream:
@@ -117,8 +120,8 @@ def login_of(proxy: httpx.Proxy) -> list[tuple[bytes, bytes]]:
 def refusal(status: int, address: str) -> Refused:
     """Return the error for a proxy's answer with this status."""
     if status == httpx.codes.PROXY_AUTHENTICATION_REQUIRED:
-        return Refused("the lender's proxy demands a password, or refuses hers", 502)
-    return Refused(f"the lender's proxy answers with status {status} for {address}", 403 if status == 403 else 502)
+        return Refused("the lender's proxy requires a password, or rejected the configured one", 502)
+    return Refused(f"the lender's proxy returned HTTP {status} for {address}", 403 if status == 403 else 502)
 
 
 @asynccontextmanager
@@ -127,11 +130,11 @@ async def answering(address: str) -> AsyncIterator[None]:
     try:
         yield
     except (trio.BrokenResourceError, trio.TooSlowError, h11.ProtocolError, socksio.ProtocolError):
-        raise Refused(f"the lender's proxy gives no whole answer for {address}", 502) from None
+        raise Refused(f"the lender's proxy returned an incomplete response for {address}", 502) from None
 
 
 async def secured(stream: trio.abc.Stream, host: str, tls: ssl.SSLContext) -> trio.abc.Stream | str:
-    """Begin TLS. If the server does not prove to be `host`, close the stream and return why."""
+    """Start TLS. If the handshake or the verification of `host` fails, close the stream and return the reason."""
     secure = trio.SSLStream(stream, tls, server_hostname=host, https_compatible=True)
     try:
         with trio.fail_after(PROXY_S):
@@ -142,7 +145,7 @@ async def secured(stream: trio.abc.Stream, host: str, tls: ssl.SSLContext) -> tr
             raise
         if isinstance(error.__cause__, ssl.SSLCertVerificationError):
             return f"its certificate is not trusted: {error.__cause__.verify_message}"
-        return "it does not answer with TLS"
+        return "the TLS handshake failed"
     return secure
 
 
@@ -152,7 +155,7 @@ async def _ask_http(stream: trio.abc.Stream, proxy: httpx.Proxy, address: str) -
     await stream.send_all(http.send(request) + http.send(h11.EndOfMessage()))
     while not isinstance(answer := http.next_event(), h11.Response):
         if answer is h11.NEED_DATA:
-            http.receive_data(await stream.receive_some(1))  # the host's own data may follow at once
+            http.receive_data(await stream.receive_some(1))  # the host's own data may follow immediately
     if not httpx.codes.is_success(answer.status_code):
         raise refusal(answer.status_code, address)
 
@@ -176,4 +179,4 @@ async def _ask_socks(stream: trio.abc.Stream, proxy: httpx.Proxy, address: str) 
     socks.send(socks5.SOCKS5CommandRequest.from_address(socks5.SOCKS5Command.CONNECT, address))
     reply = await answer(MAX_HEAD)
     if not (isinstance(reply, socks5.SOCKS5Reply) and reply.reply_code is socks5.SOCKS5ReplyCode.SUCCEEDED):
-        raise Refused(f"the lender's proxy does not connect to {address}", 502)
+        raise Refused(f"the lender's proxy failed to connect to {address}", 502)

@@ -26,7 +26,7 @@ class ZenmeshAgent:
             subprocess.run(command, stdout=other.fileno(), stderr=self._errors, start_new_session=True, check=True)
 
     def read(self, most: int) -> bytes | str:
-        """Wait for the worker's next bytes. After its end, return the last line of its errors."""
+        """Wait for the worker's next bytes. Once it has exited, return the last line of its stderr."""
         with suppress(ConnectionError):
             if data := self._socket.recv(most):
                 return data
@@ -35,12 +35,12 @@ class ZenmeshAgent:
         return next(filter(None, lines), "it was killed")
 
     def write(self, data: bytes) -> None:
-        """Send bytes to the worker. If it has ended, `read` says so."""
+        """Send bytes to the worker. If it has exited, `read` reports that."""
         with suppress(ConnectionError):
             self._socket.sendall(data)
 
     def whereabouts(self) -> tuple[str, str]:
-        """Return the id of this Ray node, and the name of its machine."""
+        """Return this Ray node's ID and hostname."""
         import ray
 
         return ray.get_runtime_context().get_node_id(), socket.gethostname()

@@ -60,7 +60,7 @@ from zenmesh.codes import Code, Coded, code_in
 
 STUCK_S = 120.0  # for a worker to end a stopped run, and to send its files
 LOST = "its Ray worker was lost"
-NOT_COPIED = "its files cannot be copied from the Ray worker"
+NOT_COPIED = "failed to copy its files from the Ray worker"
 
 
 class RayAgent:
@@ -112,7 +112,10 @@ class RayAgent:
         self._channel.send(order)
 
     async def delete(self, order: DeleteKept) -> bool:
-        """Let the worker delete its copies. Return False while it has some. An ended worker has removed all."""
+        """Ask the worker to delete its copies.
+
+        Return False while any remain. An exited worker has removed them all.
+        """
         if not self.started:
             return True
         self._deleted = None
@@ -136,7 +139,7 @@ class RayAgent:
     # actors
 
     async def live(self) -> None:
-        """Keep an actor until the agent is retired."""
+        """Keep an actor running until the agent is retired."""
         backoff, context = Backoff(), self.context
         await in_thread(context.workspace.reset)
         self._gone(Coded(Code.AGENT_STARTING, f"it waits for the Ray cluster at {context.pool.address}"))
@@ -244,10 +247,10 @@ class RayAgent:
                 self._gone("; not ".join([waits, *self._cluster.avoided().values()][:2]))
             case Placed():
                 self._placed, self._nursery.cancel_scope.deadline = message, math.inf
-                self.context.log.note(f"it starts on {message.host}, Ray node {message.node}")
+                self.context.log.note(f"starting on {message.host}, Ray node {message.node}")
                 self._gone(Coded(Code.AGENT_STARTING, f"it waits for its start on {escaped(message.host)}"))
             case Hello() if message.schema != SCHEMA:
-                self._fail("its Ray worker has another version of zenmesh")
+                self._fail("its Ray worker runs a different version of zenmesh")
             case Hello():
                 self._nursery.start_soon(self._start_agent)
             case Lost():

@@ -37,7 +37,7 @@ def main(address: str) -> None:
         ray.cloudpickle.register_pickle_by_value(actor)
         here = ray.get_runtime_context().get_node_id()
         actors.set_result(ray.remote(actor.ZenmeshAgent))
-    while True:  # Ray tells a driver nothing when its head was replaced: new actors would wait for ever
+    while True:  # Ray does not notify a driver when its head is replaced: new actors would wait forever
         time.sleep(WATCH_S)
         with _or_give_up(control):
             ray.util.list_named_actors()  # raises if the head was replaced; `ray.nodes` would abort the process
@@ -47,8 +47,8 @@ def main(address: str) -> None:
 
 @contextmanager
 def _or_give_up(control: socket.socket) -> Iterator[None]:
-    """Exit if the block fails or hangs. Ray's calls cannot be cancelled, and `init` tries for 14 minutes."""
-    timer = threading.Timer(ANSWER_S, _give_up, (control, f"it did not answer within {ANSWER_S:.0f} s"))
+    """Exit if the block fails or hangs. Ray's calls cannot be cancelled, and `init` retries for 14 minutes."""
+    timer = threading.Timer(ANSWER_S, _give_up, (control, f"timed out after {ANSWER_S:.0f} s"))
     timer.start()
     try:
         yield
@@ -104,7 +104,7 @@ def _first_message(node: socket.socket) -> StartActor:
     while part := node.recv(READ_BYTES):
         received += part
         for order, _ in map(decode, take_frames(received)):
-            assert isinstance(order, StartActor), "the node begins with it"
+            assert isinstance(order, StartActor), "the node's first message must be StartActor"
             return order
     raise ConnectionResetError
 
@@ -129,7 +129,7 @@ def _copy_to_node(handle: Any, node: socket.socket) -> None:
             while isinstance(data := ray.get(handle.read.remote(READ_BYTES)), bytes):
                 received += data
                 node.sendall(b"".join(take_frames(received)))
-            reason = f"zenmesh ended on its Ray worker: {data}"
+            reason = f"zenmesh exited on its Ray worker: {data}"
         except Exception as error:
             reason = f"its Ray actor was lost: {_summary(error)}"
         node.sendall(encode(Lost(reason)))

@@ -1,7 +1,7 @@
-"""Messages, requests and chunks over one stream, the same on the node and on the worker.
+"""Messages, requests and chunks multiplexed over one stream. The node and the worker use the same implementation.
 
-Messages arrive in order. Each request is served by a task of its own. All that is large travels in a request or an
-answer, so a sender waits for its receiver. Live output and the log cannot wait: their sender checks `congested`.
+Messages arrive in order. Each request is served by its own task. Large data is sent only in requests and replies,
+which provides backpressure. Live output and the log cannot wait, so their sender checks `congested`.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class Channel:
 
     @property
     def congested(self) -> bool:
-        """Whether the stream is too slow for what is sent."""
+        """Whether the stream cannot keep up with the data being sent."""
         return self._backlog > BACKLOG_BYTES
 
     async def run(self, take: Callable[[msgspec.Struct], None], serve: Serve) -> None:
@@ -61,7 +61,7 @@ class Channel:
             nursery.cancel_scope.cancel()
 
     def send(self, message: msgspec.Struct, number: int = 0) -> None:
-        """Send a message; it never waits."""
+        """Send a message without blocking."""
         self._frames.send_nowait(frame := encode(message, number))
         self._backlog += len(frame)
 
@@ -79,7 +79,7 @@ class Channel:
         return answer.value
 
     async def fetch(self, *roots: bytes | None) -> None:
-        """Get the chunks of these directories that are not here, and make them durable. Raises ZenmeshError."""
+        """Fetch the missing chunks of these directories, and make them durable. Raises ZenmeshError."""
         for root in filter(None, roots):
             while lacking := await in_thread(missing, root, self._chunks):
                 for start in range(0, len(lacking), BATCH):

@@ -18,8 +18,8 @@ from zenmesh.common import launch
 
 AVOID_S = 60.0  # then a Ray node that refused is tried again
 END_S = 3.0
-RESTART_S = 10.0  # between two starts of the bridge, at least
-_CRASHED = "the process that talks to it has ended; see the node's log"
+RESTART_S = 10.0  # the minimum interval between restarts of the bridge
+_CRASHED = "the Ray driver process exited; see the node's log"
 _SETTINGS = {
     # Below `uv run`, Ray would upload the node's working directory to the cluster, with any keys in it.
     "RAY_ENABLE_UV_RUN_RUNTIME_ENV": "0",
@@ -30,7 +30,7 @@ _SETTINGS = {
 
 def ray_problem() -> str:
     """Return why this machine cannot use Ray, or "" if it can."""
-    return "" if importlib.util.find_spec("ray") else "Ray is not installed: install zenmesh with the extra `ray`"
+    return "" if importlib.util.find_spec("ray") else "Ray is not installed: install zenmesh with the `ray` extra"
 
 
 def ray_secrets() -> list[Path]:
@@ -74,7 +74,7 @@ class Cluster:
                 return trio.SocketStream(trio.socket.from_stdlib_socket(mine.dup()))
 
     def why_ended(self) -> str:
-        """Say why a stream has ended without a message."""
+        """Return the reason why a stream ended without a message."""
         if self._bridge is not None and self._bridge[1].is_readable():
             with suppress(OSError):
                 self._said += os.read(self._bridge[1].fileno(), READ_BYTES)
@@ -82,11 +82,11 @@ class Cluster:
         return f"the Ray cluster at {self._address} cannot be used: {reason or _CRASHED}"
 
     def avoid(self, node: str, reason: str) -> None:
-        """Place no agent on this Ray node for a while."""
+        """Temporarily avoid placing agents on this Ray node."""
         self._refusals[node] = trio.current_time() + AVOID_S, reason
 
     def avoid_none(self) -> None:
-        """Give all Ray nodes another try."""
+        """Make all Ray nodes eligible again."""
         self._refusals.clear()
 
     def avoided(self) -> dict[str, str]:

@@ -22,7 +22,7 @@ Service = Literal["gateway", "task"]
 
 
 class RemoteError(ZenmeshError):
-    """The other side refused a request, or said something that this side cannot read."""
+    """The other side rejected a request, or sent a message that cannot be decoded."""
 
 
 class Message(msgspec.Struct, frozen=True):
@@ -67,7 +67,7 @@ class Hello(Message, frozen=True):
 
 
 class StartAgent(Message, frozen=True):
-    """A request to run this agent. The answer says why it has no sandbox, and is empty if it has one."""
+    """A request to run this agent. The reply explains why no sandbox is available, or is empty if one is."""
 
     name: str
     pool: agent_io.Pool
@@ -168,7 +168,7 @@ def decode(frame: bytes) -> tuple[msgspec.Struct, int]:
         kind, number, body = msgspec.msgpack.decode(memoryview(frame)[_HEAD:], type=tuple[str, int, msgspec.Raw])
         return msgspec.msgpack.decode(body, type=_KINDS[kind]), number
     except (msgspec.DecodeError, UnicodeDecodeError, KeyError) as error:
-        raise RemoteError(f"a message cannot be read: {error}") from None
+        raise RemoteError(f"failed to decode a message: {error}") from None
 
 
 def take_frames(received: bytearray) -> Iterator[bytes]:
@@ -176,7 +176,7 @@ def take_frames(received: bytearray) -> Iterator[bytes]:
     while len(received) >= _HEAD:
         size = _HEAD + int.from_bytes(received[:_HEAD])
         if size > MAX_FRAME:
-            raise RemoteError(f"a message has {size} bytes")
+            raise RemoteError(f"a message of {size} bytes exceeds the size limit")
         if len(received) < size:
             return
         frame = bytes(received[:size])

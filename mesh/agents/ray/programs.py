@@ -18,7 +18,10 @@ def programs_of(place: AgentContext) -> dict[str, Path]:
     for name, path in found.items():
         for secret in place.setup.sandbox.hidden:
             if is_below(Path(os.path.realpath(secret)), [path]):
-                raise RemoteError(f"agents/{name} would go to the Ray workers with {secret} in it: move that out")
+                raise RemoteError(
+                    f"agents/{name} contains {secret}, which would be sent to the Ray workers: move it out of that"
+                    " directory"
+                )
     return found
 
 

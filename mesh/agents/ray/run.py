@@ -63,7 +63,7 @@ class RemoteRun(Run):
             case Close() if shared.gateway:
                 return await shared.gateway.close(self.order.run)
             case _:
-                raise RemoteError(f"this run does not serve {type(request).__name__}")
+                raise RemoteError(f"this run does not support {type(request).__name__}")
         return None
 
     async def close(self) -> None:
@@ -75,7 +75,7 @@ class RemoteRun(Run):
             await super().close()
 
     async def _serve_calls(self, scope: trio.CancelScope) -> None:
-        assert self.socket is not None, "it was opened"
+        assert self.socket is not None, "the socket must be open"
         with scope:
             async with self._serving:
                 await self.socket.serve()

@@ -16,7 +16,7 @@ from zenmesh import files
 
 @contextmanager
 def scratch_directory() -> Iterator[Path]:
-    """Make a private directory, and remove it afterwards. Its parent holds those of all agents of this machine."""
+    """Create a private directory, and remove it afterwards. Its parent is shared by all agents on this machine."""
     parent = Path(os.environ.get("ZENMESH_RAY_DIR") or "~/.cache/zenmesh-ray").expanduser().resolve() / "workers"
     parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     prefix = f"{socket.gethostname()}@"  # machines may share a home, but not its locks

@@ -71,7 +71,7 @@ class Connections:
         self._streams: dict[int, trio.SocketStream] = {}
 
     def connect(self, number: int, path: Path) -> None:
-        """Open a connection; it never waits. Raises OSError."""
+        """Open a connection without blocking. Raises OSError."""
         with socket.socket(socket.AF_UNIX) as connection, address_of(path) as address:
             connection.setblocking(False)
             connection.connect(address)

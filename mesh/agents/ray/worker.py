@@ -44,8 +44,8 @@ from wire.errors import ZenmeshError
 from zenmesh import files
 
 LOG_S = 1.0  # between two parts of the log
-CACHE_S = 3600.0  # a chunk stays so long after its last use
-TOO_FAST = "[zenmesh] lines came too fast for the link to the Ray worker, and are not shown"
+CACHE_S = 3600.0  # how long a chunk is cached after its last use
+TOO_FAST = "[zenmesh] some lines were dropped: output was too fast for the connection to the Ray worker"
 # Ray names the GPUs of an actor in these.
 _DEVICES = (
     "CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "ONEAPI_DEVICE_SELECTOR",
@@ -65,7 +65,7 @@ class _Share(Pool):
 
 
 class Worker:
-    """Follows the node's orders, with all its files in `directory`."""
+    """Executes the node's orders, keeping all its files in `directory`."""
 
     def __init__(self, stream: trio.abc.Stream, directory: Path, nursery: trio.Nursery) -> None:
         self._directory = directory
@@ -86,10 +86,10 @@ class Worker:
         await self._channel.run(self._take, self._start)
 
     async def _start(self, order: msgspec.Struct) -> str:
-        assert isinstance(order, StartAgent), "the node's only request, but for chunks"
+        assert isinstance(order, StartAgent), "apart from chunk requests, the node only sends StartAgent"
         sandbox = await in_thread(find_sandbox, self._directory.parent, *ray_secrets(), *map(Path, order.hidden))
         if sandbox.problem and wants_closed(order.pool):
-            raise RemoteError(f"it needs the closed sandbox, and {sandbox.problem}")
+            raise RemoteError(f"it requires the closed sandbox, but {sandbox.problem}")
         await self._channel.fetch(order.programs)
         self._agents_directory.mkdir()
         await in_thread(files.restore, order.programs, self._chunks, self._agents_directory)
@@ -165,7 +165,7 @@ class Worker:
                 await self._channel.fetch(*self._roots)
         except ZenmeshError as error:
             self._channel.send(Logged(f"[zenmesh] {error}\n".encode(errors="replace")))
-            return RunEnded(run=order.run, error="its files cannot be copied to the Ray worker", lost=True)
+            return RunEnded(run=order.run, error="failed to copy its files to the Ray worker", lost=True)
         finally:
             del self._fetching[order.run]
         return RunEnded(run=order.run, error="it was stopped") if scope.cancel_called else None
@@ -210,7 +210,7 @@ def _pool_here(order: StartAgent, directory: Path) -> Pool:
 
 
 async def serve(stream: trio.abc.Stream, directory: Path) -> None:
-    """Be a worker until the stream ends. Then no process of the agent is left, and no thread writes files."""
+    """Run a worker until the stream ends. On return, no agent process is left and no thread is writing files."""
     async with joining_threads(), trio.open_nursery() as nursery:
         await Worker(stream, directory, nursery).run()
         nursery.cancel_scope.cancel()

@@ -1,6 +1,6 @@
-"""The lender's account for a closed sandbox, if it is not in /etc/passwd.
+"""Provides the lender's account inside a closed sandbox, if it is not in /etc/passwd.
 
-Accounts of LDAP, Active Directory and systemd-homed come from a service that the sandbox cannot reach. Programs that
+LDAP, Active Directory and systemd-homed accounts come from a service that the sandbox cannot reach. Programs that
 look up their own user, such as `id`, ssh and PostgreSQL, would fail there.
 """
 
@@ -17,7 +17,7 @@ from pathlib import Path
 
 @cache  # a directory service can be slow
 def account_files(etc: Path = Path("/etc")) -> dict[str, bytes]:
-    """Return those of `passwd` and `group` that lack this process's user or group, each with that line added."""
+    """Return patched copies of `passwd` and `group`, for each file that lacks this process's user or group."""
     files = {}
     for name in ("passwd", "group"):
         content = b""

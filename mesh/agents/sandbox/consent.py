@@ -1,8 +1,8 @@
-"""The user's consent to what one repository needs in her own checks: its hosts, and its tools as she has seen them.
+"""Stores the user's consent to the hosts and tools that a repository needs for local checks.
 
-`project check --allow` finds the tools in her shell, and stores their paths with the directories that come with them.
-The node takes these paths, and never searches its own PATH. The needs count as a whole, so a project cannot pair a
-tool that she has allowed with a host of its own.
+`project check --allow` finds the tools in the user's shell, and stores their paths along with the directories that
+they need. The node uses these paths, and never searches its own PATH. Consent covers the requirements as a whole, so
+a project cannot combine an approved tool with a new host.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from zenmesh.project.needs import lend_options
 
 
 class Consent(msgspec.Struct, frozen=True):
-    """The programs that a project gets, and the files and directories outside of the system that they open."""
+    """The programs that a project may use, and the non-system files and directories that they expose."""
 
     programs: tuple[str, ...]
     places: tuple[str, ...]
@@ -32,13 +32,15 @@ prepare(Consent)
 
 
 def consent_file(agents: Path, origin: bytes, hosts: Sequence[str], tools: Sequence[str]) -> Path:
-    """Return the file in a home's `agents` for these needs of the repository with this `Root.origin`."""
+    """Return the consent file, in a home's `agents`, for these requirements of the repository with this
+    `Root.origin`.
+    """
     needs = sha256(lend_options(sorted(hosts), sorted(tools)).encode()).hexdigest()[:32]
     return agents / ".allowed" / f"{origin.hex()}-{needs}"
 
 
 def proposed(tools: Sequence[str]) -> Consent:
-    """Return what these tools would open, as this process finds them. A missing one is left out. This blocks."""
+    """Return what these tools would expose, as this process finds them. Missing tools are skipped. This blocks."""
     programs: list[str] = []
     for name in tools:
         with suppress(UsageError):
@@ -52,7 +54,10 @@ def save(file: Path, consent: Consent) -> None:
 
 
 def given(file: Path) -> Consent | None:
-    """Return the stored consent, unless its programs now lead to other places than she has seen. This blocks."""
+    """Return the stored consent, unless its programs now resolve to other paths than the user approved.
+
+    This blocks.
+    """
     try:
         consent = msgspec.json.decode(file.read_bytes(), type=Consent)
     except (OSError, msgspec.DecodeError):

@@ -1,4 +1,4 @@
-"""Compares what a project needs with what a pool has. The user's own checks get it once she has agreed."""
+"""Compares a project's requirements with what a pool provides. Local checks get them once the user consents."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ def _closed_hosts(pool: Pool, project: Project) -> tuple[str, ...]:
 
 
 def remedy_for(type_: str, lack: Lack) -> str:
-    """Return the command that gives a pool what it lacks, and say what that opens."""
+    """Return the command that adds the missing requirements to a pool, and a note on what that exposes."""
     return f"`zenmesh lend {type_} {lend_options(lack.hosts, lack.tools)}`. {effect_of(lack.hosts, lack.tools)}"
 
 
 def request_text(type_: str, lack: Lack) -> str:
-    """Return the sentence for the lender."""
+    """Return the message for the lender."""
     return f"agents of type {type_}: a project needs {lack}. To allow it: {remedy_for(type_, lack)}"
 
 
@@ -43,16 +43,19 @@ def explained(type_: str, lack: Lack, awaits_consent: bool = False) -> str:
     """Return the error for the borrower."""
     if awaits_consent:
         remedy = f"run `zenmesh project check --allow` in it. {effect_of(lack.hosts, lack.tools, 'its checks')}"
-        return f"the project needs {lack}, which your own sandbox lacks. If you trust the project, {remedy}"
-    whose, who = ("your own sandbox", "You") if type_ == CHECKER else ("its lender's sandbox", "The lender")
-    return f"the project needs {lack}, which {whose} lacks. {who} can run {remedy_for(type_, lack)}"
+        return (
+            f"the project requires {lack}, which your local sandbox does not provide. If you trust the project,"
+            f" {remedy}"
+        )
+    whose, who = ("your local sandbox", "You") if type_ == CHECKER else ("the lender's sandbox", "The lender")
+    return f"the project requires {lack}, which {whose} does not provide. {who} can run {remedy_for(type_, lack)}"
 
 
 def equipped(pool: Pool, project: Project, programs: Sequence[str] = ()) -> Pool:
     """Return the checker's pool with these programs, the project's hosts, and the user's own mirrors. This blocks.
 
-    A cloned project must not reach her machine or her network. So addresses are left out, and the gateway refuses a
-    name that leads there. The host of a mirror for which the gateway answers stays closed too.
+    A cloned project must not reach the user's machine or network. IP addresses are therefore dropped, and the gateway
+    rejects names that resolve there. The host of a mirror that the gateway intercepts also stays blocked.
     """
     tools = [*pool.tools, *programs]
     wanted = set(_closed_hosts(pool, project))

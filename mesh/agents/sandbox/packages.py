@@ -1,7 +1,7 @@
 """Configures where package managers in a closed sandbox install, and which indexes they use.
 
-All that a task installs or caches goes below two directories of its home, `KEPT`. It stays in the workspace of a
-conversation, and never travels with its history.
+Everything that a task installs or caches is stored under two directories of its home, `KEPT`. It stays in the
+conversation's workspace, and is never transferred with the history.
 """
 
 from __future__ import annotations
@@ -59,9 +59,9 @@ _SHARED = {"uv", "pipx", "pnpm", "mise", "rustup", "virtualenv", "man", "doc"} |
 
 
 def is_installed(path: bytes) -> bool:
-    """Return True for the outermost paths of a home that hold packages and caches.
+    """Return True for the top-level paths in a home that contain packages and caches.
 
-    Agents keep their sessions in `.local/share` and `.local/state` too, so only known names there count.
+    Agents also keep their sessions in `.local/share` and `.local/state`, so only known names there count.
     """
     match os.fsdecode(path).split("/"):
         case [".cache"]:
@@ -97,7 +97,10 @@ def _below(home: Path, template: str) -> str:
 
 
 def index_variables(indexes: Iterable[str]) -> dict[str, str]:
-    """The variables for a pool's `indexes`, which are "KIND=URL". The gateway answers for PyPI and npm by itself."""
+    """Return the environment variables for a pool's `indexes` ("KIND=URL").
+
+    The gateway handles PyPI and npm itself.
+    """
     urls = dict(index.split("=", 1) for index in indexes)
     variables = {"GOPROXY": hidden(urls["go"])} if "go" in urls else {}  # go.sum has no addresses
     if "npm" in urls:  # else Corepack fetches Yarn from a host that has no mirrors

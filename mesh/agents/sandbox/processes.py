@@ -63,7 +63,10 @@ class Ended:
 
     @property
     def killer(self) -> str:
-        """The signal that ended it. A shell or a sandbox around it reports a signal as a status above 128."""
+        """The signal that killed the process.
+
+        An enclosing shell or sandbox reports a signal as a status above 128.
+        """
         with suppress(ValueError):
             return signal.Signals(-self.status if self.status < 0 else self.status - 128).name
         return ""
@@ -71,11 +74,11 @@ class Ended:
     def __str__(self) -> str:
         if self.failure:
             return self.failure
-        return f"it was ended by {self.killer}" if self.killer else f"it ended with exit status {self.status}"
+        return f"it was killed by {self.killer}" if self.killer else f"it exited with status {self.status}"
 
 
 def script_of(command: Sequence[str]) -> int | None:
-    """Return the index of the word that names the file to run: an interpreter's script, or a program's path."""
+    """Return the index of the argument that names the file to run: an interpreter's script, or a program's path."""
     if _INTERPRETER.fullmatch(os.path.basename(command[0])):
         for index, word in enumerate(command[1:], 1):
             if word in _CODE:
@@ -89,20 +92,25 @@ def obstacle(program: str, *arguments: str) -> str:
     """Return why `program` cannot be started, or "" if no obstacle is known."""
     found = shutil.which(program)
     if found is None and os.path.isfile(program):
-        return f"{program!r} is not executable for the user of this node: run `chmod +x` on it"
+        return f"{program!r} is not executable by the node's user: run `chmod +x` on it"
     if found is None and " " in program and "/" not in program.partition(" ")[0]:
-        return f'there is no program {program!r}: write each word on its own, or ["sh", "-c", "…"] for the shell'
+        return (
+            f'program {program!r} not found: list each argument separately, or use ["sh", "-c", "…"] to run a shell'
+            " command"
+        )
     if found is None:
-        return f"there is no program {program!r}"
+        return f"program {program!r} not found"
     if script := _FIRST_LINE.match(_beginning(found)):
         interpreter, from_windows = os.fsdecode(script[1]), script[2]
         if from_windows:  # its name would end in "\r"
-            return f"{program!r} has Windows line endings, and cannot run: save it with Unix line endings"
+            return f"{program!r} cannot run because it has Windows line endings: save it with Unix line endings"
         if not interpreter.startswith("-") and "=" not in interpreter and shutil.which(interpreter) is None:
-            return f"{program!r} needs {interpreter!r}, which is not here: install that, or fix its first line"
+            return (
+                f"{program!r} requires {interpreter!r}, which was not found: install it, or fix the script's #! line"
+            )
     command = (program, *arguments)
     if (index := script_of(command)) and os.path.isabs(command[index]) and not os.path.exists(command[index]):
-        return f"there is no {command[index]!r}: put it there, or name another place in config.toml"
+        return f"{command[index]!r} not found: create it, or correct the path in config.toml"
     return ""
 
 
@@ -143,7 +151,7 @@ class Process:
 
     @property
     def unsent(self) -> int:
-        """The bytes that `write` has buffered."""
+        """The number of bytes that `write` has buffered."""
         return len(self._unsent)
 
     async def send(self, data: bytes) -> None:
@@ -158,7 +166,7 @@ class Process:
         self._more.set()
 
     async def pump(self) -> None:
-        """Send what `write` could not, until the input is closed."""
+        """Flush the data that `write` buffered, until the input is closed."""
         while self._input >= 0:
             if self._unsent:
                 await self._send_some()
@@ -208,14 +216,17 @@ class Process:
             await self._order(supervisor.RESUME)
 
     async def until_active(self) -> None:
-        """Wait until it has used the processor since this last returned. Only with a limit, while `wait` runs."""
+        """Wait until the process has used CPU time since the last call.
+
+        Requires a limit, and `wait` to be running.
+        """
         if not self._has_run.is_set():
             await self._order(supervisor.WATCH)
         await self._has_run.wait()
         self.forget_activity()
 
     def forget_activity(self) -> None:
-        """Let `until_active` ignore what it has done so far. Do not call this while a task waits there."""
+        """Make `until_active` ignore all activity so far. Do not call this while a task is waiting in it."""
         self._has_run = trio.Event()
 
     async def _order(self, word: bytes) -> None:
@@ -303,10 +314,10 @@ class Launcher:
                     await self._end_fork_server()
                 else:
                     return
-        raise ConnectionError("the process that starts agents exits immediately")
+        raise ConnectionError("the agent launcher process exited immediately")
 
     async def close(self) -> None:
-        """Start nothing more, and return once every process that was closed has gone."""
+        """Stop starting programs, and wait until every closed process has exited."""
         async with self._lock:
             await self._end_fork_server()
 

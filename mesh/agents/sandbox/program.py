@@ -43,7 +43,7 @@ from mesh.protocol.agent_io import Mode, Pool
 from zenmesh.personal.places import links_of
 from zenmesh.presets import PRESETS
 
-# The variables that an agent inherits from the node. The others may be secret; the pool names any more that it needs.
+# The environment variables that an agent inherits from the node. Others may be secret; a pool lists any extra ones.
 INHERITED = ("PATH", "HOME", "USER", "LOGNAME", "SHELL", "LANG", "LANGUAGE", "TZ", "TMPDIR")
 TASK_SOCKET = "task.sock"
 AFTER_FILE = "after.json"  # beside the sockets, where the agent cannot write
@@ -71,7 +71,7 @@ _FIXED = ("/agent", "/task", "/out", "/home/agent")  # in the order of `View`
 
 
 def keeps_process(pool: Pool) -> bool:
-    """Return True if one process, with its working directory, serves task after task."""
+    """Return True if the pool reuses one process, and its working directory, across tasks."""
     return pool.mode is Mode.LINES and not pool.runs_code
 
 
@@ -111,7 +111,10 @@ class Setup:
 
     @property
     def of_project(self) -> object | None:
-        """What a borrower has chosen for the processes, if anything. With it, his code may run when one starts."""
+        """The borrower's settings for the processes, if any.
+
+        With them, the borrower's code may run at process startup.
+        """
         return (self.image, self.env) if self.image or self.env else None
 
     @property
@@ -131,13 +134,16 @@ class Setup:
 
     @property
     def stays_warm(self) -> bool:
-        """True if a process may wait for the next turn. Only a closed sandbox stops it replacing its directories."""
+        """True if a process may stay alive for the next turn.
+
+        Only a closed sandbox stops it replacing its directories.
+        """
         return bool(self.pool.coding_agent and self.pool.warm_s) and self._closed
 
     def obstacle(self) -> str:
         """Return why no process can start now, or "" if no obstacle is known."""
         if self.pool.closed and self.sandbox.problem:
-            return f"it needs the closed sandbox, and {self.sandbox.problem}: {self.sandbox.remedy}"
+            return f"it requires the closed sandbox, but {self.sandbox.problem}: {self.sandbox.remedy}"
         return obstacle(*self.pool.command)
 
     def view(self, space: Workspace) -> View:
@@ -186,7 +192,7 @@ class Setup:
         )
 
     def missing(self, dependencies: Iterable[str]) -> tuple[str, ...]:
-        """Return those of "program:NAME" and "variable:NAME" that an agent of this pool would not find."""
+        """Return the "program:NAME" and "variable:NAME" dependencies that are unavailable to this pool's agents."""
         variables = {*self._inherited(), *launch_of(self.pool).environment}
         shown = (*SYSTEM, *self._readable, *map(str, self._links)) if self._closed else ("/",)
 
@@ -205,7 +211,9 @@ class Setup:
 
     @cached_property
     def _links(self) -> dict[Path, Path]:
-        """The links outside of the system by which tools and the pool's program are called, with their targets."""
+        """Return the non-system symlinks through which tools and the pool's program are invoked, with their
+        targets.
+        """
         program = Path(self.pool.command[0])
         is_link = program.is_absolute() and os.path.islink(program) and not is_below(program, SYSTEM)
         return self._tools.links | ({program: Path(os.path.realpath(program))} if is_link else {})
@@ -258,7 +266,7 @@ class Setup:
         return {name: value for name, value in os.environ.items() if name in wanted or name.startswith("LC_")}
 
     def _environment(self, space: Workspace, view: View) -> dict[str, str]:
-        """All variables of a process. Those that the lender passes on by name replace the defaults."""
+        """Return a process's full environment. Variables that the lender passes through override the defaults."""
         installs = self._closed and not keeps_process(self.pool)
         search = [*(installed_programs(view.state) if installs else ()), *self._search_path]
         environment = install_variables(view.state) if installs else {}
@@ -274,14 +282,14 @@ class Setup:
         if self.pool.mode is Mode.ONCE:
             environment["ZENMESH_STATE"] = str(view.state)
         else:
-            environment["PYTHONUNBUFFERED"] = "1"  # else an agent that forgets to flush waits for ever
+            environment["PYTHONUNBUFFERED"] = "1"  # otherwise an agent that forgets to flush would wait forever
         if self._closed:  # a coding agent keeps its history in HOME, so that is `state`
             home = view.state if self.pool.mode is Mode.ACP else Path("/tmp")
             environment |= {"HOME": str(home), "TMPDIR": "/tmp"}
         return environment | launch_of(self.pool).environment
 
     def _chosen(self, own: Mapping[str, str]) -> dict[str, str]:
-        """Return the project's variables. Those that lead an agent to its model stay the sandbox's."""
+        """Return the project's environment variables, except those that point the agent at its model."""
         chosen = dict(entry.split("=", 1) for entry in self.env)
         if "PYTHONPATH" in chosen:
             chosen["PYTHONPATH"] += os.pathsep + own["PYTHONPATH"]
@@ -290,7 +298,7 @@ class Setup:
     def _of_image(self, image: Root, own: Mapping[str, str], view: View) -> dict[str, str]:
         """Return the variables that an image adds to the sandbox's `own`, or that differ from the lender's there."""
         of_lender = {name: "" for name in own if name in ("LANGUAGE", "TZ") or name.startswith("LC_")}
-        of_lender |= {"LANG": "C.UTF-8", "SHELL": image.shell}  # the image may lack her locale and her shell
+        of_lender |= {"LANG": "C.UTF-8", "SHELL": image.shell}  # the image may lack the lender's locale and shell
         added = {name: value for name, value in image.variables.items() if name not in own.keys() - of_lender}
         added |= installed.variables(image, view.state, own)
         search = [*installed_programs(view.state), image.variables.get("PATH") or PATH]
@@ -299,5 +307,8 @@ class Setup:
 
 
 def _is_shown(path: str, others: list[str]) -> bool:
-    """Return True if `path` lies in one of `others`. It needs no mount then, and one would fail on a link."""
+    """Return True if `path` is inside one of `others`.
+
+    It then needs no mount, and mounting on a symlink would fail.
+    """
     return path != "/" and is_below(Path(path).parent, others)

@@ -1,4 +1,4 @@
-"""What to tell a person whose machine lacks a program or cannot start the sandbox, in the words of that machine."""
+"""Platform-specific advice for a machine that lacks a program or cannot start the sandbox."""
 
 from __future__ import annotations
 
@@ -20,10 +20,14 @@ _INSTALLERS = {  # by ID or ID_LIKE of os-release, as in install.sh
     "nixos": "nix-env -f '<nixpkgs>' -iA",
 }
 _CONTAINERS = {  # by the file that each engine puts into its containers
-    "run/.containerenv": "start Podman's container with `--security-opt unmask=ALL`, and where SELinux is on, "
-    "with `--security-opt label=type:spc_t`",
-    ".dockerenv": "start Docker's container with `--security-opt seccomp=unconfined --security-opt "
-    "apparmor=unconfined --security-opt systempaths=unconfined`",
+    "run/.containerenv": (
+        "start the Podman container with `--security-opt unmask=ALL` and, if SELinux is enabled, with `--security-opt"
+        " label=type:spc_t`"
+    ),
+    ".dockerenv": (
+        "start the Docker container with `--security-opt seccomp=unconfined --security-opt apparmor=unconfined"
+        " --security-opt systempaths=unconfined`"
+    ),
 }
 _APPARMOR = "kernel.apparmor_restrict_unprivileged_userns"
 
@@ -42,9 +46,12 @@ def how_to_install(package: str) -> str:
 
 
 def sandbox_remedy(problem: str, root: Path = Path("/"), *, is_installed: bool = True, reloads: bool = True) -> str:
-    """Say what a lender can do about `problem`, which quotes bubblewrap. `reloads`: a node runs already."""
+    """Return advice for fixing `problem`, an error from bubblewrap. Set `reloads` if a node is already running."""
     if sys.platform != "linux":
-        return "this system has no sandbox: run the node in a Linux virtual machine, or as a user of its own"
+        return (
+            "sandboxing is not supported on this system: run the node in a Linux virtual machine, or as a dedicated"
+            " user"
+        )
     then = ", then run `zenmesh reload`" if reloads else ""
     if not is_installed:
         return how_to_install("bubblewrap") + then
@@ -62,6 +69,6 @@ def sandbox_remedy(problem: str, root: Path = Path("/"), *, is_installed: bool =
             f"`sudo systemctl reload apparmor`{then}"
         )
     return (
-        "allow user namespaces and an uncovered /proc. Under systemd, remove ProtectHostname, ProtectKernelLogs, "
-        "ProtectKernelTunables, RestrictNamespaces and RestrictSUIDSGID from the unit"
+        "enable user namespaces and unmask /proc. Under systemd, remove ProtectHostname, ProtectKernelLogs,"
+        " ProtectKernelTunables, RestrictNamespaces and RestrictSUIDSGID from the unit"
     )

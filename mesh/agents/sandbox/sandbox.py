@@ -20,7 +20,7 @@ from mesh.agents.sandbox.remedies import sandbox_remedy
 from mesh.agents.sandbox.system import SYSTEM, closed_path, shown_and_hidden
 from mesh.protocol.agent_io import Pool
 
-_PROBE_S = 30.0  # long, since a node keeps the verdict until it ends
+_PROBE_S = 30.0  # generous, because a node caches the result until it exits
 
 
 class Isolation(StrEnum):
@@ -32,7 +32,7 @@ class Isolation(StrEnum):
 
 
 class Mount(NamedTuple):
-    """A file or directory of the machine, and where the agent sees it."""
+    """A host file or directory, and the path at which the agent sees it."""
 
     source: Path
     target: Path
@@ -41,7 +41,7 @@ class Mount(NamedTuple):
 
 
 def wants_closed(pool: Pool) -> bool:
-    """Return True if the pool belongs into the closed sandbox."""
+    """Return True if the pool's agents should run in the closed sandbox."""
     return pool.confined
 
 
@@ -60,12 +60,12 @@ class Sandbox:
     program: str | None = None
     hidden: tuple[Path, ...] = ()
     problem: str = ""
-    limits_namespaces: bool = False  # it knows --disable-userns, which came with bubblewrap 0.8
+    limits_namespaces: bool = False  # bubblewrap supports --disable-userns (since 0.8)
     is_installed: bool = True
 
     @property
     def remedy(self) -> str:
-        """Say what the lender can do about `problem`."""
+        """Return advice for the lender on fixing `problem`."""
         return sandbox_remedy(self.problem, is_installed=self.is_installed)
 
     def isolation(self, pool: Pool) -> Isolation:
@@ -129,7 +129,7 @@ def _option(mount: Mount) -> str:
 
 
 def is_below(path: Path, tops: Iterable[str | Path]) -> bool:
-    """Return True if `path` is one of `tops`, or lies in one."""
+    """Return True if `path` is one of `tops`, or is inside one."""
     return f"{path}/".startswith(tuple(f"{str(top).rstrip('/')}/" for top in tops))
 
 
@@ -172,7 +172,7 @@ def find_sandbox(*hidden: Path) -> Sandbox:
     if not problem and not _probe(Sandbox(program=program, limits_namespaces=True), closed=True):
         return Sandbox(program=program, hidden=hidden, limits_namespaces=True)
     if problem := problem or _probe(Sandbox(program=program), closed=True):
-        return Sandbox(hidden=hidden, problem=f"bubblewrap does not run here: {problem}")
+        return Sandbox(hidden=hidden, problem=f"bubblewrap failed to run: {problem}")
     return Sandbox(program=program, hidden=hidden)
 
 

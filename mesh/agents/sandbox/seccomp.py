@@ -40,7 +40,7 @@ _STEP = struct.Struct("=HBBI")
 
 
 def has_filter() -> bool:
-    """Return True if the filter knows this machine's processor."""
+    """Return True if the filter supports this machine's CPU architecture."""
     return re.fullmatch(r"x86_64|i.86|aarch64|armv\d+l", platform.machine()) is not None
 
 

@@ -1,11 +1,11 @@
-"""Writes the settings that package managers and git would find in a user's home, as those of the sandbox's system.
+"""Writes the package manager and git settings that normally live in a user's home, as the sandbox's system settings.
 
-The project's own files therefore win over them, except for a `.yarnrc`. They come from three places:
+The project's own files therefore take precedence, except for a `.yarnrc`. The settings come from three sources:
 
-- A lock file shows the settings with which it was made. Teams keep those in each member's home. Without them,
-  one `uv add` moves every package to the public index.
-- The lender's further indexes count as far as she has allowed their hosts, without her passwords and tokens.
-- The sandbox has no key for SSH, so git fetches from allowed hosts with HTTPS.
+- A lock file reveals the settings that it was created with. Teams keep those in each member's home. Without them,
+  one `uv add` would move every package to the public index.
+- The lender's extra indexes are included if their hosts are allowed, without passwords or tokens.
+- The sandbox has no SSH key, so git fetches from allowed hosts over HTTPS.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from zenmesh.files.trees.disk import READ, opened, parent_of
 
 DIRECTORY = "settings"  # beside the sockets, where the agent cannot write
 YARNRC = Path("/etc/yarnrc")  # a link to the file of that name: each variable of Yarn 1 is an error for Yarn 2
-MAX_BYTES = 32 << 20  # that are read of a file
+MAX_BYTES = 32 << 20  # the most that is read from one file
 MAX_LOCKS = 16  # of one kind
 MAX_PROJECTS = 100  # in one workspace of uv
 
@@ -48,7 +48,7 @@ _TARBALL = re.compile(rf'resolved(?:":)? "({_URL}?/)(?:(@[\w.-]+)/)?[\w.-]+/-/',
 
 
 def settings_variables(beside: str) -> dict[str, str]:
-    """Return the variables that lead to the files, for a sandbox that sees its sockets in `beside`."""
+    """Return the environment variables that point to the settings files, given the sandbox's socket directory."""
     top = f"{beside}/{DIRECTORY}"
     return {
         "XDG_CONFIG_DIRS": f"{top}:/etc/xdg",
@@ -103,7 +103,7 @@ def _npm(task: Path, paths: Collection[bytes], pool: Pool) -> Iterator[str]:
 
 
 def _yarn(task: Path, paths: Collection[bytes], pool: Pool) -> Iterator[str]:
-    """Yarn 1 takes only options from the system's file, so one of them names the file again."""
+    """Yield Yarn 1's settings. It reads only options from the system file, so one option points back at that file."""
     if settings := _registries(_texts(task, paths, (b"yarn.lock",), MAX_LOCKS), pool):
         yield f'--use-yarnrc "{YARNRC}"'
         yield from (f'"{name}" "{url}"' for name, url in settings.items())
@@ -137,7 +137,7 @@ def _is_public(kind: str, url: str) -> bool:
 
 
 def _texts(task: Path, paths: Collection[bytes], names: tuple[bytes, ...], most: int) -> Iterator[str]:
-    """Yield the text of the files with these names that are nearest to the top. No link is followed."""
+    """Yield the text of the shallowest files with these names. Symlinks are not followed."""
     found = [path for path in paths if path.endswith(names) and os.path.basename(path) in names]
     for path in sorted(found, key=lambda one: (one.count(b"/"), one))[:most]:
         with suppress(OSError), opened(task) as top, parent_of(top, path) as (parent, name):

@@ -1,29 +1,31 @@
-"""The program that starts agents and leaves nothing of them behind; a node runs one.
+"""The program that starts agents and cleans up all their processes. Each node runs one.
 
-On Linux it needs the standard library alone, elsewhere also psutil. The node sends one byte for each agent, with four
-file descriptors: the agent's standard input, output and error, and one end of a socket for this agent. Each agent
-gets a supervisor:
+On Linux it needs only the standard library; elsewhere it also needs psutil. For each agent, the node sends one byte
+with four file descriptors: the agent's stdin, stdout and stderr, and one end of a control socket. Each agent gets a
+supervisor:
 
     node ── fork server ─┬─ supervisor, a fork ── agent ── whatever it starts
                          └─ supervisor, a thread ── bubblewrap ── agent ── …
 
-A fork takes 1.5 MB. An agent in bubblewrap needs none, because its PID namespace keeps its processes together.
+A fork costs 1.5 MB. An agent in bubblewrap does not need one, because its PID namespace contains its processes.
 
-On the agent's socket the supervisor reads what to start (`marshal`, see `processes.py`), then TERM, which asks the
-agent to end, or the end of the stream, which ends it at once. It answers how the agent ended, when no descendant is
-left. The stream ends too when the node dies, however it dies.
+From the control socket, the supervisor first reads what to start (`marshal`, see `processes.py`). TERM then asks the
+agent to exit, and EOF kills it immediately. Once no descendant is left, the supervisor reports how the agent ended.
+The stream also ends whenever the node dies, for any reason.
 
-PAUSE stops all processes of the agent, and is answered with the same byte once they stand still. RESUME lets them go
-on. A process can have the kernel wake it, by a timer that sends SIGCONT. So a paused agent that runs is ended.
+PAUSE stops all of the agent's processes, and is acknowledged with the same byte once they have stopped. RESUME
+continues them. A process can make the kernel wake it with a timer that sends SIGCONT, so a paused agent that runs is
+killed.
 
-WATCH is answered with the same byte once the agent has run since the last such answer. An agent that waits takes no
-more memory, processes or disk, so neither the supervisor nor the node measures it. The supervisor looks once in
-`LOOK_S`, so no more answers come. One thread reads the clocks of all sandboxes: the threads of waiting agents sleep.
+WATCH is acknowledged with the same byte once the agent has run since the last acknowledgement. An idle agent uses no
+additional memory, processes or disk, so neither the supervisor nor the node measures it. The supervisor checks once
+every `LOOK_S`, which limits the rate of acknowledgements. One thread reads the CPU clocks of all sandboxes, so the
+threads of idle agents sleep.
 
-On Linux the fork server and its forks are subreapers: a process that loses its parent becomes their child,
-whatever session it made for itself. A killed fork leaves its agent to the fork server, which kills it. A killed fork
-server leaves its forks, which listen to the node, and bubblewrap dies with it. Elsewhere the tree is walked, and a
-process that left its parent and its session escapes.
+On Linux the fork server and its forks are subreapers: an orphaned process becomes their child, even if it created its
+own session. If a fork is killed, the fork server adopts its agent and kills it. If the fork server is killed, its
+forks survive and keep serving the node, and bubblewrap dies with it. On other systems the process tree is walked, and
+a process that has left both its parent and its session escapes.
 """
 
 from __future__ import annotations
@@ -147,7 +149,10 @@ class _Tree:
         return _descendants(os.getpid())
 
     def wait(self, control: int, activity: _Activity) -> tuple[list[int], bool]:
-        """Wait for `wake`, `control` or the next look. Return what is readable, and whether a look is due."""
+        """Wait for `wake`, `control` or the next resource check.
+
+        Return what is readable, and whether a check is due.
+        """
         ready = _wait([self.wake, control], max(0, self._look_at - time.monotonic()))
         if is_due := time.monotonic() >= self._look_at:
             self._look_at = _next_look()
@@ -179,7 +184,7 @@ class _Sandbox(_Tree):
     def __init__(self, wake: int, waking: int, alarm: int) -> None:
         super().__init__(wake)
         self._waking = waking
-        self._alarm = alarm  # an eventfd, readable when a look is due
+        self._alarm = alarm  # an eventfd, readable when a resource check is due
         self._status: int | None = None
         self._init = 0  # the first process of the namespace, which exits after all others
 
@@ -232,7 +237,10 @@ class _Sandbox(_Tree):
 
 
 class _Activity:
-    """Tells whether an agent has run. CPU clocks count nanoseconds, and are far cheaper to read than /proc."""
+    """Detects whether an agent has used CPU time.
+
+    CPU clocks count nanoseconds, and are far cheaper to read than /proc.
+    """
 
     def __init__(self, tree: _Tree) -> None:
         self._tree = tree
@@ -274,7 +282,7 @@ class _Alarms:
         self._is_started = False
 
     def start(self) -> None:
-        """Start the thread, unless it runs. Raises RuntimeError if the system has none left."""
+        """Start the thread unless it is already running. Raises RuntimeError if no more threads can be created."""
         if not self._is_started:
             threading.Thread(target=self._run, daemon=True).start()
             self._is_started = True
@@ -302,12 +310,12 @@ _ALARMS = _Alarms()
 
 
 def _next_look() -> float:
-    """Return the time of the next look. It is the same for all supervisors, so the processor wakes once."""
+    """Return the time of the next resource check. All supervisors share it, so the CPU wakes only once."""
     return (time.monotonic() // LOOK_S + 1) * LOOK_S
 
 
 def _supervise_in_fork(handles: list[int]) -> int:
-    """Start a supervisor, and return its process id. Of `handles` only the socket stays open, or none with 0."""
+    """Fork a supervisor and return its process ID, or 0 on failure. Close `handles`, except the socket on success."""
     try:
         child = os.fork()
     except OSError as error:
@@ -330,7 +338,7 @@ def _supervise_in_fork(handles: list[int]) -> int:
 
 
 def _supervise_in_thread(handles: list[int]) -> list[threading.Thread]:
-    """Start a supervisor that owns `handles`. Return its thread, if the system has one left."""
+    """Start a supervisor thread that owns `handles`. Return the thread, if one could be created."""
     own: list[int] = []
 
     def supervise() -> None:
@@ -350,7 +358,7 @@ def _supervise_in_thread(handles: list[int]) -> list[threading.Thread]:
 
 
 def _refuse(handles: list[int], error: Exception) -> None:
-    """Fail one start. The fork server must go on, since the other sandboxes would die with it."""
+    """Fail one start. The fork server must keep running, since the other sandboxes would die with it."""
     with contextlib.suppress(OSError):
         os.write(handles[-1], marshal.dumps({"status": 127, "failure": _cannot_start(error)}))
     _close(handles)
@@ -401,7 +409,7 @@ def _watch(tree: _Tree, control: socket.socket, quota: dict[str, int]) -> tuple[
             elif word == WATCH:
                 is_asked = True
             else:
-                failure = "it was ended"
+                failure = "it was terminated"
         if is_due and not failure and activity.may_have_run():
             failure, has_run = _excess(activity.processes, **quota), True
         if is_asked and has_run:
@@ -413,9 +421,9 @@ def _watch(tree: _Tree, control: socket.socket, quota: dict[str, int]) -> tuple[
 
 def _cannot_start(error: Exception) -> str:
     if not isinstance(error, OSError):
-        return f"it cannot be started: {error}"
+        return f"it failed to start: {error}"
     what = f"{error.filename}: " if error.filename else ""
-    return f"it cannot be started: {what}{error.strerror}"
+    return f"it failed to start: {what}{error.strerror}"
 
 
 def _close(handles: Sequence[int]) -> None:
@@ -430,9 +438,9 @@ def _become(order: dict[str, object], streams: list[int], options: Sequence[str]
     for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them, and that would be inherited
         signal.signal(number, signal.SIG_DFL)
     command, environment, limits = order["command"], order["environment"], order["limits"]
-    assert isinstance(command, list), "as the node packs it"
-    assert isinstance(environment, dict), "as the node packs it"
-    assert isinstance(limits, dict), "as the node packs it"
+    assert isinstance(command, list), "the node must send a list"
+    assert isinstance(environment, dict), "the node must send a dict"
+    assert isinstance(limits, dict), "the node must send a dict"
     for name, most in limits.items():
         kind = getattr(resource, name)
         hard = resource.getrlimit(kind)[1]
@@ -443,7 +451,7 @@ def _become(order: dict[str, object], streams: list[int], options: Sequence[str]
     os.nice(_NICE)
     os.chdir(str(order["directory"]))
     if seccomp := order["seccomp"]:
-        assert isinstance(seccomp, bytes), "as the node packs it"
+        assert isinstance(seccomp, bytes), "the node must send bytes"
         reading, writing = os.pipe()
         os.write(writing, seccomp)
         os.set_inheritable(reading, True)
@@ -463,7 +471,7 @@ def _pause(tree: _Tree, control: socket.socket) -> str:
     deadline, before = time.monotonic() + _PAUSE_S, None
     while (still := _stand_still(tree)) is None or still != before:  # one scan may miss a process being forked
         if time.monotonic() > deadline:
-            return "it cannot be paused"
+            return "it could not be paused"
         _kill(tree.processes(), signal.SIGSTOP)
         before = still
         time.sleep(0.001)
@@ -474,9 +482,9 @@ def _pause(tree: _Tree, control: socket.socket) -> str:
         if control.fileno() in _wait([tree.wake, control.fileno()], _PAUSED_LOOK_S):
             word = _word(control)
         elif tree.status() is not None or (activity.may_have_run() and _stand_still(tree) != still):
-            return "it ran or ended while it was paused"
+            return "it ran or exited while paused"
     if word != RESUME:
-        return "it was ended"
+        return "it was terminated"
     _kill(list(still), signal.SIGCONT)
     return ""
 
@@ -536,7 +544,7 @@ def _end_all(agent: int) -> dict[int, int]:
 
 
 def _ask_to_end(agent: int) -> None:
-    """Send SIGTERM to the agent and its descendants. Skip bubblewrap, whose exit would kill them all at once."""
+    """Send SIGTERM to the agent and its descendants. Skip bubblewrap, whose exit would kill them all immediately."""
     for process in [agent, *_descendants(agent)]:
         if not _is_sandbox(process):
             with contextlib.suppress(OSError):
@@ -601,7 +609,7 @@ def _listed(directory: str) -> list[str]:
 
 
 def _excess(tree: list[int], memory: int, processes: int, disk: int) -> str:
-    """Name the limit that the agent has exceeded, if any. A limit of 0 means no limit."""
+    """Describe the limit that the agent has exceeded, if any. A limit of 0 means no limit."""
     if 0 < processes < len(tree) and len(tree) - sum(map(_is_sandbox, tree[:2])) > processes:  # bubblewrap takes two
         return f"it ran more than {processes} processes"
     tree = [_living_thread(process) for process in tree]
@@ -617,7 +625,7 @@ def _excess(tree: list[int], memory: int, processes: int, disk: int) -> str:
 
 
 def _living_thread(process: int) -> int:
-    """Return a live thread's id. After the main thread ends, /proc shows memory and files only under the others."""
+    """Return a live thread's ID. After the main thread ends, /proc shows memory and files only under the others."""
     if os.path.exists(f"/proc/{process}/root"):
         return process
     return next((int(thread) for thread in _listed(f"/proc/{process}/task") if int(thread) != process), process)

@@ -19,7 +19,7 @@ from pathlib import Path
 FRESH_S = 5  # new sandboxes share one scan of /etc for this long
 
 PROGRAMS = ("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/opt")
-# All but the first hold links into it. The links in /etc lead there through /etc/static.
+# Nix paths. All but the first contain symlinks into the store. Symlinks in /etc reach it through /etc/static.
 _NIX = ("/nix/store", "/nix/var/nix/profiles", "/run/current-system/sw", "/etc/profiles", "/etc/static")
 _BASICS = (
     "alternatives", "ca-certificates", "crypto-policies", "group", "ld.so.cache", "ld.so.conf", "ld.so.conf.d",

@@ -1,7 +1,7 @@
-"""Finds the program that a name starts in the person's shell.
+"""Resolves a command name to the program that the user's shell would run.
 
-A version manager's shim needs the manager's settings and writes to its directory. So the manager is asked once, and
-the pool gets the program that it chose.
+A version manager's shim needs the manager's settings and writes to its directory. The manager is therefore queried
+once, and the pool uses the program that it selects.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ def find_tools(names: Iterable[str]) -> list[str]:
 def _find(name: str) -> str:
     found = shutil.which(os.path.expanduser(name))
     if found is None:
-        raise UsageError(f"--tool {name}: there is no such program on your PATH. Name its path, or install it")
+        raise UsageError(f"--tool {name}: not found on your PATH. Specify its path, or install it")
     program = Path(found).absolute()
     if manager := _manager(program):
         program = Path(ask_program(manager, "which", program.name)[0])
         if not program.is_absolute() or not program.is_file():
-            raise UsageError(f"--tool {name}: {manager} does not say where it is. Name its path")
+            raise UsageError(f"--tool {name}: {manager} could not locate it. Specify its path")
     return str(program.parent.resolve() / program.name)  # fnm's directory link lasts only as long as the shell
 
 
@@ -64,9 +64,9 @@ def ask_program(*command: str) -> list[str]:
     try:
         ran = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=ASK_S)
     except OSError as error:
-        raise UsageError(f"{command[0]} does not run: {error.strerror}") from None
+        raise UsageError(f"failed to run {command[0]}: {error.strerror}") from None
     except subprocess.TimeoutExpired:
-        raise UsageError(f"{command[0]} does not answer") from None
+        raise UsageError(f"{command[0]} timed out") from None
     if ran.returncode or not ran.stdout.strip():
-        raise UsageError(f"{command[0]} does not run: {ran.stderr.decode(errors='replace').strip()[-300:]}")
+        raise UsageError(f"{command[0]} failed: {ran.stderr.decode(errors='replace').strip()[-300:]}")
     return os.fsdecode(ran.stdout).splitlines()

@@ -94,7 +94,7 @@ def rustup_home(paths: Iterable[str]) -> str:
 
 
 def interpreter_of(program: str | Path) -> list[str]:
-    """The words of a script's first line, without `env`."""
+    """Return the interpreter and arguments from a script's `#!` line, without `env`."""
     try:
         with open(program, "rb") as file:
             line = _FIRST_LINE.match(file.read(256))
@@ -132,7 +132,7 @@ def _leads_to(program: Path) -> Iterator[Path]:
 
 
 def _installation(program: Path) -> Iterator[Path]:
-    """Yield the parts of the installation that holds `program`, if it has one of its own."""
+    """Yield the parts of the installation that contains `program`, if it has a dedicated one."""
     if packages := [folder for folder in program.parents if folder.name == "node_modules"]:
         yield packages[-1]
         return

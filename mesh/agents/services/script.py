@@ -1,8 +1,8 @@
 """The command prefix that runs services around a command.
 
-It is a script for `sh`, so that it runs in any root that can run a set-up. A service keeps its data in
-`$SERVICE_DATA`. That directory is empty for the set-up, and is saved with the set-up's result. Each turn and each
-check gets a copy. So the check sees the set-up's tables, and never the rows that the agent has added.
+It is an `sh` script, so that it works in any root that can run a setup command. A service keeps its data in
+`$SERVICE_DATA`. That directory is empty for the setup, and is saved with the setup's result. Each turn and each check
+gets a copy, so the check sees the tables that the setup created, but never the rows that the agent added.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from pathlib import Path
 from mesh.protocol.agent_io import Service
 from zenmesh.project.shell import strict
 
-FAILED = 125  # the exit status if a service does not get ready. The command has not run then
-SAVED = ".local/services"  # in the home, where it counts as installed and does not travel with the history
+FAILED = 125  # the exit status if a service does not become ready; the command is not run in that case
+SAVED = ".local/services"  # in the home, where it counts as installed and is not transferred with the history
 
 _SCRIPT = r"""
 top=$1 saved=$2 files=$3 is_setup=$4 shares_ports=$5 started=
@@ -41,15 +41,15 @@ start() {  # NAME COMMAND READY SECONDS
         mkdir -m 700 "$SERVICE_DATA"
     fi && : >"$top/$1.log" || return
     if [ -n "$shares_ports" ] && (cd "$files" && sh -e -c "$3") </dev/null >/dev/null 2>&1; then
-        report "$1" "is ready before its start: there is no sandbox, and another program seems to have its port"
+        report "$1" "was ready before it started: there is no sandbox, and another program may be using its port"
         return 1
     fi
     (
         cd "$files" && sh -e -c "$2" >>"$top/$1.log" 2>&1
         status=$?
         case $status in
-            0) report "$1" "has ended, but it must stay in the foreground" ;;
-            *) report "$1" "has ended with exit status $status" ;;
+            0) report "$1" "exited, but it must keep running in the foreground" ;;
+            *) report "$1" "exited with status $status" ;;
         esac
         : >"$top/$1.ended"
     ) </dev/null >/dev/null &
@@ -64,7 +64,7 @@ start() {  # NAME COMMAND READY SECONDS
     until [ -e "$top/$1.up" ] || [ -e "$top/$1.ended" ] || [ $((tenths -= 1)) -lt 0 ]; do sleep 0.1; done
     [ -e "$top/$1.up" ] || stop "$testing"
     [ -e "$top/$1.ended" ] && return 1
-    [ -e "$top/$1.up" ] || { report "$1" "is not ready after $4 s"; return 1; }
+    [ -e "$top/$1.up" ] || { report "$1" "was not ready after $4 s"; return 1; }
 }
 
 family() {  # PID. Print it and its descendants, parents first. A process group would miss those of PostgreSQL.
@@ -86,7 +86,7 @@ stop() {  # PID. Fail if a process had to be killed.
 
 finish() {  # STATUS
     for service in $started; do
-        stop "$service" || echo "[zenmesh] a service was killed, since it ignored SIGTERM for 10 s" >&2
+        stop "$service" || echo "[zenmesh] a service was killed because it ignored SIGTERM for 10 s" >&2
     done
     if [ -n "$is_setup" ] && [ "$1" = 0 ]; then
         rm -rf "$saved" && mkdir -p "$saved" || exit
@@ -127,7 +127,7 @@ def described(services: Sequence[Service], directory: Path) -> str:
     """Return the note that tells a coding agent about the services."""
     listed = "\n".join(f"- {one.name}: `{one.command.strip()}`" for one in services)
     return (
-        f"The project's services run already, so do not start them. They start anew for each turn and for the check, "
-        f"with the data that the set-up has left. Each has its $SERVICE_DATA in {directory}/NAME, and its log in "
-        f"{directory}/NAME.log.\n{listed}"
+        "The project's services are already running, so do not start them. They are restarted for each turn and for"
+        f" the check, with the data that the setup left. Each has its $SERVICE_DATA in {directory}/NAME, and its log"
+        f" in {directory}/NAME.log.\n{listed}"
     )

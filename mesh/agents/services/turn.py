@@ -19,7 +19,7 @@ class Started(NamedTuple):
     """The services of a turn."""
 
     pid: int  # all their processes descend from it
-    failure: str  # the log of the service that did not get ready. Empty if all are ready
+    failure: str  # the log of the service that did not become ready; empty if all are ready
 
 
 @asynccontextmanager
@@ -29,11 +29,11 @@ async def running(prefix: Sequence[str], directory: str) -> AsyncIterator[Starte
     process = await asyncio.create_subprocess_exec(
         *prefix, *_UNTIL_CLOSED, stdin=pipe, stdout=pipe, stderr=pipe, cwd=directory, start_new_session=True
     )
-    assert process.stdin and process.stdout and process.stderr, "they are pipes"  # noqa: PT018
+    assert process.stdin and process.stdout and process.stderr, "all three streams must be pipes"  # noqa: PT018
     reports = asyncio.create_task(_pass_on(process.stderr))
     try:
         is_ready = await process.stdout.readline()
-        yield Started(process.pid, "" if is_ready else await reports or "the services cannot be started")
+        yield Started(process.pid, "" if is_ready else await reports or "failed to start the services")
     finally:
         process.stdin.close()
         try:
@@ -44,7 +44,7 @@ async def running(prefix: Sequence[str], directory: str) -> AsyncIterator[Starte
 
 
 async def _pass_on(reports: asyncio.StreamReader) -> str:
-    """Copy the script's reports to standard error, which the borrower sees. Return their end."""
+    """Copy the script's reports to standard error, which the borrower sees. Return the last part."""
     tail = b""
     while part := await reports.read(MAX_OUTPUT):
         sys.stderr.buffer.write(part)

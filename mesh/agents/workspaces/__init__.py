@@ -1,1 +1,1 @@
-"""The lender's directories: those of each agent, and what stays between tasks and across a restart."""
+"""The lender's directories: each agent's workspace, and the files kept between tasks and across restarts."""

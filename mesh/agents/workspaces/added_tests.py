@@ -1,7 +1,7 @@
-"""Tells a change that only adds tests from one that may weaken those that exist.
+"""Distinguishes a change that only adds tests from one that may weaken existing tests.
 
-The new tests are cut out of a file, by their indentation, and the rest must be what the file was. In doubt, the file
-counts as changed. This is a help for the reviewer and no proof, since a new test can run any code.
+The new tests are removed from a file based on their indentation, and the remainder must equal the original. When in
+doubt, the file counts as changed. This is a hint for the reviewer, not a proof, since a new test can run any code.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _STOPS_OTHERS = re.compile(r"\.only\b|\bf(?:it|describe)\b|TestMain|[Ee]xit ?\(|
 
 
 def only_adds_tests(path: str, edit: Edit, check: str) -> bool:
-    """Return True if an edit of a file among the tests leaves every existing test as it is."""
+    """Return True if an edit to a test file leaves every existing test unchanged."""
     old, new = edit.base, edit.result
     if new is None or new.kind is Kind.LINK or new.size > MAX_FILE or is_test_setting(path, check):
         return False
@@ -52,7 +52,7 @@ def only_adds_tests(path: str, edit: Edit, check: str) -> bool:
 
 
 def _split(text: str) -> tuple[set[tuple[str, ...]], list[str]]:
-    """Return all that is imported, and the other lines that are not empty."""
+    """Return the file's imports, and its other non-empty lines."""
     text = "\n".join(map(str.rstrip, text.splitlines()))
     imports = {words for statement in _IMPORT.findall(text) for words in _imported(_COMMENT.sub("", statement))}
     return imports, list(filter(None, _IMPORT.sub("", text).split("\n")))
@@ -67,7 +67,7 @@ def _imported(statement: str) -> Iterator[tuple[str, ...]]:
 
 
 def _without_new_tests(lines: list[str], known: set[str]) -> list[str]:
-    """Cut out each test with its annotations, unless its name is known: it would replace the other one."""
+    """Remove each test with its annotations, unless its name already exists: it would then replace the old test."""
     kept: list[str] = []
     annotated: dict[int, int] = {}  # by indentation: where in `kept` the annotations of the next statement begin
     cutting = None  # the indentation of the test that is cut out

@@ -1,4 +1,4 @@
-"""Reads a directory whose chunks are still on their way to the store. All functions block."""
+"""Reads a directory whose chunks are still being downloaded to the store. All functions block."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class ArrivingChunks:
         self.store.settle()
 
     def lacks_most(self, root: Root) -> bool:
-        """Return True if most contents have not come yet, judged by a few pages. Raises ZenmeshError."""
+        """Return True if most of the content has not arrived yet, based on a sample of pages. Raises ZenmeshError."""
         pages, names = hashes_of(root.pages), list[bytes]()
         for page in pages[:: max(1, len(pages) // SAMPLE)]:
             self.get(page)

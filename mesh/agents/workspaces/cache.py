@@ -1,15 +1,15 @@
-"""All directories that stay with a lender between tasks, and the one rule by which they go.
+"""The directories that a lender caches between tasks, and their eviction policy.
 
-    kind of entry                        defined in             it stays for   it gets room
-    an interrupted attempt               `interrupted.py`       an hour        first
-    a workspace, a set-up's result       `kept_workspaces.py`   7 days         first
-    a spare copy of such a result        `kept_workspaces.py`   7 days         second
-    a repository's unchanged files       `kept_trees.py`        an hour        last
+    kind of entry                        defined in             kept for   priority
+    an interrupted attempt               `interrupted.py`       an hour    highest
+    a workspace, a setup's result        `kept_workspaces.py`   7 days     highest
+    a spare copy of such a result        `kept_workspaces.py`   7 days     medium
+    a repository's unchanged files       `kept_trees.py`        an hour    lowest
 
-Among equals, the entry that was used last gets room first. An entry stays if it fits into three limits: the quota of
-its borrower in its pool, half of the disk that is free without the cache, and the limit of its kind.
+At equal priority, the most recently used entry is kept first. An entry is kept if it fits within three limits: its
+borrower's quota in its pool, half of the disk space that would be free without the cache, and the limit for its kind.
 
-No agent sees these directories, and a task can do without any of them.
+No agent sees these directories, and a task can run without any of them.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ Work = Callable[[], Awaitable[object]]
 
 
 class Limit(NamedTuple):
-    """The room that some entries share: all those that name an equal limit."""
+    """A space limit, shared by all entries that return an equal `Limit`."""
 
     of: Hashable
     entries: float = math.inf
@@ -56,7 +56,7 @@ class Limit(NamedTuple):
 class Entry(ABC):
     """One directory in the cache. Each kind of entry is a subclass."""
 
-    rank: ClassVar[int] = 0  # a lower rank gets room first
+    rank: ClassVar[int] = 0  # a lower rank has higher priority
 
     path: Path
     type: str  # of its pool
@@ -71,14 +71,14 @@ class Entry(ABC):
 
     @abstractmethod
     def kept_s(self) -> float:
-        """Return how long it stays after its last use."""
+        """Return how long the entry is kept after its last use."""
 
     def limit(self) -> Limit:
         """Return the limit of its kind."""
         return Limit(None)
 
     def is_in_use(self) -> bool:
-        """Whether its eviction has to wait."""
+        """Whether the entry is in use, which defers its eviction."""
         return self.lock.locked()
 
     def has_expired(self) -> bool:
@@ -95,7 +95,7 @@ class Cache:
         self._directory = directory
         self._trash = trash
         self._entries: dict[Path, Entry] = {}
-        self._moving = threading.RLock()  # an entry and its directory come and go together
+        self._moving = threading.RLock()  # an entry and its directory are added and removed together
         self._changed = trio.Event()
         self._loop: trio.lowlevel.TrioToken | None = None
         self._later, self._due = trio.open_memory_channel[Work](math.inf)
@@ -107,7 +107,7 @@ class Cache:
         self._notify()
 
     def quota(self, type_: str) -> int:
-        """Return the bytes that each borrower may leave in a pool."""
+        """Return each borrower's cache quota in a pool, in bytes."""
         return self._quotas.get(type_, 0)
 
     def free(self) -> int:
@@ -123,7 +123,7 @@ class Cache:
         return self._entries.get(path)
 
     def all(self, kind: type[Kind]) -> list[Kind]:
-        """Return the entries of one kind, in the order in which they came."""
+        """Return the entries of one kind, in insertion order."""
         return [entry for entry in self._all() if isinstance(entry, kind)]
 
     def _all(self) -> list[Entry]:
@@ -133,7 +133,7 @@ class Cache:
     # adding and using them
 
     def add(self, entry: Entry) -> None:
-        """Count a directory that is in its place already."""
+        """Register an entry whose directory is already in place."""
         with self._moving:
             self._entries[entry.path] = entry
         self._notify()
@@ -162,14 +162,14 @@ class Cache:
             return True
 
     def touch(self, entry: Entry) -> None:
-        """Note a use of `entry`, also for the node's next start."""
+        """Record a use of `entry`. The time persists across restarts."""
         entry.used = time.time()
         with suppress(OSError):
             os.utime(entry.path)
 
     @asynccontextmanager
     async def using(self, entry: Entry) -> AsyncIterator[bool]:
-        """Work on an entry in its place, alone, and yield whether it is still here. Its removal waits."""
+        """Lock an entry for in-place use, and yield whether it still exists. Its removal is deferred meanwhile."""
         try:
             async with entry.lock:
                 yield self.get(entry.path) is entry
@@ -183,13 +183,13 @@ class Cache:
         return entry.size
 
     def later(self, work: Work) -> None:
-        """Have `serve` do some work on an entry, so that no task waits for it. Only trio's thread may call this."""
+        """Queue work on an entry for `serve`, so that no task waits for it. Only trio's thread may call this."""
         self._later.send_nowait(work)
 
     # removing them
 
     def drop(self, entry: Entry) -> None:
-        """Move `entry` to the trash, unless it has gone already."""
+        """Move `entry` to the trash, unless it was already removed."""
         with self._moving, suppress(OSError, ZenmeshError):
             if self.get(entry.path) is entry:
                 del self._entries[entry.path]
@@ -202,7 +202,7 @@ class Cache:
                 self.drop(entry)
 
     async def remove(self, is_meant: Callable[[Entry], bool]) -> None:
-        """Remove all entries that `is_meant` accepts, also the copies that are made of them meanwhile."""
+        """Remove all entries that match `is_meant`, including copies made of them in the meantime."""
         while found := list(filter(is_meant, self._all())):
             for entry in found:
                 async with self.using(entry):
@@ -213,7 +213,7 @@ class Cache:
         await self.remove(lambda entry: covers(entry.borrower) and covers(entry.owner() or entry.borrower))
 
     def evict(self) -> None:
-        """Remove the entries that have expired or do not fit. One that is in use goes afterwards."""
+        """Remove the entries that have expired or do not fit. An entry in use is removed once it is released."""
         entries, free = self._all(), self.free()
         disk = Limit("disk", size=(sum(entry.size or 0 for entry in entries) + free) // 2)
         counts, sizes = defaultdict[Limit, int](int), defaultdict[Limit, int](int)

@@ -50,7 +50,7 @@ class Interrupted:
         self._cache = cache or Cache(directory, trash)
 
     def load(self) -> None:
-        """Find what the node kept before it started. This blocks."""
+        """Load the attempts saved before the node restarted. This blocks."""
         for path in list(self._directory.glob("*")):
             entry = _new_entry(path)
             entry.used = path.stat().st_mtime
@@ -89,7 +89,7 @@ def _new_entry(path: Path) -> _Attempt:
 
 
 def move_contents(source: Path, target: Path) -> None:
-    """Move all that is in `source`. A running agent may hold either directory, so no link is followed."""
+    """Move the contents of `source`. A running agent may control either directory, so symlinks are not followed."""
     with opened(source) as old, opened(target) as new:
         for name in os.listdir(old):
             os.rename(name, name, src_dir_fd=old, dst_dir_fd=new)

@@ -39,7 +39,7 @@ from wire.errors import ZenmeshError
 _LOGGER = logging.getLogger("zenmesh.agents")
 
 KEPT_S = 3600.0
-PATIENCE_S = 10.0  # for one chunk that arrives. Beside a slower transfer, the time to write does not matter
+PATIENCE_S = 10.0  # the timeout for one chunk; with a slower transfer, writing ahead gains nothing
 AWAITED_S = 0.5  # the check leaves a tree alone for this long, if a task is about to take it and check it itself
 MAX_TREES = 8  # of one pool
 MAX_SIZE = 8 << 30  # bytes of all its trees
@@ -95,7 +95,10 @@ class KeptTrees:
         self._cache.later(partial(self._check_ahead, tree))
 
     def expect(self, order: ExpectRun, store: ChunkStore) -> None:
-        """Write a run's repository while its chunks arrive, or stop if the run does not come. One at a time."""
+        """Write a run's repository while its chunks arrive, or stop if the run is no longer expected.
+
+        One run at a time.
+        """
         with suppress(OSError):
             if not order.comes and self._expected == order.run:
                 self._flag.unlink()
@@ -144,8 +147,8 @@ class KeptTrees:
                 origin, size = found
                 tree = self._add(self._directory / os.urandom(8).hex(), (order.borrower, origin), size, order.owner)
                 await self._fill(tree, root, chunks)
-        except Exception as error:  # the run writes its own tree then, and reports what is wrong
-            _LOGGER.debug("a repository is not written while it arrives: %s", error)
+        except Exception as error:  # the run then writes its own tree, and reports any error
+            _LOGGER.debug("failed to write a repository during its download: %s", error)
         finally:
             self._expected = None
 
@@ -180,5 +183,5 @@ class KeptTrees:
                 if is_here:
                     await in_thread(check, tree.path, self._trash, self.is_filtered)
             except (OSError, ZenmeshError, msgspec.DecodeError) as error:
-                _LOGGER.debug("the repository of an ended task is not kept: %s", error)
+                _LOGGER.debug("not caching the repository of a finished task: %s", error)
                 self._cache.drop(tree)

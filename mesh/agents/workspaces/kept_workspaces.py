@@ -1,13 +1,13 @@
-"""The workspaces of conversations between their turns, and the results of set-ups, as entries of the cache.
+"""Caches conversation workspaces between turns, and the results of setup commands.
 
     OWNER/NAME/task/   the files of the repository that git ignores
     OWNER/NAME/home/   what was installed into the agent's home
     OWNER/NAME/about   see `EntryInfo`
 
-OWNER stands for one borrower in one pool. Every key begins with it, so nothing reaches another borrower.
+OWNER identifies one borrower in one pool. Every key begins with it, so nothing leaks to another borrower.
 
-A turn takes its workspace away and gives it back, so its start costs a few renames. The result of a set-up is copied
-for each task. One spare copy is made in the background, and the next task takes that.
+A turn moves its workspace out of the cache and back, so starting it costs only a few renames. A setup result is
+copied for each task. One spare copy is prepared in the background for the next task.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _SPARE = ".spare"
 
 
 class Key(NamedTuple):
-    """The address of an entry."""
+    """Identifies a cache entry."""
 
     owner: str
     name: str
@@ -56,21 +56,21 @@ class Key(NamedTuple):
 class EntryInfo(msgspec.Struct):
     """The metadata of an entry, for the next task."""
 
-    setup: str = ""  # identifies the set-up that has run in this workspace
+    setup: str = ""  # identifies the setup that has run in this workspace
     made: list[bytes] = []  # the paths that it created, and that git does not ignore
     pages: list[bytes] = []  # the manifest pages of the last turn's files
     newest_ns: int = 0  # only earlier versions use this
     changed: list[bytes] = []  # the files that the last turn changed
     state: bytes | None = None  # the root of the agent's history after the last turn
-    setup_after: str = ""  # the key that the set-up had when it ended: it may edit its own lock file
+    setup_after: str = ""  # the setup's key when it finished: it may edit its own lock file
     inputs: dict[bytes, bytes] = {}  # the hashes of the files that it depends on, at that time
     directories: list[bytes] = []  # those that it created, and left without a file that git would see
     result: dict[bytes, bytes] = {}  # the fingerprints of its other files (`run/local_files.py`)
     of_check: dict[bytes, bytes] = {}  # and of the ignored files that the last check created
     owner: str = ""  # of the run that left it (`RunTask.owner`). Earlier versions noted none
-    times: dict[bytes, int] = {}  # when each file last got other contents here, in ns
+    times: dict[bytes, int] = {}  # when each file's content last changed here, in ns
     changes: bytes | None = None  # the root of the last turn's changes
-    reads: dict[bytes, bytes] = {}  # the hashes of what the set-up has opened beside its `inputs`
+    reads: dict[bytes, bytes] = {}  # the hashes of the files that the setup opened besides its `inputs`
     git: dict[bytes, tuple[int, bytes]] = {}  # the settings and hooks that it has written (`run/setup_git.py`)
     is_doubtful: bool = False  # one of its downloads has failed, so the next turn runs it again
 
@@ -91,7 +91,7 @@ class _Spare(_Workspace):
 
 
 class KeptWorkspaces:
-    """The workspaces and results of set-ups below `directory`. It ignores disk errors."""
+    """The cached workspaces and setup results under `directory`. Disk errors are ignored."""
 
     def __init__(self, directory: Path, trash: Trash, cache: Cache | None = None) -> None:
         self._directory = directory
@@ -100,7 +100,7 @@ class KeptWorkspaces:
         self._in_background = trio.Lock()
 
     def load(self) -> None:
-        """Find what the node kept before it started. This blocks."""
+        """Load the entries saved before the node restarted. This blocks."""
         with suppress(OSError, ZenmeshError):
             self._trash.take(self._directory / ".partial")
             for path in self._directory.glob("*/*"):
@@ -170,7 +170,7 @@ class KeptWorkspaces:
                 return None
             await trio.run_process(["cp", "-a", "--", source, copy], capture_stderr=True)
         except (OSError, subprocess.CalledProcessError) as error:
-            _LOGGER.warning("the result of a set-up cannot be copied: %s", error)
+            _LOGGER.warning("failed to copy a setup result: %s", error)
             with suppress(OSError, ZenmeshError):
                 await in_thread(self._trash.take, copy)
             return None

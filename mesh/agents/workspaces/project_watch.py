@@ -1,4 +1,4 @@
-"""Tells the node which commit a pool's project has, and fetches the branch that a pool follows."""
+"""Reports the current commit of a pool's project to the node, and fetches the branch that a pool follows."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from zenmesh.files.project.own_repository import OwnRepository
 
 LOGGER = logging.getLogger("zenmesh.agents")
 
-LOOK_S = 60.0  # between two looks at the repository, and between two fetches
+LOOK_S = 60.0  # the interval between repository checks, and between fetches
 
 
 class ProjectWatch:
-    """Looks at the repository of one pool with `knows` or `works_on`."""
+    """Watches the repository of one pool with `knows` or `works_on`."""
 
     def __init__(self, pool: Pool, report: Callable[[ProjectSeen], None]) -> None:
         self.seen = ProjectSeen(type=pool.type, commit="")
@@ -62,7 +62,7 @@ class ProjectWatch:
         try:  # a remote that hangs must not keep the node from stopping
             await trio.to_thread.run_sync(partial(fetch, self._pool), abandon_on_cancel=True)  # type: ignore[call-arg]
         except (OSError, ZenmeshError) as error:
-            problem = f"agents of type {self._pool.type} stay at the commit that was fetched last: {error}"
+            problem = f"agents of type {self._pool.type} will keep using the last fetched commit: {error}"
             if problem != self.problem:
                 LOGGER.warning("%s", problem)
         self.problem = problem

@@ -61,7 +61,7 @@ def note(side: Path, fact: Running | RunEnded | KeptPaths) -> None:
 
 
 def note_planning(side: Path, planning: bool) -> None:
-    """Note whether the changes of the run wait for an approval."""
+    """Record whether the run's changes are awaiting approval."""
     with suppress(OSError):
         if planning:
             (side / PLANNING).touch()
@@ -70,7 +70,7 @@ def note_planning(side: Path, planning: bool) -> None:
 
 
 def was_planning(side: Path) -> bool:
-    """Return what `note_planning` noted last."""
+    """Return the last value recorded by `note_planning`."""
     return (side / PLANNING).exists()
 
 

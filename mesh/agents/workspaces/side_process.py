@@ -1,6 +1,6 @@
-"""Calls a function in a process of its own, so that the node does not grow by the memory that the function needs.
+"""Calls a function in a separate process, so that its memory use does not grow the node.
 
-Both ends are the node's own code, joined by private pipes, so they can use pickle. The process ends with the node.
+Both ends are the node's own code, joined by private pipes, so they can use pickle. The process exits with the node.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def in_process(work: Callable[[], Result]) -> Result:
         try:
             outcome: Result | Exception = pickle.load(process.stdout)
         except (EOFError, pickle.UnpicklingError):
-            raise ChildProcessError(f"a helper process of the node ended with status {process.wait()}") from None
+            raise ChildProcessError(f"a helper process of the node exited with status {process.wait()}") from None
     if isinstance(outcome, Exception):
         raise outcome
     return outcome

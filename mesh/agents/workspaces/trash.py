@@ -1,4 +1,4 @@
-"""Files that are no longer needed. They are renamed at once and removed later, so no agent waits for cleanup."""
+"""Deferred deletion: files are renamed immediately and removed later, so no agent waits for cleanup."""
 
 from __future__ import annotations
 
@@ -48,14 +48,14 @@ class Trash:
             files.empty(directory)
 
     def empty(self) -> bool:
-        """Remove all that is in the trash. Return False if something cannot be removed."""
+        """Empty the trash. Return False if something cannot be removed."""
         self.filled, emptied = False, True
         with suppress(OSError):
             for path in self._directory.iterdir():
                 try:
                     files.remove(path)
                 except (OSError, ZenmeshError) as error:
-                    _LOGGER.warning("files of an ended task cannot be removed: %s", error)
+                    _LOGGER.warning("failed to remove the files of a finished task: %s", error)
                     emptied = False
         return emptied
 

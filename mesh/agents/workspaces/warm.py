@@ -1,6 +1,6 @@
 """The conversations that are *warm*: their agent's process lives on, paused, with its workspace in place.
 
-    turn ends ──pause──► files and history are packed ──► warm ──the next turn of this checkpoint──► it goes on
+    turn ends ──pause──► files and history are packed ──► warm ──the next turn of this checkpoint──► resumed
                                                             └──anything else──► killed; the workspace is kept
 
 A warm agent is free: the node may give it any task. `run/lines.py` pauses and ends the process. This module lets the
@@ -19,7 +19,7 @@ from mesh.agents.workspaces.kept_workspaces import Key
 
 @dataclass(eq=False)
 class Hold:
-    """One workspace that is still in an agent's directories. `wake` tells that agent of a recall."""
+    """A workspace that is still in an agent's directories. `wake` notifies that agent of a recall."""
 
     key: Key
     wake: Callable[[], None]
@@ -41,7 +41,7 @@ class WarmWorkspaces:
         return hold
 
     def release(self, hold: Hold) -> None:
-        """Release the hold: the workspace is kept, or the next turn has it. This can be repeated."""
+        """Release the hold, once the workspace is cached or the next turn has taken it. This is idempotent."""
         self._holds = [other for other in self._holds if other is not hold]
         hold.released.set()
 

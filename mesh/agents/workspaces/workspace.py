@@ -5,7 +5,7 @@
     top/out/         what the borrower gets back from an agent in JSON lines
     top/state/       what the task keeps for a move, and for the next turn of its conversation
     side/scratch-…/  for one process: its /tmp and /dev/shm in a closed sandbox, and the sockets that it may use.
-                     The set-up and the check have a /tmp of their own there
+                     The setup and the check have a /tmp of their own there
     side/attempt     names the running task, if its next attempt should get `state` and `out` (`interrupted.py`)
     side/inventory   what was written to `task`, if that is kept afterwards (`kept_trees.py`)
     side/kept/       a workspace or an attempt, on its way into or out of the cache (`cache.py`)
@@ -39,14 +39,14 @@ from zenmesh.files.lender.moving import move_into, move_out
 from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.trees.disk import is_small, opened, parent_of, stamp, write_pieces
 
-Tell = Callable[[str], None]  # gets a sentence about each file that was left out
+Tell = Callable[[str], None]  # receives a message for each skipped file
 
 _PRIVATE = 0o700
 _MAX_BASELINE = 256 << 20  # bytes
 
 
 class Retention(Enum):
-    """The directories that stay from one task to the next."""
+    """Which directories are kept from one task to the next."""
 
     WORK = auto()  # `work`, and whatever else is in `top`
     TOP = auto()  # the rest of `top` without `work`, because `top` may be a directory of the lender
@@ -105,7 +105,7 @@ class Workspace:
         self.owner = ""
 
     def mend(self) -> None:
-        """Recreate missing or replaced directories, and make new temporary ones for the next process."""
+        """Recreate missing or replaced directories, and create new temporary ones for the next process."""
         self._trash.take(self._scratch)
         self._use(self.side / f"scratch-{os.urandom(4).hex()}")  # a new name: a standby keeps its own
         for directory in (self.top, self.work, *self._of_task, self._scratch, self.tmp, self.shm, self.sockets):
@@ -165,7 +165,10 @@ class Workspace:
 
     @contextmanager
     def with_empty_tmp(self) -> Iterator[Workspace]:
-        """Yield these directories with another `tmp`, which ends with the block. One block may be open at a time."""
+        """Yield this workspace with a fresh `tmp` that is removed after the block.
+
+        Only one block may be open at a time.
+        """
         other = copy(self)
         other.tmp = self._other_tmp
         _make(other.tmp)
@@ -190,7 +193,7 @@ class Workspace:
         self._attempt.unlink(missing_ok=True)
 
     def keep_attempt(self, interrupted: Interrupted) -> None:
-        """Set aside what an attempt has saved. If that fails, the next one starts anew."""
+        """Move an attempt's saved state to the cache. If that fails, the next attempt starts from scratch."""
         with suppress(OSError, files.DirectoryError):
             attempt = os.readlink(self._attempt)
             self.end_attempt()
@@ -218,7 +221,10 @@ class Workspace:
 
     @property
     def is_small(self) -> bool:
-        """Whether the agent got no files, and made too few to pass any limit on `disk_usage`. This is quick."""
+        """Whether the agent received no files, and created too few to exceed any `disk_usage` limit.
+
+        This is quick.
+        """
         if self.baseline.stamps or os.path.lexists(self._other_tmp):
             return False
         return is_small((self.top, self.tmp, self.shm))
@@ -253,7 +259,7 @@ class Workspace:
         return size
 
     def touch(self, paths: Iterable[bytes], times: Mapping[bytes, int] | None = None) -> None:
-        """Give the unchanged files in `paths` their `times`, or the present time. They still count as unchanged."""
+        """Set the mtimes of the unchanged files in `paths` to `times`, or to now. They still count as unchanged."""
         stamps = self.baseline.stamps
         for path in paths:
             file = self.task / os.fsdecode(path)
@@ -279,7 +285,7 @@ class Workspace:
         self._trash.take(self._arriving)
 
     def ignore(self, paths: list[bytes]) -> None:
-        """Have these paths of a repository count as ignored, for the node and for the agent's git."""
+        """Mark these repository paths as ignored, for both the node and the agent's git."""
         paths = [path for path in paths if path not in self.baseline.stamps and path not in self.baseline.made]
         if self.baseline.checkout is None or not paths:
             return
@@ -289,7 +295,7 @@ class Workspace:
                 write_pieces(handle, [b"\n", *map(rule_for, paths)])
 
     def checkpoint(self, tell: Tell, caps: files.Caps, *, with_work: bool) -> tuple[bytes, int]:
-        """Return the root and size of all that the run needs to go on elsewhere."""
+        """Return the root and size of everything that the run needs to resume elsewhere."""
         paths = [*self._of_task, self._baseline_file, *([self.work] if with_work else [])]
         root = files.snapshot({path.name: path for path in paths if os.path.lexists(path)}, self._store, tell, caps)
         return root, files.size_of(root, self._store)
@@ -305,7 +311,7 @@ class Workspace:
         return Untouched(self.baseline.stamps, os.fsencode(self.task.name) + b"/")
 
     def disk_usage(self, untouched: Untouched | None = None) -> int:
-        """Return the bytes on disk of all that the agent can write."""
+        """Return the disk usage, in bytes, of everything that the agent can write to."""
         size = files.disk_usage(self.top, untouched.see if untouched else None)
         other = [self._other_tmp] if self._other_tmp.exists() else []
         return size + sum(map(files.disk_usage, (self.tmp, self.shm, *other)))
@@ -325,7 +331,7 @@ def _is(kind: Callable[[int], bool], path: Path) -> bool:
 
 
 def _is_untouched(directory: Path) -> bool:
-    """Return True for an empty directory, not a link, that its owner can use."""
+    """Return True for an empty directory (not a symlink) that its owner can access."""
     if _is(lambda mode: stat.S_ISDIR(mode) and mode & _PRIVATE == _PRIVATE, directory):
         with suppress(OSError), os.scandir(directory) as entries:
             return next(entries, None) is None

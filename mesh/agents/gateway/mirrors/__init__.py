@@ -1,8 +1,8 @@
-"""A lender's mirrors of PyPI and npm, which no sandbox notices.
+"""Serves PyPI and npm from a lender's mirrors, transparently to the sandbox.
 
-A package manager writes the address of its index into the lock file, and later downloads from what that names. So the
-sandbox keeps the public addresses, and the gateway answers for them (`private/relay.py`). `pypi.py` and `npm.py`
-give a mirror's pages the public form, and find a public file at the mirror.
+A package manager writes its index's address into the lock file, and later downloads from that address. The sandbox
+therefore keeps using the public addresses, and the gateway intercepts them (`private/relay.py`). `pypi.py` and
+`npm.py` rewrite a mirror's pages into the public form, and locate public files on the mirror.
 
 The node imports only `names.py`.
 """

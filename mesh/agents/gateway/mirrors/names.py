@@ -1,7 +1,7 @@
-"""The public hosts for which a lender's index stands.
+"""The public registry hosts that a lender's index replaces.
 
-The source names neither registry (`tests/code/rules.py`), so their hosts come from libraries that know them. Only pip
-knows the host of PyPI's files. It is asked when that host is needed, so that all else works without it.
+The source does not name either registry (`tests/code/rules.py`), so their hosts come from libraries. Only pip
+provides PyPI's file host. It is queried on demand, so that everything else works without pip.
 """
 
 from __future__ import annotations
@@ -21,15 +21,16 @@ PYPI: str = urlsplit(get_repo_url("pkg:pypi/pip")).netloc
 NPM: str = urlsplit(get_download_url("pkg:npm/npm@1")).netloc
 INDEX_HOSTS = {"pypi": (PYPI,), "npm": (NPM, "registry.yarnpkg.com"), "go": ("proxy.golang.org",)}
 
-_HIDDEN = ("pypi", "npm")  # the kinds for which the gateway answers
-_NOT_ASKED = {"npm": ("repo.yarnpkg.com",), "go": ("sum.golang.org",)}  # a variable replaces them
+_HIDDEN = ("pypi", "npm")  # the index kinds that the gateway intercepts
+# Never contacted: an environment variable overrides them.
+_NOT_ASKED = {"npm": ("repo.yarnpkg.com",), "go": ("sum.golang.org",)}
 
 
 @cache
 def pypi_files() -> str:
-    """Return the host of PyPI's files. Raises ZenmeshError.
+    """Return the host that serves PyPI's files. Raises ZenmeshError.
 
-    It runs one file of pip. Importing the package would change the logging and the setuptools of this process.
+    This runs a single pip module. Importing the whole package would alter this process's logging and setuptools.
     """
     pip = PathFinder.find_spec("pip")
     if pip is None or pip.origin is None:
@@ -38,15 +39,17 @@ def pypi_files() -> str:
         index = run_path(str(Path(pip.origin).with_name("_internal") / "models/index.py"))["PyPI"]
         return str(index.file_storage_domain)
     except Exception as error:  # the file is private, so another release of pip may fail in any way
-        raise _without_pip("does not name it") from error
+        raise _without_pip("does not provide it") from error
 
 
 def _without_pip(why: str) -> ZenmeshError:
-    return ZenmeshError(f"the host of PyPI's files is unknown, because zenmesh's pip {why}: install zenmesh again")
+    return ZenmeshError(
+        f"failed to determine PyPI's file host, because the pip in zenmesh's environment {why}: reinstall zenmesh"
+    )
 
 
 def answered(kind: str) -> tuple[str, ...]:
-    """Return the hosts of a public index and of its files. Raises ZenmeshError."""
+    """Return the hosts that serve a public index and its files. Raises ZenmeshError."""
     return (PYPI, pypi_files()) if kind == "pypi" else INDEX_HOSTS.get(kind, ())
 
 
@@ -56,7 +59,7 @@ def is_public(kind: str, url: str) -> bool:
 
 
 def mirrors_in(indexes: Iterable[str]) -> dict[str, str]:
-    """Return the address of each of a pool's `indexes` that the gateway hides, by its kind."""
+    """Return the URL of each of a pool's `indexes` that the gateway serves as a transparent mirror, by kind."""
     urls = dict(index.split("=", 1) for index in indexes)
     return {kind: url for kind, url in urls.items() if kind in _HIDDEN and not is_public(kind, url)}
 
@@ -73,7 +76,7 @@ def replaced_by(indexes: Iterable[str]) -> list[str]:
 
 
 def mirror_problem(indexes: Iterable[str]) -> str:
-    """Return why the gateway cannot answer from a pool's mirrors, for the lender. Return "" if it can."""
+    """Return why the gateway cannot serve from a pool's mirrors, as a message for the lender, or "" if it can."""
     try:
         replaced_by(indexes)
     except ZenmeshError as error:

@@ -1,4 +1,4 @@
-"""Answers for npm's public registry from a mirror. Only the addresses of the tarballs differ."""
+"""Serves requests for the public npm registry from a mirror. Only the tarball URLs differ."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _Table = dict[str, msgspec.Raw]  # a page may have 100 MB, so only what changes 
 
 
 async def answers(source: Source, url: httpx.URL, accept: str) -> Answers:
-    """Yield the answers to `url`. Raises msgspec.DecodeError."""
+    """Yield the candidate responses for `url`. Raises msgspec.DecodeError."""
     path = url.path[1:]
     if asked := NPM_TARBALL.fullmatch(path):
         yield source.url.join(path)

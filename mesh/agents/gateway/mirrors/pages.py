@@ -1,4 +1,4 @@
-"""What the kinds of mirrors have in common."""
+"""The types that the PyPI and npm mirrors share."""
 
 from __future__ import annotations
 
@@ -25,6 +25,6 @@ class Source(Protocol):
         """Return a page, or None if the index lacks it. Raises Refused and httpx.HTTPError."""
 
 
-# The answers to a public address, the likeliest first: a page, or a place where the mirror may have the file.
+# The candidate responses for a public URL, most likely first: a page, or a URL where the mirror may have the file.
 Answers = AsyncGenerator[Page | httpx.URL, None]
 Mirror = Callable[[Source, httpx.URL, str], Answers]  # it also gets the client's Accept

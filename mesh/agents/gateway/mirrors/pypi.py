@@ -1,6 +1,6 @@
-"""Answers for PyPI from a mirror, which needs only the simple API: in HTML (PEP 503) or in JSON (PEP 691).
+"""Serves PyPI requests from a mirror, which only needs the simple API in HTML (PEP 503) or JSON (PEP 691).
 
-Poetry also reads PyPI's own page of a release, so that is made from the list of files.
+Poetry also reads PyPI's release pages, so those are generated from the list of files.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class _Links(HTMLParser):
 
 
 async def answers(source: Source, url: httpx.URL, accept: str) -> Answers:
-    """Yield the answers to `url`. Raises msgspec.DecodeError."""
+    """Yield the candidate responses for `url`. Raises msgspec.DecodeError."""
     if url.host == pypi_files():
         path = url.path.removesuffix(".metadata")
         for page in KINDS["pypi"].page_of(path):
@@ -108,7 +108,10 @@ async def _files(source: Source, name: str, only: str = "") -> list[_File]:
 
 
 def _public(name: str, file: _File) -> _File:
-    """Give a file its address at PyPI. If the mirror's path lacks PyPI's hash, take the one that redirects there."""
+    """Rewrite a file's URL to its PyPI URL.
+
+    If the mirror's path lacks PyPI's hash, use the URL that redirects there.
+    """
     wheel = re.search(r"-([^-]+)-[^-]+-[^-]+\.whl\Z", file.filename)
     by_hash = _BY_HASH.search(file.url.partition("?")[0])
     directory = by_hash[0] if by_hash else f"/{wheel[1] if wheel else 'source'}/{name[0]}/{name}/"

@@ -1,8 +1,9 @@
-"""Private package indexes: the gateway adds the lender's token, and the sandbox never has it.
+"""Private package indexes: the gateway adds the lender's token, so the sandbox never sees it.
 
-Lock files name an index by its real address, and uv downloads from what they name. So the sandbox uses that address,
-and the gateway answers for it: it ends the tunnel to the index's host itself, with a certificate that only its
-sandboxes trust (`certificates.py`). Then `relay.py` passes each request on. `routes.py` says which get the token.
+Lock files refer to an index by its real address, and uv downloads from that address. The sandbox therefore uses the
+real address, and the gateway intercepts it: it terminates the tunnel to the index's host with a certificate that only
+its sandboxes trust (`certificates.py`). `relay.py` then forwards each request, and `routes.py` decides which requests
+get the token.
 
 The node imports only `tokens.py` and `paths.py`.
 """

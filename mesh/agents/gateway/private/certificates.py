@@ -1,4 +1,4 @@
-"""The certificates with which the gateway ends an agent's TLS. No key is ever written to disk."""
+"""The certificates with which the gateway terminates an agent's TLS. No key is ever written to disk."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _SIGNS_CERTIFICATES = x509.KeyUsage(False, False, False, False, False, True, Fal
 
 
 class Identity(NamedTuple):
-    """The gateway's side of TLS, and the certificate that a sandbox is to trust for it."""
+    """The gateway's TLS server context, and the CA certificate that a sandbox must trust for it."""
 
     context: ssl.SSLContext
     authority: bytes
@@ -36,9 +36,9 @@ class Identity(NamedTuple):
 
 @cache
 def identity_for(hosts: frozenset[str]) -> Identity:
-    """Make an authority, and its one certificate for `hosts`. The authority's key is gone when this returns.
+    """Create a CA and use it to issue one certificate for `hosts`. The CA's key is discarded before this returns.
 
-    The extensions are those that the strict checks of Python 3.13 and of rustls demand.
+    The extensions are those that the strict checks of Python 3.13 and rustls require.
     """
     signer, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     issuer = f"zenmesh gateway CA {os.urandom(4).hex()}"  # a sandbox may trust two of them
@@ -65,9 +65,10 @@ def identity_for(hosts: frozenset[str]) -> Identity:
 
 @lru_cache(maxsize=1)
 def java_store(certificates: bytes, password: str) -> bytes:
-    """Return the certificates of a bundle in the form that Java reads. A broken one is left out."""
+    """Convert a certificate bundle to a Java trust store. Malformed certificates are skipped."""
     found = []
-    with warnings.catch_warnings(action="ignore"):  # old authorities have serial numbers that are forbidden now
+    # Old CA certificates have serial numbers that are no longer allowed.
+    with warnings.catch_warnings(action="ignore"):
         for number, text in enumerate(certificates.split(_END)):
             with suppress(ValueError, x509.InvalidVersion):
                 found.append(pkcs12.PKCS12Certificate(x509.load_pem_x509_certificate(text + _END), b"%d" % number))

@@ -1,4 +1,4 @@
-"""The gateway's client for one index of the lender."""
+"""The gateway's client for one of the lender's package indexes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from mesh.agents.gateway.private.routes import KINDS, file_of
 from mesh.agents.gateway.private.tokens import IndexToken
 
 MAX_PAGE = 128 << 20  # bytes of a page that the gateway reads; npm allows 100 MB
-MAX_FILES = 200_000  # that it remembers for one index and run
+MAX_FILES = 200_000  # the number of files remembered per index and run
 MAX_REDIRECTS = 5
 PAGES_AT_ONCE = 4
 
@@ -31,17 +31,18 @@ Headers = list[tuple[bytes, bytes]]
 
 
 class Index:
-    """One index, with the files that its pages have named during this run.
+    """One package index, and the files that its pages have linked to during this run.
 
-    Without a token, its pages may move to the hosts that `proxy` allows. With one, those could direct the token.
+    Without a token, its pages may redirect to any host that `proxy` allows. With a token they may not, because those
+    hosts could then control where the token is sent.
     """
 
     def __init__(self, index: PrivateIndex, blank: Callable[[bytes], bytes], proxy: Proxy) -> None:
         self.url = httpx.URL(index.url.rstrip("/") + "/")
         self.address = address_of(self.url)
-        way_out.package_client(self.url)  # wrong settings of TLS or of a proxy show when the run opens
+        way_out.package_client(self.url)  # surface invalid TLS or proxy settings when the run opens
         self.login: Headers = []
-        self.secrets: set[bytes] = set()  # each form of each token that it has had
+        self.secrets: set[bytes] = set()  # every encoding of every token used so far
         self._token = IndexToken(index.kind, index.url, index.file)
         if index.secret:
             self._log_in(index)
@@ -50,7 +51,7 @@ class Index:
         self._reading = trio.CapacityLimiter(PAGES_AT_ONCE)
 
     def renew(self) -> None:
-        """Take the token that its file has now. While the file is being rewritten, the last token stays."""
+        """Reload the token from its file. The previous token is kept while the file is being rewritten."""
         if self._token.file:
             with suppress(ValueError):
                 self._log_in(self._token.read())
@@ -78,9 +79,9 @@ class Index:
         return bool(pattern and (base := self.closeness(url)) and pattern.fullmatch(url.raw_path.decode(), base))
 
     async def allowed(self, url: httpx.URL, indexes: Sequence[Index]) -> httpx.URL | None:
-        """Return the address at which to ask with the token, or None if `url` is no page or file of a package.
+        """Return the URL to request with the token, or None if `url` is not a package page or file.
 
-        Another of the lender's `indexes` may keep its files below this one's address.
+        Another of the lender's `indexes` may store its files under this one's address.
         """
         if self.is_page(url) or self._matches(self._kind.file, url):
             return url
@@ -107,9 +108,9 @@ class Index:
         return self.url.copy_with(raw_path=(path + ".metadata" * (file != target) + mark + query).encode())
 
     def note(self, page: httpx.URL, link: str) -> httpx.URL | None:
-        """Let the token go where a page has pointed, if that is this host. Return that address.
+        """Allow the token to be sent to a link found on a page, if the link is on this host. Return the link's URL.
 
-        A page of another host may point only below this index's address.
+        A page on another host may only link to URLs under this index's address.
         """
         with suppress(httpx.InvalidURL, ValueError):
             if self.is_here(url := page.join(link)) and (address_of(page) == self.address or self.closeness(url)):
@@ -129,9 +130,9 @@ class Index:
                 async for part in answer.aiter_bytes():
                     body += part
                     if len(body) > MAX_PAGE:
-                        raise Refused(f"the package's page has more than {MAX_PAGE >> 20} MiB", 502)
+                        raise Refused(f"the package page exceeds the limit of {MAX_PAGE >> 20} MiB", 502)
             if answer.is_server_error or answer.status_code == httpx.codes.TOO_MANY_REQUESTS:
-                raise Refused(f"the index answers with status {answer.status_code}", 502)  # clients try again
+                raise Refused(f"the index returned HTTP {answer.status_code}", 502)  # clients try again
             if not (answer.has_redirect_location and (moved := self._moved(url, answer.headers["location"]))):
                 break
             url = moved
@@ -147,12 +148,12 @@ class Index:
 
 
 def address_of(url: httpx.URL) -> str:
-    """Return HOST:PORT, as a request for a tunnel names it."""
+    """Return HOST:PORT in the form used by a CONNECT request."""
     return joined(url.host, port_of(url))
 
 
 def port_of(url: httpx.URL) -> int:
-    """Return the port of an address, also the usual one."""
+    """Return a URL's port, or the default port for its scheme."""
     return url.port or (443 if url.scheme == "https" else 80)
 
 

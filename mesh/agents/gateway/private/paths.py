@@ -1,7 +1,7 @@
-"""Tokens in the path of an index's address, as Cloudsmith, Gemfury and MyGet have them.
+"""Hides tokens that are embedded in an index URL's path, as Cloudsmith, Gemfury and MyGet do.
 
-A sandbox gets the address with each token overwritten, and the gateway puts it back. No syntax marks such a token.
-So a part of the path counts as one if it looks random, or if the part before it announces one.
+The sandbox receives the URL with each token masked, and the gateway restores it. No syntax marks such a token, so a
+path segment is treated as one if it looks random, or if the preceding segment introduces one.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ def tokens_in(url: str) -> list[str]:
 
 
 def hidden(url: str) -> str:
-    """Return an address as a sandbox gets it."""
+    """Return a URL with its tokens masked, as a sandbox sees it."""
     parts, tokens = url.split("/"), tokens_in(url)
     return "/".join([*parts[:3], *("x" * len(part) if part in tokens else part for part in parts[3:])])
 
 
 def restored(url: str, indexes: Iterable[str]) -> str:
-    """Return an address that a sandbox has asked for, with the tokens of the index that it belongs to."""
+    """Restore the tokens in a URL that a sandbox requested, using the index that it belongs to."""
     for index in sorted(indexes, key=lambda one: not url.startswith(hidden(one))):
         last = tokens_in(index)[-1]
         front = index[: index.rindex(last) + len(last)] + "/"  # its files may lie beside its pages
@@ -45,13 +45,13 @@ def restored(url: str, indexes: Iterable[str]) -> str:
 
 
 def with_tokens(indexes: Iterable[str], hosts: Collection[str]) -> tuple[str, ...]:
-    """Return those addresses that have a token: of a pool's `indexes`, and of the lender's own on these `hosts`."""
+    """Return the URLs that contain a token, among a pool's `indexes` and the lender's own indexes on `hosts`."""
     own = [url for url in (*extra_indexes(), *scoped_indexes().values()) if allows_url(url, hosts)] if hosts else []
     return tuple(dict.fromkeys(filter(tokens_in, (*(index.partition("=")[2] for index in indexes), *own))))
 
 
 def _is_random(part: str) -> bool:
-    """A name consists of words, and perhaps a number. A token changes between letters and digits, or their cases."""
+    """Return True if `part` looks like a token: unlike a name, it alternates between letters, digits or cases."""
     if len(part) < _SHORTEST_RANDOM or _UUID.fullmatch(part):
         return False
     pieces = re.split(r"[.~_-]", part)

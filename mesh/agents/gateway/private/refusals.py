@@ -1,4 +1,4 @@
-"""An index's refusal of a package, and the sentences about it. pip and uv report it as a package that is missing."""
+"""Reports that an index denied access to a package. pip and uv would only report the package as missing."""
 
 from __future__ import annotations
 
@@ -20,27 +20,27 @@ class IndexRefusal(Refused):
         url = answer.request.url
         self.is_of_login = answer.status_code == httpx.codes.UNAUTHORIZED
         if not self.is_of_login:
-            what = "forbids it"
-            remedy = "ask its operator whether it blocks this package, or whether your token lacks a right"
+            what = "denied access"
+            remedy = "ask its operator whether this package is blocked, or whether your token lacks a permission"
         elif "authorization" in answer.request.headers:
-            what = "refuses the lender's token"
-            remedy = "save a valid token in the file that --index-token names"
+            what = "rejected the lender's token"
+            remedy = "save a valid token in the file specified by --index-token"
         else:
-            what = "demands a token"
+            what = "requires a token"
             remedy = "add one with --index-token"
         super().__init__(f"the lender's index {what} (HTTP {answer.status_code})", 403)
         self.server = f"{url.scheme}://{url.netloc.decode()}"
         self._remedy = remedy
 
     def failure(self, target: bytes) -> UpstreamError:
-        """Return the error of a request for `target`. It has no words of the index, which may quote the token."""
+        """Return the error for a request for `target`. It omits the index's message, which may quote the token."""
         path = clean(target.decode(errors="replace").partition("?")[0][:MAX_PATH])
         return UpstreamError(
-            reason=f"the task was refused {path}: {self}", remedy=f"for {self.server}, {self._remedy}"
+            reason=f"the task failed to download {path}: {self}", remedy=f"for {self.server}, {self._remedy}"
         )
 
 
 def raise_refusal(answer: httpx.Response) -> None:
-    """Raise IndexRefusal if `answer` is one."""
+    """Raise IndexRefusal if `answer` denies the request."""
     if answer.is_client_error and answer.status_code not in _NO_REFUSALS:
         raise IndexRefusal(answer)

@@ -1,6 +1,6 @@
-"""Answers a run's requests for the host of a private index, and for the public hosts that a mirror stands for.
+"""Serves a run's requests for a private index's host, and for the public hosts that a mirror replaces.
 
-It adds the lender's token, and takes it out of the answers.
+It adds the lender's token to requests, and removes it from responses.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _ANSWERED = (
     *(b"cache-control", b"etag", b"last-modified", b"vary", b"location", b"retry-after"),
 )
 
-_NO_TOKEN = ". The lender's token is only for the pages and files of packages"
+_NO_TOKEN = ". The lender's token is only sent for package pages and files"
 _MIRRORS: dict[str, Mirror] = {"pypi": pypi.answers, "npm": npm.answers}
 
 
@@ -63,12 +63,12 @@ class Relay:
         self._servers |= {address_of(url): url for url in named}
         self._servers |= {index.address: index.url for index in self._indexes}
         self._tls: ssl.SSLContext | None = None
-        self.authority = b""  # the certificate by which a sandbox trusts it
+        self.authority = b""  # the CA certificate that a sandbox must trust
         if hosts := frozenset(url.host for url in self._servers.values() if url.scheme == "https"):
             self._tls, self.authority = identity_for(hosts)
 
     def takes(self, request: h11.Request) -> bool:
-        """Return True if a request to the proxy is for a host for which the gateway answers."""
+        """Return True if a proxy request is for a host that the gateway intercepts."""
         server = self._servers.get(_address_in(request))
         return server is not None and (request.method == b"CONNECT" or server.scheme == "http")
 
@@ -93,7 +93,9 @@ class Relay:
             raise
         except (httpx.HTTPError, httpx.InvalidURL, msgspec.DecodeError) as error:
             LOGGER.warning("the index for %s: %s", server, self._blank(repr(error).encode()).decode())
-            raise Refused("the index gives no whole answer; the lender's log says why", 502) from None
+            raise Refused(
+                "the index returned an incomplete response; see the lender's log for details", 502
+            ) from None
 
     def _renew_tokens(self) -> None:
         indexes = {*self._indexes, *(index for _, index in self._mirrors.values())}
@@ -103,20 +105,20 @@ class Relay:
 
     async def _answer(self, request: h11.Request, server: httpx.URL, connection: Connection) -> None:
         if request.method not in (b"GET", b"HEAD"):
-            raise Refused("this index is lent for reading only", 403)
+            raise Refused("access to this index is read-only", 403)
         try:
             url = httpx.URL(restored(str(server.copy_with(raw_path=request.target)), self._with_tokens))
         except (httpx.InvalidURL, ValueError):
-            raise Refused("the request names no path") from None
+            raise Refused("the request does not specify a path") from None
         if address_of(url) not in self._mirrors:
             await self._from_index(request, url, connection)
         elif not await self._from_mirror(request, url, connection):
             if not self._proxy.allows(url.host, 443):
-                raise Refused("the lender's mirror does not have this", 404)
+                raise Refused("not found on the lender's mirror", 404)
             await self._from_index(request, url, connection)
 
     async def _from_mirror(self, request: h11.Request, url: httpx.URL, connection: Connection) -> bool:
-        """Answer for a public address. Return False if the mirror has nothing for it."""
+        """Serve a public URL from the mirror. Return False if the mirror does not have it."""
         mirror, index = self._mirrors[address_of(url)]
         self._on_reached(index.address)
         accept = dict(request.headers).get(b"accept", b"*/*").decode("ascii", "ignore")
@@ -137,7 +139,7 @@ class Relay:
         await connection.end()
 
     async def _send_file(self, request: h11.Request, index: Index, url: httpx.URL, connection: Connection) -> bool:
-        """Pass on a file of a mirror. Return False if it is not at `url`."""
+        """Forward a file from a mirror. Return False if it is not at `url`."""
         headers = [*_passed(request, in_parts=url.path.endswith(".whl")), *index.login]
         for _ in range(MAX_REDIRECTS):
             if not index.is_here(url):
@@ -151,10 +153,10 @@ class Relay:
                     await self._pass_on(answer, connection)
                     return True
             url = url.join(answer.headers["location"])
-        raise Refused("the lender's mirror redirects too often", 502)
+        raise Refused("too many redirects from the lender's mirror", 502)
 
     async def _refer(self, request: h11.Request, url: httpx.URL, connection: Connection) -> None:
-        """Answer for a file that a mirror keeps on another host. The lender must allow that one too."""
+        """Handle a file that a mirror stores on another host. The lender must allow that host too."""
         if address_of(url) in self._mirrors:  # a redirect would lead the client here again
             self._proxy.demand(url.host, 443)
             await self._from_index(request, url, connection)
@@ -163,7 +165,7 @@ class Relay:
             await connection.end()
 
     async def _from_index(self, request: h11.Request, url: httpx.URL, connection: Connection) -> None:
-        """Pass a request on to the host that it names, with a token if it is for a package."""
+        """Forward a request to its host, adding the token if the request is for a package."""
         self._on_reached(address_of(url))
         indexes = [index for index in self._indexes if index.address == address_of(url)]
         is_wheel = url.path.endswith(".whl") and not any(index.is_page(url) for index in indexes)
@@ -182,7 +184,7 @@ class Relay:
     async def _pass_on(self, answer: httpx.Response, connection: Connection, hint: str = "") -> None:
         if answer.is_error:  # its text may quote the request, in any form
             status = {401: 403}.get(answer.status_code, answer.status_code)  # else pip asks for a password
-            raise Refused(f"the index answers with status {answer.status_code}{hint}", status)
+            raise Refused(f"the index returned HTTP {answer.status_code}{hint}", status)
         await connection.begin(answer.status_code, self._headers_of(answer))
         async for part in self._blanked(answer.aiter_bytes()):
             await connection.write(part)
@@ -194,7 +196,7 @@ class Relay:
         return [(name, self._blank(value)) for name, value in lower if name in _ANSWERED and name not in stale]
 
     def _blank(self, data: bytes) -> bytes:
-        """Overwrite each token. Some indexes put it into their links."""
+        """Mask every token in `data`. Some indexes include the token in their links."""
         for secret in self._secrets:
             data = data.replace(secret, b"x" * len(secret))
         return data
@@ -218,5 +220,5 @@ def _address_in(tunnel: h11.Request) -> str:
 
 
 def _passed(request: h11.Request, *, in_parts: bool) -> Headers:
-    """Return the headers that go to the index. A page that is read `in_parts` could give a token away in pieces."""
+    """Return the headers to forward to the index. A page read `in_parts` could leak a token piece by piece."""
     return [(name, value) for name, value in request.headers if name in _ASKED or (in_parts and name == b"range")]

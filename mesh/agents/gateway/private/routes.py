@@ -1,8 +1,8 @@
-"""Which addresses of an index get the token: the page of a package, and the files to which that page links.
+"""Decides which index URLs get the token: package pages, and the files that those pages link to.
 
-A forge has its source archives, its API and its tokens on the same host, and an index keeps its files at any path. So
-a file's name alone proves nothing. It only says which page must link to the file. The exception is the place
-that npm's protocol fixes for a tarball, below the index's own address.
+A forge serves its source archives, its API and its tokens from the same host, and an index may store its files at any
+path. A file's name alone therefore proves nothing: it only identifies the page that must link to the file. The
+exception is the tarball path that npm's protocol defines under the index's own address.
 
 A *target* is a path with its query, as it is sent.
 """
@@ -17,7 +17,7 @@ from urllib.parse import unquote
 
 import msgspec
 
-MAX_NAMES = 3  # that are tried for one file
+MAX_NAMES = 3  # the number of package names tried for one file
 
 NAME = r"[A-Za-z0-9][\w.~-]{0,213}"  # npm's own routes begin with "-" or "_"
 _SCOPE = rf"(?:(?:@|%40){NAME}(?:/|%2[fF]))?"
@@ -92,5 +92,5 @@ KINDS = {
 
 
 def file_of(target: str) -> str:
-    """Return the target that a page names for this one. A wheel's metadata lies beside it (PEP 658)."""
+    """Return the target that a page would link to for this one. A wheel's metadata is next to the wheel (PEP 658)."""
     return re.sub(r"\.metadata(?=\?|\Z)", "", target, count=1)

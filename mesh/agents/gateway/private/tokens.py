@@ -19,7 +19,7 @@ from wire.text import saved_text
 
 BUNDLE = "certificates.pem"  # beside the socket of a run
 JAVA_BUNDLE = "certificates.p12"  # the same, if the lender has a proxy
-JAVA_PASSWORD = "changeit"  # as that of Java's own store; it holds nothing secret
+JAVA_PASSWORD = "changeit"  # Java's default trust store password; the store contains no secrets
 MIN_SECRET = 8  # characters. The gateway blanks the secret in all answers, and a shorter one may occur in a package
 
 _ENTRY = re.compile(r"(pypi|npm)=(https?://[\w.:\[\]-]+(?:/[\w./:%~+@-]*)?),([/~][^\0]*)", re.ASCII)
@@ -51,7 +51,7 @@ class IndexToken(NamedTuple):
             raise ValueError("pypi=URL,FILE or npm=URL,FILE, with the index's address and the path of its token")
         token = cls(*found.groups())
         if token.url.startswith("http:") and not is_loopback(token.host):
-            raise ValueError(f"an address with https, since {token.url} would show the token to the network")
+            raise ValueError(f"an https URL, because {token.url} would send the token unencrypted")
         return token
 
     @property
@@ -69,9 +69,12 @@ class IndexToken(NamedTuple):
         except OSError as error:
             raise ValueError(f"{source} cannot be read: {error.strerror}") from None
         except UnicodeDecodeError:
-            raise ValueError(f"{source} is not text") from None
+            raise ValueError(f"{source} is not a text file") from None
         if "_authToken=" in text or "://" in text or not (login := _LOGIN.fullmatch(text)):
-            raise ValueError(f"{source} must hold only TOKEN or USER:TOKEN, with {MIN_SECRET} characters or more")
+            raise ValueError(
+                f"{source} must contain only TOKEN or USER:TOKEN, and the token must have at least {MIN_SECRET}"
+                " characters"
+            )
         return PrivateIndex(kind=self.kind, url=self.url, user=login[1], secret=login[2], file=path)
 
 

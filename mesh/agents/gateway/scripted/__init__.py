@@ -1,1 +1,1 @@
-"""A model server that follows a script. `lent update` tries new agents with it, and so do the tests."""
+"""A scripted mock model server. `lent update` and the tests use it to try out agents."""

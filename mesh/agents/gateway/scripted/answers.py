@@ -59,7 +59,10 @@ class Request:
 
     @property
     def is_work(self) -> bool:
-        """Whether the agent can take a tool call. Some ask for titles with tools too."""
+        """Whether the agent can handle a tool call in response.
+
+        Some agents also offer tools when asking for a title.
+        """
         return bool(self.tools) and "format" not in self.body.get("text", {})
 
     @property

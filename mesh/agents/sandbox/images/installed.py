@@ -1,7 +1,7 @@
-"""Keeps the packages that an image has built in, although a task installs into its own home.
+"""Keeps an image's preinstalled packages available, although a task installs into its own home.
 
-A manager with a search path gets the image's directory at its end. A manager with one directory gets a writable one
-in the home, with links to what the image has.
+If a package manager has a search path, the image's directory is appended to it. If it uses a single directory, it
+gets a writable one in the home, with symlinks to the image's packages.
 """
 
 from __future__ import annotations

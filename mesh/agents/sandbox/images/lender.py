@@ -1,8 +1,8 @@
 """Runs the lender's own programs inside an image: the adapter, the bridge, and the coding agent.
 
-The image takes the place of her system, so her system is shown below `SYSTEM_DIR`, and is not on the PATH. Python
-starts through her own loader and libraries, and needs nothing of the image. A coding agent starts copies of itself,
-which a loader in front would break. So it uses the image's C library, and gets those of her libraries that the
+The image replaces the lender's system, which is mounted under `SYSTEM_DIR` and is not on the PATH. Python starts with
+the lender's loader and libraries, and needs nothing from the image. A coding agent spawns copies of itself, which an
+explicit loader would break. It therefore uses the image's C library, plus any of the lender's libraries that the
 image lacks.
 """
 
@@ -34,13 +34,13 @@ _TOO_OLD = re.compile(r"version `(?:GLIBC|CXXABI)\S+' not found|error while load
 
 
 def inside(path: str) -> str:
-    """Return the path at which a sandbox on an image shows one of the lender's."""
+    """Return where one of the lender's paths is mounted in an image-based sandbox."""
     real = os.path.realpath(path)
     return SYSTEM_DIR + real if is_below(Path(real), PROGRAMS) else path
 
 
 def mounts(readable: Sequence[str]) -> list[Mount]:
-    """Return the mounts of the lender's system, and of the paths outside of it that her pool shows."""
+    """Return the mounts for the lender's system, and for the other paths that the pool exposes."""
     paths = [path for path in (*PROGRAMS, "/nix/store", *readable) if os.path.exists(path)]
     targets = {Path(inside(path)): Path(os.path.realpath(path)) for path in paths}
     tops = [target for target in targets if is_below(target, [SYSTEM_DIR])]
@@ -61,7 +61,7 @@ def python() -> tuple[str, ...]:
 
 
 def agent(command: Sequence[str]) -> tuple[str, ...]:
-    """Return a coding agent's command, so that it starts with the lender's files and none of the image."""
+    """Return a coding agent's command, adjusted to start from the lender's files rather than the image's."""
     given = shutil.which(command[0]) or command[0]
     words = [*interpreter_of(given), given, *command[1:]]
     program, arguments = shutil.which(words[0]) or words[0], words[1:]
@@ -71,7 +71,7 @@ def agent(command: Sequence[str]) -> tuple[str, ...]:
 
 
 def lacking_in(image: Root, command: Sequence[str]) -> list[Mount]:
-    """Return the mounts of what a coding agent's program needs of the lender's system, unless the image has it."""
+    """Return mounts for the lender's system files that a coding agent needs and the image lacks."""
     program = agent(command)[0].removeprefix(SYSTEM_DIR)
     needed = _libraries(program, os.stat(program).st_mtime_ns)
     places = [place + below for place in _PLACES for below in (f"/{platform.machine()}-linux-gnu", "")]
@@ -91,6 +91,12 @@ def _libraries(program: str, changed_ns: int) -> dict[str, str]:
 
 
 def mismatch_in(log: str) -> str:
-    """Return a sentence to add to an error, if `log` shows that a program does not fit the image's libraries."""
+    """Return a hint to append to an error, if `log` shows that a program is incompatible with the image's
+    libraries.
+    """
     found = _TOO_OLD.search(log)
-    return f". A program does not fit the image's libraries ({found[0][:200]}): name a newer image" if found else ""
+    return (
+        f". A program is incompatible with the image's libraries ({found[0][:200]}): use a newer image"
+        if found
+        else ""
+    )

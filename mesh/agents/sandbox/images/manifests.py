@@ -1,4 +1,4 @@
-"""The manifest and the configuration of an image, as far as a lender reads them. A registry chose every byte."""
+"""The parts of an image's manifest and configuration that a lender reads. All of it is untrusted registry data."""
 
 from __future__ import annotations
 
@@ -53,17 +53,17 @@ class Manifest(Struct, frozen=True):
     manifests: tuple[Blob, ...] = ()
 
     def for_this_machine(self) -> str:
-        """Return the digest of the listed manifest that asks the least of this processor. Raises NotHere."""
+        """Return the digest of the manifest with the lowest CPU requirements for this platform. Raises NotHere."""
         check_platform([one.platform for one in self.manifests])
         fitting = (one for one in self.manifests if one.platform.name == _here())
         return min(fitting, key=lambda one: one.platform.variant or "").digest
 
     def download(self) -> int:
-        """Return the bytes of its blobs. Raises BadImage if skopeo must not fetch them."""
+        """Return the total size of the image's blobs. Raises BadImage if skopeo must not fetch them."""
         if self.config is None or not self.layers:
-            raise BadImage("it has no layers in the format of OCI or Docker: push it again with a current program")
+            raise BadImage("it has no layers in OCI or Docker format: push it again with an up-to-date tool")
         if any(blob.urls for blob in (self.config, *self.layers)):  # they could name any host of the lender's LAN
-            raise BadImage("it has layers outside of its registry: build an image that has all its layers")
+            raise BadImage("it has layers hosted outside its registry: build an image that includes all its layers")
         return sum(blob.size for blob in {self.config, *self.layers})
 
 
@@ -87,15 +87,15 @@ def read(data: bytes, kind: type[Document]) -> Document:
     try:
         return msgspec.json.decode(data[:MAX_BYTES], type=kind)
     except (msgspec.MsgspecError, UnicodeError, RecursionError):
-        raise BadImage(f"its {kind.__name__.lower()} is not in the format of OCI or Docker") from None
+        raise BadImage(f"its {kind.__name__.lower()} is not in OCI or Docker format") from None
 
 
 def check_platform(offered: list[Platform]) -> None:
     """Raise NotHere unless one of these platforms is this machine's."""
     names = dict.fromkeys(one.name for one in offered if one.os not in ("", "unknown"))  # attestations have none
     if _here() not in names:
-        has = f"is for {', '.join(list(names)[:8])}" if names else "names no platform"
-        raise NotHere(f"it {has}, and this lender needs {_here()}: build it for that too")
+        has = f"is built for {', '.join(list(names)[:8])}" if names else "does not specify a platform"
+        raise NotHere(f"it {has}, but this lender requires {_here()}: build it for that platform too")
 
 
 def _here() -> str:

@@ -1,7 +1,7 @@
 """Downloads an image with skopeo, and unpacks it with umoci. Neither needs root or a daemon.
 
-Both read what a borrower has chosen, so each can write only into the directory of its pull. umoci has the closed
-sandbox. skopeo needs the network and the lender's logins, and sees her machine read-only.
+Both process untrusted input from a borrower, so each can write only to its pull's directory. umoci runs in the closed
+sandbox. skopeo needs the network and the lender's credentials, and sees the lender's machine read-only.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from zenmesh.images.registry import inspect_arguments, reason_in, tls_option
 PROGRAMS = ("skopeo", "umoci")
 INSTALL = "on Debian: apt install skopeo umoci"
 MEMORY_MIB = 1024  # for each of them
-LOOK_S = 0.02  # between two looks at the free disk
+LOOK_S = 0.02  # the interval between checks of free disk space
 MEASURE_S = 1.0  # between two measurements of the pull's files, at least
 MEASURE_SHARE = 5  # the interval is also at least this many times the duration of the last measurement
 ROOT = "root"
@@ -46,15 +46,15 @@ class _Index(Struct, frozen=True):
 
 
 def missing_programs() -> str:
-    """Say which of the programs for images this machine lacks. Empty if it has both."""
+    """Return a message naming whichever of skopeo and umoci is not installed, or "" if both are."""
     lacking = [name for name in PROGRAMS if shutil.which(name) is None]
     return f"{' and '.join(lacking)} {'are' if lacking[1:] else 'is'} not installed" if lacking else ""
 
 
 class Pull:
-    """One pull into the empty `directory`. `tell` gets its progress, and `make_room` the bytes that it takes now.
+    """One image pull into the empty `directory`. `tell` receives its progress, and `make_room` its current size.
 
-    `make_room` returns how many more it may take, or raises NotHere. No file grows beyond `most` bytes.
+    `make_room` returns how many more bytes it may use, or raises NotHere. No file may exceed `most` bytes.
     """
 
     def __init__(
@@ -117,7 +117,7 @@ class Pull:
         )
         output, why = await self._watched(command, {**os.environ, "TMPDIR": here}, progress)
         if why:
-            raise NotHere(f"skopeo cannot fetch it: {why}")
+            raise NotHere(f"skopeo failed to download it: {why}")
         return output
 
     async def _unpack(self, progress: Callable[[int], str]) -> None:
@@ -128,10 +128,13 @@ class Pull:
         if why := (await self._watched(command, {}, progress, closed_filter()))[1]:
             if why.endswith("file too large"):  # umoci has removed its files by now
                 self._make_room(self._most + 1)
-            raise BadImage(f"umoci cannot unpack it: {why}")
+            raise BadImage(f"umoci failed to unpack it: {why}")
 
     async def _flush(self) -> None:
-        """Write the files to the disk. After a loss of power, a part of them would count as the image for ever."""
+        """Sync the files to disk.
+
+        Otherwise a power failure could leave a partial image that is treated as complete.
+        """
         with suppress(OSError):
             await trio.run_process(["sync", "-f", str(self._directory)], check=False, capture_stderr=True)
 
@@ -184,7 +187,9 @@ class Pull:
         return bytes(output), (reason_in(bytes(errors[-4000:])) or str(ended)) if ended.status else ""
 
     async def _watch(self, progress: Callable[[int], str] | None) -> None:
-        """Measure the pull now and then, and at once if the disk has lost as much as the pull may still take."""
+        """Measure the pull periodically, and immediately if free space has dropped by the pull's remaining
+        allowance.
+        """
         while True:
             began, free, left = trio.current_time(), shutil.disk_usage(self._directory).free, 0
             try:

@@ -33,7 +33,7 @@ _LIBRARIES = ("/lib", "/lib64")
 
 @dataclass(frozen=True, slots=True)
 class Root:
-    """The files and the variables of an image. `name` has its digest, and no tag."""
+    """An image's files and environment variables. `name` includes its digest but no tag."""
 
     name: str
     directory: Path
@@ -78,15 +78,15 @@ class Root:
 
 
 def prepare(root: Root) -> None:
-    """Check a newly unpacked image, and make it fit for the sandbox. This blocks. Raises BadImage and OSError."""
+    """Validate a newly unpacked image, and prepare it for the sandbox. This blocks. Raises BadImage and OSError."""
     top = root.directory
     if _kind(top) != stat.S_IFDIR:
-        raise BadImage("its root is no directory")
+        raise BadImage("its root is not a directory")
     _defuse(top)
     if len(os.listdir(top)) > MAX_ENTRIES:
         raise BadImage(f"it has more than {MAX_ENTRIES} entries in /")
     if len(root.variables) > MAX_VARIABLES or sum(map(len, (*root.variables, *root.variables.values()))) > MAX_TEXT:
-        raise BadImage(f"it sets more than {MAX_VARIABLES} variables, or more than {MAX_TEXT >> 10} KiB of them")
+        raise BadImage(f"its environment exceeds the limit of {MAX_VARIABLES} variables or {MAX_TEXT >> 10} KiB")
     _check_system(top)
     etc = _directory(top / "etc")
     for name in ("passwd", "group"):  # PostgreSQL, ssh and others refuse a user without a name
@@ -99,7 +99,9 @@ def prepare(root: Root) -> None:
 
 
 def _defuse(top: Path) -> None:
-    """Let the owner read everything, and clear the setuid and setgid bits: they would lend out her account."""
+    """Make everything readable by the owner, and clear setuid and setgid bits, which would expose the lender's
+    account.
+    """
     top.chmod(0o755)
     files.disk_usage(top)  # this makes each directory readable
     with opened(top) as handle:
@@ -120,17 +122,19 @@ def _check_system(top: Path) -> None:
     has_glibc = any(name.startswith(("ld-linux", "ld64.so")) for name in names)
     is_musl = any(name.startswith("ld-musl") for name in names)
     if not has_glibc or (is_musl and _followed(top, "/etc/alpine-release")):  # gcompat has a stand-in for the loader
-        has = "is built on musl, as Alpine is" if is_musl else "has no C library"
+        has = "is based on musl (like Alpine)" if is_musl else "has no C library"
         raise BadImage(
-            f"it {has}, and coding agents need glibc: in .zenmesh.toml, name an image of Debian or Ubuntu, "
-            'such as a tag with -slim, or none with image = ""'
+            f"it {has}, but coding agents require glibc: in .zenmesh.toml, specify a Debian or Ubuntu image, such as"
+            ' a -slim tag, or disable the image with image = ""'
         )
     if _followed(top, "/bin/sh") is None:
-        raise BadImage("it has no /bin/sh, which runs the set-up and the check: name an image with a shell")
+        raise BadImage(
+            "it has no /bin/sh, which is required to run the setup and check commands: use an image with a shell"
+        )
 
 
 def _followed(top: Path, path: str) -> Path | None:
-    """Return the file that `path` leads to in the image, or None. Its links cannot lead out."""
+    """Resolve `path` inside the image, or return None. Symlinks cannot escape the image."""
     here, ahead, links = list[str](), path.split("/"), 0
     while ahead:
         if (name := ahead.pop(0)) in ("", ".", ".."):

@@ -1,11 +1,11 @@
 """The images that a node has unpacked. All its pools and borrowers share them.
 
     images/ID/root/        the files
-    images/ID/image.json   name, size and variables. Its time is that of the last use
-    images/pulling/        the one pull that runs
+    images/ID/image.json   name, size and environment variables; its mtime is the time of last use
+    images/pulling/        the pull in progress
 
-An image is known by its repository and its digest: a borrower who knows the digest of a private image must not get
-it through another repository. The images that no run uses give way to a new one, the longest unused first.
+An image is identified by its repository and digest, so that a borrower who knows the digest of a private image cannot
+obtain it through another repository. Unused images are evicted to make room for a new one, least recently used first.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from zenmesh import files
 from zenmesh.images.names import Reference, allows, parse
 
 DIRECTORY = "images"  # in the agents' private directory
-SPARE_DISK = 512 << 20  # bytes that a pull leaves free. Agents stop at half of it
+SPARE_DISK = 512 << 20  # bytes that a pull must leave free. Agents are stopped at half this amount
 SPARE_INODES = 16_384
 
 _RECORD = "image.json"
@@ -48,7 +48,7 @@ class Stored(msgspec.Struct, frozen=True):
 
 
 def stored_in(directory: Path) -> dict[Path, Stored]:
-    """Return the images of a store by their directories, the longest unused first."""
+    """Return a store's images by directory, least recently used first."""
     found = []
     for record in directory.glob(f"*/{_RECORD}"):
         with suppress(OSError, msgspec.MsgspecError):
@@ -59,17 +59,17 @@ def stored_in(directory: Path) -> dict[Path, Stored]:
 
 
 def limit_of(pools: Iterable[Pool]) -> int:
-    """Return the MiB that the images of a node with these pools may take."""
+    """Return the disk limit for images, in MiB, for a node with these pools."""
     return max((pool.images_mib for pool in pools if pool.images), default=IMAGES_MIB)
 
 
 class ImageStore:
-    """Provides the roots of images. Each agent holds at most one, which stays until the agent releases it."""
+    """Provides unpacked images. Each agent pins at most one, which is kept until the agent releases it."""
 
     def __init__(self, directory: Path, trash: Trash, launcher: Launcher) -> None:
         self._held: dict[str, Path] = {}  # by agent
         self._directory, self._trash, self._launcher = directory, trash, launcher
-        self._stored: dict[Path, Stored] = {}  # the longest unused first
+        self._stored: dict[Path, Stored] = {}  # least recently used first
         self._pulling = trio.Lock()
         self._reached = "", 0  # the image of the last pull, and the most bytes that it has needed
 
@@ -91,15 +91,15 @@ class ImageStore:
         return [stored for stored in self._stored.values() if allows(pool.images, stored.name)]
 
     async def hold(self, agent: str, name: str, pool: Pool, sandbox: Sandbox, tell: Callable[[str], None]) -> Root:
-        """Give `agent` the image `name`, and pull it if needed. Raises ZenmeshError and OSError.
+        """Pin the image `name` for `agent`, pulling it if needed. Raises ZenmeshError and OSError.
 
-        `tell` gets the progress of a pull.
+        `tell` receives the progress of a pull.
         """
         image = parse(name)
         if not (image.digest and allows(pool.images, name)):
-            raise NotHere("its lender does not allow it")
+            raise NotHere("the lender does not allow this image")
         if sandbox.program is None:
-            raise NotHere(f"it needs the closed sandbox, and {sandbox.problem or 'there is none'}")
+            raise NotHere(f"it requires the closed sandbox, but {sandbox.problem or 'none is available'}")
         if self._find(image) is None:
             if self._pulling.locked():
                 tell("waiting for another pull")
@@ -107,14 +107,17 @@ class ImageStore:
                 if self._find(image) is None:
                     await self._pull(image, pool, sandbox, tell)
         path = self._find(image)
-        assert path is not None, "no other task has run since it was found or pulled"
+        assert path is not None, "the image cannot have been evicted since it was found or pulled"
         stored = self._stored[path] = self._stored.pop(path)
         os.utime(path / _RECORD)
         self._held[agent] = path
         return Root(stored.name, path / ROOT, stored.variables)
 
     def release(self, agent: str) -> None:
-        """Let the image of `agent` give way to others. A paused process may still be on it, but never wakes then."""
+        """Unpin the agent's image so that it can be evicted.
+
+        A paused process may still use it, but is never resumed.
+        """
         self._held.pop(agent, None)
 
     def _find(self, image: Reference) -> Path | None:
@@ -128,7 +131,7 @@ class ImageStore:
         if self._reached[0] != image.exact:
             self._reached = image.exact, 0
         self._make_room(pool, self._reached[1])  # a task tries several times, and need not fill the room each time
-        tell(f"asking {image.registry}")
+        tell(f"contacting {image.registry}")
         work = self._directory / "pulling"
         await in_thread(files.remove, work)
         work.mkdir(mode=0o700)
@@ -144,23 +147,23 @@ class ImageStore:
             raise
 
     def _make_room(self, pool: Pool, used: int) -> int:
-        """Make room for a pull that has `used` bytes, and return how many more it may take. Raises NotHere."""
+        """Free space for a pull that has `used` bytes so far, and return how many more it may use. Raises NotHere."""
         most, self._reached = pool.images_mib << 20, (self._reached[0], max(self._reached[1], used))
         in_use = sum(stored.size for path, stored in self._stored.items() if path in self._held.values())
         if used + in_use > most:
             beside = f", of which running tasks use {in_use >> 20:,}" * bool(in_use)
             raise NotHere(
-                f"it does not fit into the {pool.images_mib:,} MiB for images{beside}: name a smaller one, "
-                f"or its lender can run `zenmesh lend {pool.type} --images-mib N`"
+                f"it does not fit in the image limit of {pool.images_mib:,} MiB{beside}: use a smaller image, or ask"
+                f" the lender to run `zenmesh lend {pool.type} --images-mib N`"
             )
         disk = os.statvfs(self._directory)
         free = shutil.disk_usage(self._directory).free - SPARE_DISK
         if free < 0 or (disk.f_files and disk.f_favail < SPARE_INODES):
-            raise NotHere("the disk of its lender has no room for it")
+            raise NotHere("the lender does not have enough disk space for it")
         return min(free, most - used - self._evict(most - used))
 
     def _evict(self, most: int) -> int:
-        """Remove unused images until all take at most `most` bytes. Return what they take then."""
+        """Evict unused images until the total size is at most `most` bytes. Return the resulting total."""
         total = sum(stored.size for stored in self._stored.values())
         for path in [path for path in self._stored if path not in self._held.values()]:
             if total > most:
