@@ -1,1 +1,1 @@
-"""Measures every performance claim of zenmesh, as a ratio to a baseline of the same run: `python -m benchmarks`."""
+"""Measures each of zenmesh's performance claims, relative to a baseline from the same run: `python -m benchmarks`."""

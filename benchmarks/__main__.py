@@ -1,6 +1,7 @@
-"""Runs benchmarks, and exits with 1 if one exceeds a limit.
+"""Runs benchmarks, and exits with 1 if any exceeds a limit.
 
-`python -m benchmarks` runs the quick ones, `python -m benchmarks long` the others, and names choose single ones.
+`python -m benchmarks` runs the quick ones, and `python -m benchmarks long` runs the rest. Pass names to run
+individual benchmarks.
 """
 
 from __future__ import annotations
@@ -44,9 +45,12 @@ def main(names: list[str]) -> int:
 
 
 def _holds(name: str, left_out: list[Figure]) -> bool:
-    """Run one benchmark, and return True if it keeps its limits. Errors are caught, so that the others still run."""
+    """Run one benchmark, and return True if it stays within its limits.
+
+    Errors are caught so that the others still run.
+    """
     print(name, flush=True)
-    os.sync()  # else its fsyncs wait for the files of the benchmark before
+    os.sync()  # otherwise its fsyncs would wait for the previous benchmark's files
     holds, began = True, time.monotonic()
     try:
         for figure in importlib.import_module(f"benchmarks.{name}").run():

@@ -1,4 +1,4 @@
-"""Compares the CPU time of a start and of a decision on a node with many past decisions and on a new one.
+"""Compares the CPU time of startup and of a decision between a node with a long history and a new node.
 
 Each is a real process, alone in its federation, so only the history differs. The history is written directly to its
 disk.
@@ -78,7 +78,7 @@ def _decide(home: Home, target: str) -> None:
 
 
 def _live(directory: Path, decisions: int) -> None:
-    """Give a home this many decisions, half about priorities and half about agents."""
+    """Write this many decisions to a home, half about priorities and half about agents."""
     home = HomeFiles.open(directory)
     member = load_membership(home, clock.wall_ms)
     assert isinstance(member, Member)

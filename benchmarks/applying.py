@@ -22,7 +22,7 @@ from tests.support.trees import sh
 from zenmesh import Client
 
 COUNT = 20_000
-ROUNDS = 3  # the median counts
+ROUNDS = 3  # the median is reported
 LIMIT = 4  # the highest allowed ratio to `git apply`
 
 _EDIT_ALL = "for file in part*/*/*.py; do echo changed >> $file; done"

@@ -1,7 +1,7 @@
-"""The baseline of the network: round trips between two plain py-libp2p hosts in two processes.
+"""The network baseline: round trips between two plain py-libp2p hosts in two processes.
 
-`python -m benchmarks.bare_echo` is the far side: it prints its address and sends back whatever comes on a stream,
-until its standard input ends.
+`python -m benchmarks.bare_echo` is the server: it prints its address and echoes whatever it receives on a stream,
+until its standard input closes.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from libp2p.custom_types import TProtocol
 from tests.support.bare_libp2p import bare_host, ed25519_keys
 
 ECHO = TProtocol("/echo/1")
-SIZE = 400  # bytes, about those of a batch with one small op
+SIZE = 400  # bytes, about the size of a batch with one small op
 NEAR, FAR = 1, 2  # seeds
 
 

@@ -5,7 +5,7 @@ same order, with an fsync before each and no other work. There is no signature, 
 So it is close to a lower bound for these messages on this machine; any time beyond it is zenmesh's.
 
     to all      proposal, ballots to the leader, block, PREPARE and COMMIT from everyone to everyone
-    collected   the same, but votes go to the leader, who hands a certificate of each phase on
+    collected   the same, but votes go to the leader, which broadcasts a certificate for each phase
 
 `python -m benchmarks.bare_round N SELF PATTERN ROUNDS` is one of the processes.
 """
@@ -32,7 +32,7 @@ from benchmarks.bare_echo import exactly
 from tests.support.bare_libp2p import bare_host, ed25519_keys
 
 ROUND = TProtocol("/round/1")
-SIZE = 400  # bytes, about those of a vote
+SIZE = 400  # bytes, about the size of a vote
 ASKER, LEADER = 0, 1
 SEED = 1  # of the first node's key
 
@@ -70,7 +70,7 @@ PATTERNS = {
 
 
 def rounds(nodes: int, pattern: Pattern, count: int) -> list[float]:
-    """Seconds of `count` rounds among `nodes` processes, one round after the other."""
+    """Return the duration in seconds of each of `count` sequential rounds among `nodes` processes."""
     with ExitStack() as stack:
         command = [sys.executable, "-m", "benchmarks.bare_round", str(nodes)]
         far: list[subprocess.Popen[str]] = []
@@ -94,7 +94,7 @@ def rounds(nodes: int, pattern: Pattern, count: int) -> list[float]:
 
 
 def _kill(processes: list[subprocess.Popen[str]]) -> None:
-    """Kill all at once, so that none complains of a lost link."""
+    """Kill all processes together, so that none reports a lost connection."""
     for process in processes:
         process.kill()
 

@@ -1,6 +1,6 @@
-"""The cost of lending: a turn of Claude Code beside the same agent at home, the gateway's delay, and idle memory.
+"""The overhead of lending: a Claude Code turn compared with a local one, the gateway's latency, and idle memory.
 
-The model is scripted and answers at once. This needs bubblewrap and Node.js, as `make interop` does.
+The model is scripted and responds immediately. This requires bubblewrap and Node.js, like `make interop`.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def run() -> Iterator[Figure]:
 
 
 def lacks_agents() -> str:
-    """Say what this machine lacks to run a coding agent. The text is empty if it lacks nothing."""
+    """Return what this machine is missing to run a coding agent, or "" if nothing is missing."""
     try:
         npm.node_directory()
     except AssertionError as missing:
@@ -91,7 +91,10 @@ def _first_token(directory: Path) -> Iterator[Figure]:
 
 
 def wait_at_rest(home: Home) -> None:
-    """Wait until no agent and no gateway of this node has a process. After a turn, that takes the pool's `warm_s`."""
+    """Wait until this node's agent and gateway processes have exited.
+
+    After a turn, that takes the pool's `warm_s`.
+    """
     node = psutil.Process(home.status()["pid"])
     # Only the small process that starts agents stays.
     home.wait_until(lambda _: len(node.children(recursive=True)) <= 1, "agents at rest", WARM_S + TURN_S)
@@ -110,7 +113,7 @@ def wait_quiet(home: Home) -> None:
 
 
 def memory_at_rest(home: Home) -> int:
-    """Return the bytes that a node takes at rest: its own RSS, and the PSS of its other processes."""
+    """Return an idle node's memory use in bytes: its own RSS plus the PSS of its other processes."""
     wait_at_rest(home)
     node = psutil.Process(home.status()["pid"])
     return node.memory_info().rss + sum(child.memory_full_info().pss for child in node.children(recursive=True))
@@ -145,7 +148,10 @@ def _turns(alice: Home, bob: Home, model: ScriptedModel, directory: Path) -> Ite
 
 
 def _turn_at_home(model: ScriptedModel, prompt: str, repo: Path, home: Path) -> float:
-    """Seconds from the agent's start to its end, in the repository itself. The adapter stands in for an editor."""
+    """Return the duration of a local turn in seconds, run in the repository itself.
+
+    The adapter acts as the editor.
+    """
     preset = PRESETS["claude"]
     launch = launch_of(Pool(type="coder", command=preset.command, mode=Mode.ACP, preset="claude"))
     environment = {**launch.environment, "ANTHROPIC_BASE_URL": model.url, "ANTHROPIC_API_KEY": KEY}

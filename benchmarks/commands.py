@@ -1,4 +1,4 @@
-"""The time of short commands, beside an interpreter that only imports their dependencies."""
+"""The run time of short commands, compared with an interpreter that only imports their dependencies."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def run() -> Iterator[Figure]:
             "import zenmesh and connect, with the interpreter": ([sys.executable, "-c", CONNECT, home], 0, 2),
         }
         took: dict[str, list[float]] = {name: [] for name in ("", *commands)}
-        for _ in range(TURNS):  # in turn, so that what else runs here slows down all of them
+        for _ in range(TURNS):  # interleaved, so that background load affects all of them equally
             for name, (command, code, _) in {"": (IMPORTS, 0, 0), **commands}.items():
                 start = time.perf_counter()
                 ran = subprocess.run(command, capture_output=True)

@@ -1,7 +1,7 @@
-"""The time until all other nodes see a killed member as failed: ten real nodes, beside ten agents of serf.
+"""The time until all nodes see a killed member as failed: ten real nodes, compared with ten serf agents.
 
-The clock runs from the kill until the last node shows `failed`. In `zenmesh status` that needs accusations from more
-than half of the weight. In `serf members` it needs one accusation and no refutation.
+The clock runs from the kill until the last node shows `failed`. In `zenmesh status` that requires accusations from
+more than half of the weight. In `serf members` it requires one accusation and no refutation.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ def _told(name: str, agent: serf.Agent) -> bool:
 
 
 def _until(watchers: Sequence[WatcherT], holds: Callable[[WatcherT], bool]) -> float:
-    """Seconds until `holds` for all."""
+    """Return the seconds until `holds` is true for all watchers."""
     start, waiting = time.perf_counter(), list(watchers)
     for _ in patiently(PATIENCE_S):
         while waiting and holds(waiting[-1]):

@@ -1,6 +1,6 @@
-"""A node with many ended tasks beside the same node with 1,000: memory, a start, a submit, a page of the list.
+"""Compares a node with many finished tasks to the same node with 1,000: memory, startup, submit and list times.
 
-All tasks really run, as batches on two agents of another swarm. That also gives the rate of `map`.
+All tasks really run, as batches on two agents of another swarm. That also measures the throughput of `map`.
 """
 
 from __future__ import annotations

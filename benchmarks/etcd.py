@@ -19,7 +19,7 @@ START_S = 30.0
 
 
 def puts(members: int, count: int, warm_up: int) -> list[float]:
-    """Seconds of each put, one after the other over one connection to one member."""
+    """Return the duration in seconds of each put, sent sequentially over one connection to one member."""
     with tempfile.TemporaryDirectory() as directory, _group(Path(directory), members) as ports:
         connection = http.client.HTTPConnection("127.0.0.1", ports[-1], timeout=START_S)
         took = []
@@ -32,7 +32,7 @@ def puts(members: int, count: int, warm_up: int) -> list[float]:
 
 @contextlib.contextmanager
 def _group(directory: Path, members: int) -> Iterator[list[int]]:
-    """Run a cluster that takes puts, and yield its client ports."""
+    """Run a cluster until it accepts puts, and yield its client ports."""
     clients, peers = ([free_port() for _ in range(members)] for _ in range(2))
     everyone = ",".join(f"e{number}=http://127.0.0.1:{port}" for number, port in enumerate(peers))
     with contextlib.ExitStack() as stack:

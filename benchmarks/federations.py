@@ -1,4 +1,4 @@
-"""The time until a write is readable at another of three real nodes, when each write follows the last at once.
+"""The time until a write is readable on another of three real nodes, with writes sent back to back.
 
 The baseline is a read on that node's control socket, which ends each measurement.
 """

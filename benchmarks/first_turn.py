@@ -1,7 +1,8 @@
-"""From Enter in a new chat until the model has the prompt: Claude Code on 5,000 files, after 10 s of typing.
+"""The time from Enter in a new chat until the model has the prompt: Claude Code, 5,000 files, 10 s of typing.
 
-Each side has new nodes, and a lender at rest. The release is the last one that starts the agent after Enter. At home,
-the agent has opened its session before Enter. This needs what `talking` needs, and git's history.
+Each side uses new nodes and an idle lender. The baseline release is the last one that starts the agent after Enter.
+In the local case, the agent has opened its session before Enter. This has the same requirements as `talking`, plus
+the git history.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ from tests.support.terminal import Terminal
 
 RELEASE = earlier.BEFORE_FLEETS
 TYPING_S = 10.0
-AIM, LIMIT = 0.5, 0.9  # of the release's time. One turn of each is measured, so the limit leaves room for chance
+# Ratios to the release's time. Only one turn of each is measured, so the limit allows for noise.
+AIM, LIMIT = 0.5, 0.9
 
 
 class _Spent(NamedTuple):
@@ -85,5 +87,5 @@ def _spent() -> _Spent:
     wall_s, cpu_s = time.perf_counter(), 0.0
     for process in psutil.Process().children(recursive=True):
         with suppress(psutil.Error):
-            cpu_s += sum(process.cpu_times()[:4])  # with its children that have ended
+            cpu_s += sum(process.cpu_times()[:4])  # including its exited children
     return _Spent(wall_s, cpu_s)

@@ -1,9 +1,9 @@
-"""The time from the start of the last of five machines until all are OPERATIONAL, beside five agents of serf.
+"""The time from starting the last of five machines until all are OPERATIONAL, compared with five serf agents.
 
-All run the same line, each in a network namespace, and find each other by mDNS. Four have been waiting. The clock
-starts with the last one's process, and so includes making its home and its keys. Five are to vote, so nothing can be
-founded before. The agents of serf get the address of the first, and the clock stops when each sees five members. They
-have no founding, and no votes.
+All machines run the same command, each in a network namespace, and discover each other over mDNS. Four are already
+waiting. The clock starts with the last one's process, so it includes creating its home and keys. Five voters are
+expected, so the federation cannot be founded earlier. The serf agents are given the first agent's address, and the
+clock stops when each sees five members. serf has no founding step and no voting.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ def _start_serf(lan: netns.Lan, index: int) -> None:
 
 def _until_all_see(lan: netns.Lan, count: int) -> None:
     for index in range(count):
-        for _ in patiently(120):  # an agent that gossip has missed hears of a member at its next full sync
+        for _ in patiently(120):  # an agent that missed the gossip learns of a member at its next full sync
             ran = lan.run(index, ["serf", "members", "-status=alive", "-format=json"])
             if ran.returncode == 0 and len(json.loads(ran.stdout)["members"]) == count:
                 break

@@ -1,6 +1,6 @@
 """Anti-entropy: a full sync of 10 MB to an empty node over real libp2p, and the cost of a few differences.
 
-The baseline streams the same bytes raw over the same kind of lane in the same run.
+The baseline streams the same bytes raw over the same kind of channel in the same run.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from wire.types import Channel, MessageType
 
 FEDERATION = FederationId(b"b" * 32)
 CHUNK = 256 * 1024
-ROUNDS = 5  # of which the median counts
+ROUNDS = 5  # the median is reported
 
 
 class _Ring:
@@ -80,7 +80,7 @@ async def _raw(networks: tuple[Libp2pNetwork, Libp2pNetwork], size: int) -> floa
 
 
 async def _sync(networks: tuple[Libp2pNetwork, Libp2pNetwork], full: Replica, empty: Replica) -> float:
-    """Seconds until `empty` holds what `full` holds."""
+    """Return the seconds until `empty` has the same state as `full`."""
     sessions = [
         SyncSession(replica, Staging(), epoch=0, height=0, nonce=nonce)
         for nonce, replica in enumerate((full, empty), start=1)

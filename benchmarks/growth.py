@@ -111,7 +111,7 @@ def _figures(size: int) -> Iterator[Figure]:
 
 
 def _join(hosts: Sequence[Host]) -> None:
-    """Let the first host submit the admission of the last, which starts once the chain names it."""
+    """Make the first host propose admitting the last, which starts once it appears on the chain."""
     message = pack(MessageType.TX_SUBMIT, join_tx(None, hosts[-1].home.certificate, None))
     for host in hosts[1:-1]:
         assert host.process is not None

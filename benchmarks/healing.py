@@ -21,7 +21,7 @@ from tests.support.processes import Federation, Home, agree
 
 PARTITION_S = 60.0
 ANYWHERE = {4: "/ip4/0.0.0.0/tcp/0", 6: "/ip6/::/tcp/0"}
-KEYS = 50  # that each side writes
+KEYS = 50  # keys written by each side
 DECISIONS = 10  # of the side with a quorum
 LIMIT = 1.5
 

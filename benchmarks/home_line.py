@@ -1,7 +1,7 @@
-"""Turns over a home line, beside a `git push` of the person's edits and a `git pull` of the agent's.
+"""Turns over a residential connection, compared with `git push` of the user's edits and `git pull` of the agent's.
 
-The repository is made of installed Python packages, since real source compresses as no generated text does. The agent
-is a shell, which adds a line to one file.
+The repository consists of installed Python packages, since generated text does not compress like real source. The
+agent is a shell that appends a line to one file.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ from tests.support.processes import Federation, Home, free_port
 
 LINE = [LinkConditions(delay_ms=30, bytes_per_s=bits // 8) for bits in (20_000_000, 100_000_000)]  # up, and down
 FILES = 2000
-ROUNDS = 3  # of each later turn; the median counts
-FIRST_LIMIT, LATER_LIMIT, SLACK = 1.25, 3, 20_000  # times git's bytes, and the bytes beyond that
+ROUNDS = 3  # per later turn; the median is reported
+FIRST_LIMIT, LATER_LIMIT, SLACK = 1.25, 3, 20_000  # multiples of git's bytes, and the extra bytes allowed on top
 
 
 def run() -> Iterator[Figure]:
@@ -67,7 +67,7 @@ def _borrower(federation: Federation, line: SlowLine) -> Home:
 
 
 class _Work:
-    """Makes the same edits in two copies of a repository: one travels by zenmesh, and one by git."""
+    """Makes the same edits in two copies of a repository: zenmesh transfers one, and git the other."""
 
     def __init__(self, top: Path, home: Home, line: SlowLine) -> None:
         packages = Path(sysconfig.get_path("purelib"))
@@ -93,7 +93,7 @@ class _Work:
         self._url = f"git://127.0.0.1:{line.to(port, UP)}/theirs"
 
     def turn(self, edits: int) -> tuple[Cost, Cost]:
-        """Edit some files, have the agent edit another, and return what zenmesh and git took."""
+        """Edit some files, have the agent edit another, and return the costs for zenmesh and git."""
         for name in [self._unedited.pop() for _ in range(edits)]:
             for place in (self._repo, self._mine):
                 with (place / name).open("a") as file:

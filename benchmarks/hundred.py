@@ -1,9 +1,9 @@
-"""A hundred real nodes on this machine: they join, rest, and settle again after half of them were killed.
+"""A hundred real nodes on this machine: they join, idle, and recover after half of them are killed.
 
     ZENMESH_BENCH_NODES=40 python -m benchmarks hundred
 
-All nodes vote. They are forks, which start faster. Memory is measured on the first node, which is no fork. The
-federation stops growing when `GROW_S` is used up, and the figures name the size that it reached.
+All nodes vote. They are forked processes, which start faster. Memory is measured on the first node, which is not
+forked. The federation stops growing after `GROW_S`, and the figures state the size that it reached.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ SIZES = 3, 10
 GROW_S = 120
 SETTLE_S = 10
 IDLE_S = 15
-TOGETHER = 2  # nodes that join at once: new links are costly, and all nodes share this machine
+TOGETHER = 2  # nodes that join concurrently: new connections are costly, and all nodes share this machine
 
 
 def run() -> Iterator[Figure]:
@@ -31,7 +31,7 @@ def run() -> Iterator[Figure]:
 
 
 def found(federation: Federation) -> None:
-    """Start the first node. It is no fork, so its memory is that of a user's node."""
+    """Start the first node. It is not forked, so its memory use matches a real user's node."""
     first = federation.home("n0", subprocess.Popen).init()
     first.create_federation(options=INVITES)
     first.run().wait_ready()

@@ -1,7 +1,7 @@
-"""The start of a turn on an image that its lender has already, beside the start of one without an image.
+"""The startup time of a turn on an image that the lender has cached, compared with a turn without an image.
 
-The time runs from the submission to the agent's first request to its model, which is scripted. This needs what the
-benchmark `coding` needs, and skopeo, umoci and docker-registry.
+The time runs from submission to the agent's first request to its model, which is scripted. This has the same
+requirements as the `coding` benchmark, plus skopeo, umoci and docker-registry.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def run() -> Iterator[Figure]:
 
 
 def _conversation(alice: Home, bob: Home, model: ScriptedModel, type_: str, repo: Path) -> list[float]:
-    """Return the seconds until the model is asked, in a first turn and in the next."""
+    """Return the seconds until the first model request, for a first turn and for the next."""
     took, options, began = list[float](), ("--type", type_), 0.0
 
     def answer(request: Request) -> Say:

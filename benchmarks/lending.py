@@ -1,4 +1,4 @@
-"""The round trip of a task to another swarm's agent, on real nodes, beside a bare stream."""
+"""The round trip of a task to another swarm's agent on real nodes, compared with a bare stream."""
 
 from __future__ import annotations
 

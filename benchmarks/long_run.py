@@ -88,12 +88,15 @@ def _form(federation: Federation, model: ScriptedModel) -> list[Home]:
 
 
 def _resident(homes: list[Home]) -> list[int]:
-    """The anonymous memory of each node. Fails if a node has ended."""
+    """Return each node's anonymous memory. Fails if a node has exited."""
     return [_anonymous(home.wait_until(bool, "an answer", PATIENCE_S)["pid"]) for home in homes]
 
 
 def _anonymous(pid: int) -> int:
-    """Pages of libraries do not count: the kernel drops unused ones, and that would hide growth."""
+    """Return a process's anonymous memory.
+
+    Library pages are excluded: the kernel drops them, which would hide growth.
+    """
     return 1024 * int(Path(f"/proc/{pid}/status").read_text().partition("RssAnon:")[2].split()[0])
 
 
@@ -116,7 +119,7 @@ def _gateways(node: psutil.Process) -> list[int]:
 
 
 def _disk(home: Home) -> Counter[str]:
-    """The bytes that a home takes on the disk, by kind. A file with several names counts once."""
+    """Return a home's disk usage in bytes, by kind. Hard links are counted once."""
     sizes, seen = Counter({"the node's log": home.log_path.stat().st_size}), set()
     for directory, inner, files in os.walk(home.directory):
         for path in (Path(directory, name) for name in (*inner, *files)):
@@ -183,7 +186,7 @@ class _Load:
 
     def _moves(self, _node: zenmesh.Client) -> int:
         borrower, *lenders = self.homes
-        for state in ("QUEUED", "RUNNING"):  # the task of a move that failed would hold its agent for ever
+        for state in ("QUEUED", "RUNNING"):  # the task of a failed move would occupy its agent forever
             for task in borrower.call("task/list", {"type": "worker", "state": state})["tasks"]:
                 borrower.call("task/cancel", {"task": task["id"]})
         move(borrower, lenders)

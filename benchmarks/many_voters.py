@@ -1,7 +1,8 @@
-"""Deciding in large federations, in the simulated world: the messages and the CPU that a decision takes.
+"""The messages and CPU time that a decision costs in large simulated federations.
 
-Every node is the real one, verifies each signature by itself, and votes by policy; the network and the disk are not
-real. What is counted is all that nodes send from the question on until every node has the decision, their probes too.
+Every node runs the real code, verifies each signature itself, and votes by policy; the network and disk are
+simulated. The counts cover everything that nodes send, including probes, from the proposal until every node has the
+decision.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from mesh.protocol.effects import Effect, Persist, Send
 from mesh.protocol.events import InEvent
 
 SIZES = {4: 20, 31: 5, 100: 1}  # swarms, decisions
-MAX_MESSAGES = 16  # of a node for a decision, at any size
+MAX_MESSAGES = 16  # per node and decision, at any size
 SETTLE = 10 * SECOND
 PATIENCE = 60 * SECOND
 LINKED_WITHIN = 600 * SECOND

@@ -1,7 +1,7 @@
-"""The time until members without any addresses meet by mDNS, each on its own machine on one LAN.
+"""The time for members with no known addresses to discover each other over mDNS, on separate machines on one LAN.
 
-The machines are network namespaces, which need root. The clock runs from the start of the last process, so Python's
-own start is part of the figure; it is measured beside it.
+The machines are network namespaces, which require root. The clock starts with the last process, so the figure
+includes Python's startup, which is also measured separately.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tests.support.processes import Federation, Home
 
 ROUNDS = 3
 ANYWHERE = ("/ip4/0.0.0.0/tcp/0",)
-LIMIT = 2.5  # times the start
+LIMIT = 2.5  # as a multiple of the startup time
 
 
 def run() -> Iterator[Figure]:

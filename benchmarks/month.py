@@ -18,12 +18,12 @@ from tests.support.daily_use import DAY, LENDER, MEMBERS, NOT_MEMORY, OWNER, Tea
 from tests.support.sizes import memory_of
 
 DAYS, REPORTS, GUEST_EVERY = 30, 3, 5
-TASKS = 100  # a day
+TASKS = 100  # per day
 SHOWN_FROM = 30  # items that a container has gained since the first report
 
 
 def run(days: int = DAYS) -> Iterator[Figure]:
-    """All figures of this module."""
+    """Yield all figures of this benchmark."""
     team, totals, containers = Team(guests=days // GUEST_EVERY), [], []
     for day in range(1, days + 1):
         team.work(TASKS)

@@ -55,7 +55,7 @@ POOL = {"type": "worker", "mode": "lines", "command": COMMAND, "standby": 1, **A
 class Move(NamedTuple):
     """The times of one move, in seconds."""
 
-    whole_s: float  # from the request until the source says that the move is done
+    whole_s: float  # from the request until the source reports that the move is done
     pause_s: float  # from the agent's last step at the source to its first at the destination
 
 
@@ -77,7 +77,7 @@ def run() -> Iterator[Figure]:
 
 
 def _new_task(borrower: Home, tree: Path) -> float:
-    """Return the seconds of a task that only takes as many new bytes to another node."""
+    """Return the duration of a task that only transfers the same amount of new data to another node."""
     (tree / "state").write_bytes(os.urandom(FILES))
     with Client(borrower.directory) as node:
         start = time.perf_counter()

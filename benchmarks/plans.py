@@ -1,4 +1,4 @@
-"""Plans of trivial steps on real nodes, beside the same tasks by `map`."""
+"""Plans of trivial steps on real nodes, compared with the same tasks run by `map`."""
 
 from __future__ import annotations
 

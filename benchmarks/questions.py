@@ -1,8 +1,8 @@
-"""The time that a question to another project takes, beside a tool call that stays in the agent's sandbox.
+"""The latency of a question to another project, compared with a tool call inside the agent's sandbox.
 
-Carol lends Claude Code to Bob. It asks Alice's project of 5,000 files, where Claude Code answers. Both models are
-scripted, and answer at once. A question lasts from the tool call of his model until that model has the answer, so it
-includes both agents' own time. This needs what the benchmark `coding` needs.
+Carol lends Claude Code to Bob. It queries Alice's project of 5,000 files, where Claude Code answers. Both models are
+scripted and respond immediately. A question is timed from the tool call of Bob's model until that model has the
+answer, so it includes both agents' own overhead. This has the same requirements as the `coding` benchmark.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.support.processes import Federation
 from tests.support.scripted_model import Answer, Request, Say, ScriptedModel, Shell, Step
 
 FILES, CONVERSATIONS, FURTHER = 5_000, 3, 3  # each conversation has a first question, and further ones
-PAUSE_S = 2.0  # before each tool call, as a model thinks
+PAUSE_S = 2.0  # before each tool call, to simulate a model thinking
 
 
 class _Calls:

@@ -1,6 +1,6 @@
-"""Has an earlier commit run its own version of a benchmark, for ratios that do not depend on the machine's speed.
+"""Runs an earlier commit's own version of a benchmark, to get ratios that do not depend on the machine's speed.
 
-`ZENMESH_BENCH_RELEASE` names the commit, or none if it is empty.
+`ZENMESH_BENCH_RELEASE` specifies the commit. An empty value disables the comparison.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def chosen_release(default: str = "") -> str:
 
 
 def figures_of(commit: str, benchmark: str, **variables: str) -> dict[str, float]:
-    """Return the figures that a commit measures of itself, by their names. If it fails, later ones are missing."""
+    """Run a commit's own benchmark and return its figures by name. If it fails, the later figures are missing."""
     with tempfile.TemporaryDirectory() as directory:
         source = earlier.unpack(Path(directory), commit)
         env = os.environ | variables | {"PYTHONPATH": str(source), "ZENMESH_BENCH_RELEASE": ""}

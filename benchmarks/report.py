@@ -22,7 +22,7 @@ class Figure:
     aim: str = ""
     limit: float | None = None
     broken: str = ""
-    lack: str = ""  # why it was left out
+    lack: str = ""  # why it was skipped
 
     @property
     def failure(self) -> str:
@@ -40,9 +40,9 @@ class Figure:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target(Figure):
-    """A figure beside its `aim`, as a row of a Markdown table. A miss is shown, and does not fail the run.
+    """A figure and its `aim`, as a row of a Markdown table. A missed aim is shown, but does not fail the run.
 
-    Its `ratio` is to the last release.
+    Its `ratio` is relative to the last release.
     """
 
     HEAD: ClassVar[str] = "| what | target | measured | result | to the last release |\n|---|---|---|---|---|"
@@ -56,12 +56,12 @@ class Target(Figure):
 
 
 def left_out(name: str, why: str) -> Figure:
-    """Stand in for a figure that this machine cannot measure. That does not fail the run."""
+    """Return a placeholder for a figure that this machine cannot measure. It does not fail the run."""
     return Figure(name=name, value="", lack=why)
 
 
 def lacks(program: str, package: str) -> str:
-    """Say how to install a program, given its Debian package. The text is empty if it is installed."""
+    """Return installation advice for a program, given its Debian package, or "" if it is installed."""
     return "" if shutil.which(program) else f"{program} is not installed (on Debian: apt install {package})"
 
 

@@ -1,9 +1,10 @@
-"""A turn on a repository at another swarm, on real nodes, beside a local `rsync -a` of the same files.
+"""A turn on a repository at another swarm, on real nodes, compared with a local `rsync -a` of the same files.
 
-A turn is everything: choose and send the files, make the lender's repository, run a program that edits one file,
-and apply its change. rsync only copies one way, into a directory that it keeps.
+A turn covers everything: selecting and sending the files, creating the lender's repository, running a program that
+edits one file, and applying its change. rsync only copies one way, into a directory that it reuses.
 
-After a turn the lender checks the tree that it keeps. A pause hides that, so the last figure is taken without one.
+After a turn the lender checks the tree that it caches. A pause hides that cost, so the last figure is measured
+without one.
 """
 
 from __future__ import annotations
@@ -27,11 +28,11 @@ from tests.support.trees import sh, write
 from zenmesh import files
 
 AIMS = {5_000: ("", "under 1 s"), 30_000: ("2 × rsync", "2 × rsync")}  # the first time, and after an edit
-LIMIT = 6  # times rsync
+LIMIT = 6  # as a multiple of rsync's time
 FIRST_LIMIT = {5_000: 8, 30_000: LIMIT}
-EDITS = 3  # turns after the first; the median counts
+EDITS = 3  # turns after the first; the median is reported
 MEAN_SIZE = 6_000  # bytes of a file
-PAUSE_S = 3.0  # between turns, as a person reads the answer
+PAUSE_S = 3.0  # between turns, to simulate a user reading the answer
 
 
 def run() -> Iterator[Figure]:

@@ -1,4 +1,4 @@
-"""A review of 5,000 changed lines in a real browser: how soon its owner can comment, and how soon it has colours.
+"""A review of 5,000 changed lines in a real browser: the time until the owner can comment, and until highlighting.
 
 The node, the web server and the browser are real. The baseline is a review of 50 lines.
 """

@@ -41,7 +41,7 @@ class Agent:
 
 @contextlib.contextmanager
 def agents(directory: Path, count: int) -> Iterator[list[Agent]]:
-    """Agents that all know each other."""
+    """Start serf agents, and yield them once they have all discovered each other."""
     group: list[Agent] = []
     try:
         for number in range(count):

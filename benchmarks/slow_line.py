@@ -1,6 +1,6 @@
-"""A slow line between two ends on loopback, which counts its bytes and round trips.
+"""A simulated slow connection on loopback that counts its bytes and round trips.
 
-It forwards TCP's data, so it knows neither the headers of packets nor slow start.
+It forwards TCP payload only, so it does not model packet headers or slow start.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ QUIET_S = 1.0  # before a measurement, so that the last one's messages have arri
 
 
 class Cost(NamedTuple):
-    """What some work took. Round trips are the longest chain of data that left after other data had come."""
+    """The network cost of some work. Round trips are the longest chain of data sent after other data had arrived."""
 
     seconds: float
     up: int  # bytes
@@ -30,7 +30,7 @@ class Cost(NamedTuple):
 
 
 class SlowLine(ExitStack):
-    """Carries connections under the conditions `up` and `down`, until its block ends."""
+    """A context manager that forwards connections under the conditions `up` and `down`."""
 
     def __init__(self, up: LinkConditions, down: LinkConditions) -> None:
         super().__init__()

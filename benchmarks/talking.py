@@ -1,8 +1,8 @@
-"""The cost of a warm conversation: Claude Code at another swarm, beside the same agent at home, on 5,000 files.
+"""The overhead of a warm conversation: Claude Code at another swarm, compared with a local one, on 5,000 files.
 
-At home, an editor's side of the Agent Client Protocol drives the agent. The model is scripted, answers at once, and
-notes the time. In each turn the agent edits a file and the person edits another. The two sides take turns, and the
-medians count. This needs bubblewrap and Node.js, as `make interop` does.
+In the local case, an Agent Client Protocol client drives the agent, as an editor would. The model is scripted,
+responds immediately, and records the time. In each turn the agent edits one file and the user edits another. The two
+sides alternate, and the medians are reported. This requires bubblewrap and Node.js, like `make interop`.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from tests.support.scripted_model import Answer, Say, ScriptedModel, Shell, Step
 from zenmesh.presets import PRESETS
 
 FILES, TURNS = 5_000, 7
-PAUSE_S = 2.5  # before each turn, as a person reads and types
+PAUSE_S = 2.5  # before each turn, to simulate a user reading and typing
 MAX_MORE_S, MAX_EVENT_S = 0.5, 0.1
 ANSWER = "The turn is done."
 
@@ -68,13 +68,13 @@ class Turn:
 
     @property
     def delays(self) -> tuple[float, float, float]:
-        """From the prompt to the model; and from the model to the screen, for its tool call and for its answer."""
+        """Return the delays from prompt to model, and from model to screen for the tool call and for the answer."""
         first, second = self._asked
         return self.to_model_s, self._shown["tool"] - first, self._shown["answer"] - second
 
 
 class Editor:
-    """Drives the agent at home."""
+    """Drives the local agent, as an editor would."""
 
     def __init__(self, agent: subprocess.Popen[str], repo: Path) -> None:
         self._agent = agent
@@ -170,7 +170,10 @@ def _compare(model: ScriptedModel, repo: Path, node: zenmesh.Client, editor: Edi
 
 @contextmanager
 def at_home(model: ScriptedModel, repo: Path, home: Path) -> Iterator[Editor]:
-    """The agent works in a clone, so that its edits do not reach the lent conversation."""
+    """Yield an editor for a local agent.
+
+    It works in a clone, so that its edits do not affect the lent conversation.
+    """
     subprocess.run(["git", "clone", "-q", repo, clone := repo.with_name("clone")], check=True)
     preset = PRESETS["claude"]
     launch = launch_of(Pool(type="coder", command=preset.command, mode=Mode.ACP, preset="claude"))

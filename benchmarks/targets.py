@@ -1,12 +1,13 @@
-"""The targets of the federation on real nodes, as the table that docs/reference/performance.md begins with.
+"""Measures the federation's performance targets on real nodes, for the first table in docs/reference/performance.md.
 
     ZENMESH_BENCH_SWARMS=10 python -m benchmarks targets
 
-Five nodes give the cost at rest and the times. Then ten nodes with a hundred agents work for a minute at the target's
-rate, and for a minute as fast as they can. The variable chooses one of the two federations.
+Five nodes measure the idle cost and the latencies. Then ten nodes with a hundred agents work for a minute at the
+target rate, and for a minute as fast as they can. The environment variable selects one of the two federations.
 
-The machine's speed varies by half. So before each federation the last release runs its own version of this file, and
-each row has the ratio to it. That doubles the time. `ZENMESH_BENCH_RELEASE` names another commit, or none if empty.
+The machine's speed varies by half. So before each federation, the last release runs its own version of this file, and
+each row shows the ratio to it. That doubles the run time. `ZENMESH_BENCH_RELEASE` specifies another commit, and an
+empty value disables the comparison.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ def _time(name: str, took_s: float, most_s: float) -> Target:
 
 
 def _grant(borrower: Home) -> float:
-    """Return the seconds of a request for an agent of another swarm, and give the agent back."""
+    """Return the seconds taken to lease an agent from another swarm, and release the agent."""
     borrower.wait_until(lambda _: _free(borrower), "a free agent")
     start = time.perf_counter()
     [lease] = borrower.call("lease/request", {"type": "echo"})["leases"]
@@ -143,7 +144,7 @@ def _cost(name: str, cores: float, memory: int, lack: str = "") -> Iterator[Targ
 
 
 class _Meter:
-    """Measures a node with all processes below it, except for the `echo` programs, which stand for a user's own."""
+    """Measures a node and its descendants, except the `echo` programs, which represent a user's own agents."""
 
     def __init__(self, home: Home) -> None:
         self._node = psutil.Process(home.status()["pid"])
@@ -155,7 +156,8 @@ class _Meter:
         return cores, self._node.memory_info().rss + sum(one.memory_full_info().pss for one in self._helpers())
 
     def _cpu_seconds(self) -> float:
-        return sum(sum(one.cpu_times()[:4]) for one in (self._node, *self._helpers()))  # with their ended children
+        # Including their exited children.
+        return sum(sum(one.cpu_times()[:4]) for one in (self._node, *self._helpers()))
 
     def _helpers(self) -> Iterator[psutil.Process]:
         for one in self._node.children(recursive=True):
@@ -184,7 +186,7 @@ def _at_scale(federation: Federation) -> Iterator[Target]:
 
 
 class _Load(NamedTuple):
-    """The tasks a minute, how many agents did them, and the most that one swarm took."""
+    """The tasks per minute, how many agents ran them, and the highest resource use of any one swarm."""
 
     rate: float
     agents: int

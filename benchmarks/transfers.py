@@ -1,7 +1,7 @@
-"""Directories from node to node, compared with the same bytes over a bare libp2p stream in the same run.
+"""Directory transfers between nodes, compared with the same bytes over a bare libp2p stream in the same run.
 
-Each side is a process of its own. `python -m benchmarks.transfers DIRECTORY` is the far one: it serves the directory
-that was packed there, and on the protocol `/bare/1` its files as they are.
+Each side is a separate process. `python -m benchmarks.transfers DIRECTORY` is the server: it serves the directory
+that was packed there, and its raw files over the protocol `/bare/1`.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ Fill = Callable[[Path, int], None]
 BARE = TProtocol("/bare/1")
 SIZE = 100 * MIB
 LARGE = 400 * MIB
-ROUNDS = 3  # the best counts, since other load on this machine only adds time
+ROUNDS = 3  # the best round is reported, since background load only adds time
 NEAR, FAR = 1, 2  # seeds
 
 
@@ -45,12 +45,12 @@ def run() -> Iterator[Figure]:
         yield _against_bare(place, "text", text_file, "≤ 1.0 ×", 5)
         yield trio.run(_appended, place)
         yield trio.run(_cut, place)
-        Path("/proc/self/clear_refs").write_text("5")  # resets this process's peak of memory
+        Path("/proc/self/clear_refs").write_text("5")  # resets this process's peak memory
         yield trio.run(_large, place)
 
 
 def text_file(path: Path, size: int) -> None:
-    """Lines of words, each line many times, as in logs and texts."""
+    """Write a compressible text file in which each line repeats many times, as in logs."""
     draw = random.Random(1)
     words = ["".join(draw.choices("abcdefghijklmnoprstuvwz", k=draw.randint(2, 9))) for _ in range(3000)]
     lines = [" ".join(draw.choices(words, k=12)).encode() + b"\n" for _ in range(20_000)]
@@ -60,7 +60,7 @@ def text_file(path: Path, size: int) -> None:
         file.truncate(size)
 
 
-# the far side
+# the server
 
 
 @contextmanager
@@ -77,8 +77,7 @@ def _far(directory: Path) -> Iterator[tuple[subprocess.Popen[str], str, str, byt
 
 
 async def _serve(directory: Path) -> None:
-    """Serve what is below `directory`; each line of input is answered with the bytes of chunks sent so far, and with
-    the most memory that was ever used."""
+    """Serve `directory`. For each input line, print the chunk bytes sent so far and the peak memory use."""
     async with transfer_node(directory / "far", FAR) as node, bare_host(ed25519_keys(FAR + 1)) as bare:
         root = await trio.to_thread.run_sync(pack, directory / "tree", node.store)
         near = libp2p_peer(NEAR)
@@ -97,12 +96,12 @@ async def _serve(directory: Path) -> None:
 
 
 def libp2p_peer(seed: int) -> PeerId:
-    """The peer id of the node with this seed."""
+    """Return the peer ID of the node with this seed."""
     return peer_id_of(SigningKey(bytes([seed]) * 32).public)
 
 
 def peak_memory() -> int:
-    """Bytes of memory that this process used at most."""
+    """Return this process's peak memory use in bytes."""
     return int(re.findall(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())[0]) * 1024
 
 
@@ -115,7 +114,7 @@ def _ask(far: subprocess.Popen[str]) -> tuple[int, int]:
     return sent, memory
 
 
-# the near side
+# the client
 
 
 def _against_bare(place: Path, name: str, fill: Fill, aim: str, limit: float) -> Figure:
@@ -128,7 +127,7 @@ def _against_bare(place: Path, name: str, fill: Fill, aim: str, limit: float) ->
 
 
 async def _timed(directory: Path) -> tuple[float, float]:
-    """Seconds for the directory, and for the same bytes over a bare stream: the best of some rounds."""
+    """Return the best times for transferring the directory, and for the same bytes over a bare stream."""
     ours, bare = [], []
     with _far(directory) as (_, node_address, bare_address, root):
         for number in range(ROUNDS):

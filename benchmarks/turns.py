@@ -1,13 +1,14 @@
-"""How long a person waits at the start and the end of a turn, beside `git clone` and `git status` of the repository.
+"""How long a user waits at the start and end of a turn, compared with `git clone` and `git status`.
 
     ZENMESH_BENCH_FILES=30000 python -m benchmarks turns
 
-A turn is one `zenmesh task submit --wait --apply`, for Claude Code at another swarm. Its start lasts from that
-command until the model has the prompt, and its end from the model's answer until the command has exited. The model is
-scripted, and answers at once. In each turn the agent edits one file, and the person another. This needs what the
-benchmark `coding` needs.
+A turn is one `zenmesh task submit --wait --apply`, for Claude Code at another swarm. Its start is timed from that
+command until the model has the prompt, and its end from the model's answer until the command exits. The model is
+scripted and responds immediately. In each turn the agent edits one file, and the user edits another. This has the
+same requirements as the `coding` benchmark.
 
-If `ZENMESH_BENCH_RELEASE` names a commit, that one is measured first, and the ratios to it follow the figures.
+If `ZENMESH_BENCH_RELEASE` specifies a commit, that commit is measured first, and the ratios to it are printed after
+the figures.
 """
 
 from __future__ import annotations
@@ -31,8 +32,8 @@ from tests.support.processes import Federation, Home, zenmesh
 from tests.support.scripted_model import Answer, Request, Say, ScriptedModel, Shell, Step
 
 FILES = int(os.environ.get("ZENMESH_BENCH_FILES", "5000"))
-ROUNDS = 3  # of the later turns; the median counts
-PAUSE_S = 3.0  # before each turn, as a person reads and types
+ROUNDS = 3  # of the later turns; the median is reported
+PAUSE_S = 3.0  # before each turn, to simulate a user reading and typing
 PATIENCE_S = 1200
 
 
@@ -44,7 +45,7 @@ class _Times(NamedTuple):
 
 
 class _Person:
-    """Works in `repo` with a lent agent."""
+    """A simulated user who works in `repo` with a lent agent."""
 
     def __init__(self, home: Home, model: ScriptedModel, repo: Path) -> None:
         self._home, self._model, self._repo = home, model, repo
@@ -117,7 +118,7 @@ def turns_on(count: int) -> Generator[Figure, None, float]:
             (person.turn(continues=True), person.next_turn_after_commit(), person.turn(continues=False))
             for _ in range(ROUNDS)
         ]
-        alice.cli("lend", "coder", "--warm-s", "0")  # or its agent would rest only much later
+        alice.cli("lend", "coder", "--warm-s", "0")  # otherwise its agent would become idle only much later
         wait_at_rest(alice)
         time.sleep(TRIM_PERIOD_S)
         memory = memory_at_rest(alice)

@@ -1,8 +1,8 @@
-"""The time until a write is readable elsewhere: beside a bare round trip, and while its writer is attacked.
+"""The time until a write is readable elsewhere, compared with a bare round trip, and with the writer under attack.
 
-The attacker has a core of its own; the nodes and this process share the others, in quiet and under attack alike. Each
-write comes after a pause, so that it leaves at once: the figure is the delivery time, without the 100 ms that
-batching adds under load.
+The attacker has a dedicated core; the nodes and this process share the others, with or without an attack. Each write
+follows a pause, so that it is sent immediately: the figure is the delivery time, without the 100 ms that batching
+adds under load.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ ATTACKS = {"flood": True, "gossip-flood": True, "stranger-flood": False, "connec
 WRITES = 50
 PAUSE_S = 0.15
 POLL_S = 0.0005
-LIMIT, LIMIT_IN_QUIET = 3, 12  # times a write in quiet, and times a bare round trip
+LIMIT, LIMIT_IN_QUIET = 3, 12  # multiples of a write without an attack, and of a bare round trip
 
 
 def _cores() -> tuple[set[int], set[int]]:
@@ -70,7 +70,7 @@ def run() -> Iterator[Figure]:
     if hostile == honest:
         yield left_out("a write under attack", "it needs two cores")
         return
-    os.sched_setaffinity(0, honest)  # what is started from here on inherits it
+    os.sched_setaffinity(0, honest)  # child processes inherit it from here on
     try:
         yield from _figures(hostile)
     finally:

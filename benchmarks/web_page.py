@@ -1,10 +1,10 @@
-"""The page with 100 members and 10,000 tasks: how soon each view is usable, and what an open page costs the node.
+"""The web UI with 100 members and 10,000 tasks: how soon each view is usable, and what an open tab costs the node.
 
-The browser, the web server and the node's control API are real. The 100 nodes run the real protocol in the simulated
-world, because one machine cannot carry them as processes. So the figures leave out the network's own cost for the
-reports of other members, and no task runs while the page is open.
+The browser, the web server and the node's control API are real. The 100 nodes run the real protocol in the simulator,
+because one machine cannot run them as processes. The figures therefore exclude the network cost of other members'
+reports, and no task runs while the web UI is open.
 
-The baseline is the same page with 3 members and 100 tasks.
+The baseline is the same web UI with 3 members and 100 tasks.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Cost:
 
 
 class _Viewed:
-    """The node whose page is open, as the control API sees it."""
+    """The node whose web UI is open, as the control API sees it."""
 
     def __init__(self, sim: SimFederation) -> None:
         self.world, self.host = sim.world, sim["swarm-0"]

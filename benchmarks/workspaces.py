@@ -1,9 +1,9 @@
-"""The cost of installed packages for a turn: a repository whose set-up makes 30,000 ignored files, beside one
-without.
+"""The cost of installed packages for a turn: a repository whose setup creates 30,000 ignored files, versus none.
 
 The agent is a shell in the closed sandbox, on real nodes. A turn has started when that shell runs its first command.
-The two repositories take turns, and the medians count. Before each turn the lender comes to rest, as it does while a
-person reads an answer. That hides the copy of a set-up, so the last figure is taken without a rest.
+The two repositories alternate, and the medians are reported. Before each turn the lender becomes idle, as it does
+while a user reads an answer. That hides the cost of copying a setup result, so the last figure is measured without
+the pause.
 """
 
 from __future__ import annotations

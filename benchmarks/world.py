@@ -1,10 +1,10 @@
-"""The speed of the simulator: a federation forms on simulated hosts, then runs with one write a second in all.
+"""The simulator's speed: a federation forms on simulated hosts, then runs with one write per second in total.
 
-Every node is the real one, so that the figures say two things: how long a scenario takes, and what the protocol costs
-a node. The links of a full mesh grow with the square of the members, and all are made in the first moment.
+Every node runs the real code, so the figures show both how long a scenario takes and what the protocol costs a node.
+The connections of a full mesh grow quadratically with the members, and all are created at the start.
 
-All times are CPU times, because a world uses one core and other programs may run beside it. Each world but the
-first has a budget, and ends when it is used up; the figures say how much virtual time that was.
+All times are CPU times, because a world uses one core and other programs may be running. Each world except the first
+has a CPU budget, and ends when it is used up; the figures show how much virtual time that covered.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ def _torture() -> Figure:
 
 
 def tortured() -> Scenario:
-    """A scenario as fuzzing draws it, over the internet, with one write a second in all."""
+    """Return a fuzzing-style scenario with internet link conditions and one write per second in total."""
     drawn = generate(1, TORTURED, faults_s=TORTURED_S)
     faults = [action for action in drawn.actions if not isinstance(action, Write | Remove)]
     writes = users(Rng(1), [f"s{number}" for number in range(1, TORTURED + 1)], TORTURED_S, 1)
@@ -105,7 +105,7 @@ def tortured() -> Scenario:
 
 
 def _until(world: World, end: int, budget: int) -> float:
-    """Run to `end`, or until the budget is used up; the CPU seconds that it took."""
+    """Run until `end` or until the budget is used up, and return the CPU seconds used."""
     began = time.process_time()
     while world.now < end and time.process_time() - began < budget:
         world.run(min(end, world.now + _STEP))
