@@ -162,7 +162,7 @@ $(MUTANTS)/.ready: Makefile
 mutants: $(READY) $(MUTANTS)/.ready
 	$(MUTANTS)/bin/python -m tests.support.mutants --python $(abspath $(BIN))/python --seed $(SEED) --count $(SAMPLE) --minutes $(MINUTES)
 
-# The tools of the site have an environment of their own, so that no other target installs them.
+# The documentation tools have their own virtual environment, so that other targets do not install them.
 $(DOCS)/.ready: packaging/requirements-docs.lock $(INSTALLED)
 	$(BIN)/python -I -m venv --clear $(DOCS)
 	$(DOCS)/bin/python packaging/install_locked.py --require-hashes -r $<

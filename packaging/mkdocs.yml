@@ -1,10 +1,28 @@
-# The site of `make docs`. site_pages.py gives it its pages and their order.
+# The site that `make docs` builds. site_pages.py selects the pages and their order.
 site_name: zenmesh
 docs_dir: ../docs
 site_dir: ../build/site
 use_directory_urls: false
 hooks: [site_pages.py]
-plugins: [search]
+plugins:
+  - search
+  - mkdocstrings: # generates docs/reference/python-api.md by parsing the source, without importing it
+      handlers:
+        python:
+          paths: [..]
+          options:
+            allow_inspection: false
+            docstring_style: null # docstrings are plain Markdown
+            filters: ["!^_"]
+            heading_level: 3
+            inherited_members: true
+            members_order: source
+            merge_init_into_class: true
+            separate_signature: true # formatted by ruff, which is why the lock file includes it
+            show_if_no_docstring: true
+            show_root_heading: true
+            show_signature_annotations: true
+            show_source: false
 
 strict: true # a warning fails the build
 validation:
@@ -16,4 +34,4 @@ validation:
 theme:
   name: mkdocs
   color_mode: auto
-  highlightjs: false # it would come from another host
+  highlightjs: false # it would be loaded from another host

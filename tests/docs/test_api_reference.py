@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+
+import zenmesh
 from mesh.api.routes import OPERATIONS
 from tests.support.api_reference import ROOT, api_objects, generated
 from zenmesh.results import RESULTS
@@ -20,6 +23,16 @@ def test_every_object_and_field_has_a_description() -> None:
         f"no description for {', '.join(missing)}. Add a docstring to the class, or on the line below the field. "
         "Explain its purpose, its unit and what null means. Then run: python -m tests.support.api_reference"
     )
+
+
+def test_the_python_reference_covers_the_stable_names() -> None:
+    table = (ROOT / "docs/reference/stability.md").read_text().partition("## Python names")[2].partition("\n## ")[0]
+    stable = {f"zenmesh.{name}" for name in zenmesh.__all__}
+    for module, names in re.findall(r"^\| `(zenmesh\.[\w.]+)` \|(.*)", table, re.MULTILINE):
+        own = re.findall(r"`(\w+)`", re.sub(r", with .*", "", names))  # ", with" introduces a result's attributes
+        stable |= {f"{module}.{name}" for name in own} or {module}
+    listed = re.findall(r"^::: (\S+)", (ROOT / "docs/reference/python-api.md").read_text(), re.MULTILINE)
+    assert not stable - set(listed), "add a `::: NAME` line for each of these to docs/reference/python-api.md"
 
 
 def test_the_generated_files_are_current() -> None:
