@@ -2244,12 +2244,12 @@ class WithoutVote(TypedDict):
 
 
 class Sync(TypedDict):
-    """The progress of the initial sync."""
+    """The progress of syncing the replicated memory."""
 
     received: int
-    """The number of log records received so far."""
+    """The number of write batches received since this node was last in sync with a peer."""
     expected: int
-    """The total number of log records to receive."""
+    """The total number of write batches to receive. Both counts are 0 when no sync is in progress."""
 
 
 class Work(TypedDict):
@@ -2448,7 +2448,7 @@ class Status(Swarm):
     proposals: NotRequired[list[WaitingProposal]]
     """Up to 8 open proposals. Those that need this node's vote are listed first."""
     sync: Sync
-    """The progress of the initial sync."""
+    """The progress of syncing the replicated memory."""
     uptime_s: int
     """The seconds since the node started."""
     counters: dict[str, int]

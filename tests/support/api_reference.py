@@ -38,13 +38,13 @@ class Opened(results.Proposed):
 
 
 class NewestRules(TypedDict):
-    """The federation has the newest rules already."""
+    """The federation already uses the newest rules."""
 
     protocol_version: int
 
 
 class DecisionsSince(results.Decisions):
-    """The decisions from a height on."""
+    """The decisions at height `since` or later."""
 
     since: int
 
@@ -56,7 +56,7 @@ class DecisionInFile(results.CertifiedDecision):
 
 
 class TakeoverRequest(results.TakeoverPlan):
-    """A takeover plan. `file` holds the block to sign."""
+    """A takeover plan. `file` contains the block to sign."""
 
     file: str
 
@@ -70,7 +70,7 @@ class Change(TypedDict):
 
 
 class Changes(TypedDict):
-    """What the agent changed. In `diff`, a byte that is not UTF-8 is one of U+DC80 to U+DCFF."""
+    """What the agent changed. In `diff`, a byte that is not UTF-8 is mapped to U+DC80 through U+DCFF."""
 
     id: str
     changes: list[Change]
@@ -78,14 +78,14 @@ class Changes(TypedDict):
 
 
 class Undone(TypedDict):
-    """What `--undo` changed, if it was given no id."""
+    """What `--undo` changed, when no task ID was specified."""
 
     id: None
     changes: list[Change]
 
 
 class SentFile(TypedDict):
-    """A file or link that a task would send."""
+    """A file or symlink that a task would send."""
 
     path: str
     bytes: int
@@ -115,7 +115,7 @@ class Branch(TypedDict):
 
 
 class Branched(TypedDict):
-    """The branch that `--branch` made from a task."""
+    """The branch that `--branch` created from a task."""
 
     id: str
     branch: Branch
@@ -139,13 +139,13 @@ class Batch(TypedDict):
 
 
 class Conversations(TypedDict):
-    """Conversations, the one with the newest turn first."""
+    """Conversations, most recently active first."""
 
     conversations: list[results.ConversationInfo]
 
 
 class PlanBranch(Branch):
-    """The branch of one repository."""
+    """The branch that a plan created in one repository."""
 
     directory: str
     pull_request: NotRequired[PullRequest | None]
@@ -242,11 +242,11 @@ def generated() -> dict[Path, str]:
     files[SETTINGS_PAGE] = SETTINGS_PAGE.read_text().partition(MARK)[0] + MARK + "\n".join(tables()) + "\n"
     local = {name: (kind,) for name, kind in (LOCAL_RESULTS | {"error": Failed}).items()}
     commands = COMMANDS | local
-    commands |= {former: commands[name] for former, name in FORMER_NAMES.items()}  # programs may read their schemas
+    commands |= {former: commands[name] for former, name in FORMER_NAMES.items()}  # scripts may still use these
     for command, kinds in commands.items():
         schema = {"$schema": "https://json-schema.org/draft/2020-12/schema", **schema_of(*kinds)}
         path = ROOT / "bootstrap" / "schemas" / f"{command.replace(' ', '-')}.json"
-        title = "A failure of any command with --json." if command == "error" else f"zenmesh {command}"
+        title = "The error that any command prints with --json." if command == "error" else f"zenmesh {command}"
         files[path] = json.dumps(schema | {"title": title}, indent=2) + "\n"
     return files
 

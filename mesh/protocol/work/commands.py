@@ -98,7 +98,8 @@ class TaskOptions(AgentOptions, ServiceOperation):
     setup: Command | None = None
     """A shell command to run before the agent starts. If null, a later turn inherits the previous turn's."""
     setup_files: Patterns | None = None
-    """Patterns for the files that the setup depends on. Inherited like `setup`."""
+    """The setup's result is cached until files that match these patterns change. Defaults to common lock files.
+    Inherited like `setup`."""
     check: Command | None = None
     """A shell command that verifies the agent's work, such as the test suite. Inherited like `setup`."""
     check_rounds: Rounds | None = None
