@@ -1828,7 +1828,7 @@ class Members(TypedDict):
     governed_by: Literal["creator", "queens"]
     """Who makes decisions: the federation's creator alone, or the queens by consensus."""
     epoch: int
-    """A counter that increases when the set of voters or their weights change."""
+    """A counter that increases when the membership changes."""
     height: int
     """The height of this node's latest block."""
     quorum: Quorum
@@ -2428,7 +2428,7 @@ class Status(Swarm):
     version_vector: dict[str, LogHead]
     """How much of each swarm's log this node has, by swarm name."""
     epoch: int
-    """A counter that increases when the set of voters or their weights change."""
+    """A counter that increases when the membership changes."""
     height: int
     """The height of this node's latest block."""
     quorum: Quorum | None

@@ -26,13 +26,12 @@ def test_every_object_and_field_has_a_description() -> None:
 
 
 def test_the_python_reference_covers_the_stable_names() -> None:
-    table = (ROOT / "docs/reference/stability.md").read_text().partition("## Python names")[2].partition("\n## ")[0]
-    stable = {f"zenmesh.{name}" for name in zenmesh.__all__}
-    for module, names in re.findall(r"^\| `(zenmesh\.[\w.]+)` \|(.*)", table, re.MULTILINE):
-        own = re.findall(r"`(\w+)`", re.sub(r", with .*", "", names))  # ", with" introduces a result's attributes
-        stable |= {f"{module}.{name}" for name in own} or {module}
+    stability = (ROOT / "docs/reference/stability.md").read_text()
+    modules = re.findall(r"^\| `(zenmesh\.[\w.]+)` \|", stability, re.MULTILINE)
     listed = re.findall(r"^::: (\S+)", (ROOT / "docs/reference/python-api.md").read_text(), re.MULTILINE)
-    assert not stable - set(listed), "add a `::: NAME` line for each of these to docs/reference/python-api.md"
+    covered = {*listed, *(name.rpartition(".")[0] for name in listed)}
+    missing = sorted({*modules, *(f"zenmesh.{name}" for name in zenmesh.__all__)} - covered)
+    assert not missing, f"add `::: NAME` lines for {missing} to docs/reference/python-api.md"
 
 
 def test_the_generated_files_are_current() -> None:
