@@ -1,6 +1,6 @@
-"""The cost of a relay: a coding turn and 100 MiB through it beside a direct link, and its memory with idle nodes.
+"""The cost of a relay: a coding turn and 100 MiB compared with a direct connection, and its memory with idle nodes.
 
-Two pairs of real nodes run on loopback. The nodes of one pair announce an address at which nobody listens.
+Two pairs of real nodes run on loopback. The nodes of one pair announce an address on which nothing listens.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from benchmarks.report import Figure, lacks, left_out, over
 from mesh.agents.sandbox.sandbox import find_sandbox
 from mesh.protocol.events import PeerUp
 from mesh.protocol.peers.relay_io import UseRelays
-from mesh.protocol.peers.relaying import through
+from mesh.protocol.peers.relaying import relayed_address
 from tests.support import small_acp_agent
 from tests.support.coding import repository, submit, typed, wait_idle
 from tests.support.endpoint import Endpoint, open_station
@@ -103,7 +103,7 @@ def _timed(borrower: Home, prompt: str, *options: object) -> float:
 async def _idle(relay: RelayProcess) -> Figure:
     """Measure the relay's memory with `IDLE` nodes that are linked through it in a ring."""
     async with trio.open_nursery() as nursery:
-        stations, way = [], through(relay.address.peer)
+        stations, way = [], relayed_address(relay.address.peer)
         for seed in range(IDLE):
             stations.append(endpoint := await nursery.start(_station, seed))
             endpoint.network.relays.use(UseRelays(relays=(relay.address,)))
@@ -113,7 +113,7 @@ async def _idle(relay: RelayProcess) -> Figure:
             one.network.dial(other.peer, (way,))
             await one.until(PeerUp, peer=other.peer)
         counted = await trio.to_thread.run_sync(relay.metrics)
-        nursery.cancel_scope.cancel()  # all at once: each takes seconds to close
+        nursery.cancel_scope.cancel()  # close them concurrently: each takes seconds
     assert counted["nodes"] == counted["links"] == IDLE, counted
     memory = counted["process_resident_memory_bytes"] / 1e6
     broken = over(memory, MAX_MB, "MB")

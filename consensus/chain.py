@@ -43,10 +43,10 @@ from consensus.checkpoint import SavedCheckpoint
 from consensus.clock import ChainClock
 from consensus.genesis import Genesis, parse_genesis
 from consensus.growth import Growth
-from consensus.history import Checkpoint, CheckpointIndex, History, Record, bounded, hash_of
+from consensus.history import Checkpoint, CheckpointIndex, History, HistoryRecord, bounded, hash_of
 from consensus.reader import HistoricalState, Reader
 from consensus.replays import Replays
-from consensus.state import Context, State, Step, TooManyVoterChanges
+from consensus.state import BlockApplication, Context, State, TooManyVoterChanges
 from consensus.tickets import Anchor
 from consensus.transactions import PROMOTE_HEIGHTS
 from wire import cbor, keys
@@ -129,7 +129,7 @@ class Chain(Reader):
             time_ms=self.time_ms,
         )
 
-    def resume(self, saved: SavedCheckpoint, records: Sequence[Record]) -> int:
+    def resume(self, saved: SavedCheckpoint, records: Sequence[HistoryRecord]) -> int:
         """Load the checkpoint `saved` into an empty chain. Return how many of `records` come before the checkpoint.
 
         This node verified and stored `records` itself. The block after the checkpoint certifies its state.
@@ -226,7 +226,7 @@ class Chain(Reader):
         """Return the blocks above the height `after` that changed the membership. Each ended an epoch."""
         return [self._history.nth(turn.position).block for turn in self.checkpoints.turns.between(after, self.height)]
 
-    def epoch_ends(self, epoch: int, max_bytes: int) -> list[Record]:
+    def epoch_ends(self, epoch: int, max_bytes: int) -> list[HistoryRecord]:
         """Return the last block of `epoch` and of each later epoch, with the light snapshot that precedes it.
 
         These are used by `consensus.light_client`. The list is limited to 256 records and `max_bytes`, but an
@@ -237,11 +237,11 @@ class Chain(Reader):
         records = (self._history.nth(turn.position)._replace(state=turns.snapshot(turn)) for turn in ends)
         return bounded(records, max_bytes, _PAGE)
 
-    def records(self) -> list[Record]:
+    def records(self) -> list[HistoryRecord]:
         """Return the records that rebuild this chain from its genesis, in order."""
         return self._history.records()
 
-    def proof_of(self, height: int, since: int | None = None) -> list[Record]:
+    def proof_of(self, height: int, since: int | None = None) -> list[HistoryRecord]:
         """Return the records that prove the block at `height` (at least `first`) to a node that has the genesis.
 
         Every block from the height `since` onwards is included.
@@ -249,7 +249,7 @@ class Chain(Reader):
         since = since or height
         return self.checkpoints.proof(self._history, since) + self._history.tail(since + 1)[: height - since]
 
-    def course(self, height: int, pass_not: int | None, max_bytes: int) -> list[Record]:
+    def course(self, height: int, pass_not: int | None, max_bytes: int) -> list[HistoryRecord]:
         """Return the state sync records that advance a chain from `height` to the last checkpoint up to `pass_not`.
 
         The list is limited to 256 records and `max_bytes`.
@@ -272,12 +272,12 @@ class Chain(Reader):
         if block.height <= self.height:
             return self._known(block, raw, certificate)
         if state is None:
-            self._extend(block, Record(raw, certificate), landed=False)
+            self._extend(block, HistoryRecord(raw, certificate), landed=False)
         else:
-            self._sync_state(block, Record(raw, certificate, state))
+            self._sync_state(block, HistoryRecord(raw, certificate, state))
         return True
 
-    def _extend(self, block: Block, record: Record, *, landed: bool) -> None:
+    def _extend(self, block: Block, record: HistoryRecord, *, landed: bool) -> None:
         digest = block_hash(record.block)
         self._check_place(block)
         # Check the certificate before the expensive validation, since anyone can send a block.
@@ -291,7 +291,7 @@ class Chain(Reader):
         self._last, self.state, self.head_hash = block, state, digest
         self._judged.clear()
 
-    def _sync_state(self, block: Block, record: Record) -> None:
+    def _sync_state(self, block: Block, record: HistoryRecord) -> None:
         """Adopt the snapshot from just before `block`, then append `block`. This epoch's quorum must certify it."""
         assert record.state is not None, "state sync requires a snapshot"
         if block.epoch != self.epoch:
@@ -374,9 +374,9 @@ class Chain(Reader):
             raise ProtocolViolation(f"transaction exceeds the limit of {MAX_TX} bytes", Offence.OVERSIZE)
         self.next_step(time_ms).transact(tx)
 
-    def next_step(self, time_ms: int) -> Step:
+    def next_step(self, time_ms: int) -> BlockApplication:
         """Start the transition to the next block: proposals have expired, and no transaction is applied yet."""
-        step = Step(self.state, self.height + 1, max(time_ms, self.time_ms + 1), self._context)
+        step = BlockApplication(self.state, self.height + 1, max(time_ms, self.time_ms + 1), self._context)
         step.expire()
         return step
 

@@ -30,7 +30,7 @@ _LEAST = 8  # a gap of up to this many blocks is sent as blocks, not as a snapsh
 _CACHED = _KEPT + 1  # snapshots
 
 
-class Record(NamedTuple):
+class HistoryRecord(NamedTuple):
     """A block and its certificate. After a gap, `state` is the snapshot of the state before it."""
 
     block: bytes
@@ -42,12 +42,12 @@ class History:
     """An append-only list of records. `first` is the height at which the consecutive part starts."""
 
     def __init__(self) -> None:
-        self._path: list[Record] = []
-        self._blocks: list[Record] = []
+        self._path: list[HistoryRecord] = []
+        self._blocks: list[HistoryRecord] = []
         self.first = 1
 
     @classmethod
-    def of(cls, records: Iterable[Record]) -> History:
+    def of(cls, records: Iterable[HistoryRecord]) -> History:
         """Build a history from records in their stored order."""
         history = cls()
         for record in records:
@@ -65,7 +65,7 @@ class History:
     def height(self) -> int:
         return self.first + len(self._blocks) - 1
 
-    def append(self, record: Record) -> None:
+    def append(self, record: HistoryRecord) -> None:
         self._blocks.append(record)
 
     def skip_to(self, height: int) -> None:
@@ -73,10 +73,10 @@ class History:
         self._path += self._blocks
         self._blocks, self.first = [], height
 
-    def records(self) -> list[Record]:
+    def records(self) -> list[HistoryRecord]:
         return self._path + self._blocks
 
-    def tail(self, from_height: int) -> list[Record]:
+    def tail(self, from_height: int) -> list[HistoryRecord]:
         """Return the records of the consecutive part whose height is `from_height` or more."""
         return self._blocks[max(from_height - self.first, 0) :]
 
@@ -84,16 +84,16 @@ class History:
     def size(self) -> int:
         return len(self._path) + len(self._blocks)
 
-    def nth(self, position: int) -> Record:
+    def nth(self, position: int) -> HistoryRecord:
         """Return the record at the zero-based `position`, without its snapshot."""
         behind = position - len(self._path)
-        return Record(*(self._blocks[behind] if behind >= 0 else self._path[position])[:2])
+        return HistoryRecord(*(self._blocks[behind] if behind >= 0 else self._path[position])[:2])
 
-    def at(self, height: int) -> Record | None:
+    def at(self, height: int) -> HistoryRecord | None:
         """Return the record at `height`; None if it is outside the consecutive part."""
         return self._blocks[height - self.first] if self.first <= height <= self.height else None
 
-    def up_to(self, height: int) -> list[Record]:
+    def up_to(self, height: int) -> list[HistoryRecord]:
         """Return the records from the genesis to `height`, which must be in the consecutive part."""
         return self._path + self._blocks[: height - self.first + 1]
 
@@ -156,7 +156,7 @@ class CheckpointIndex:
             self._snapshots[height] = raw
         return raw
 
-    def course(self, history: History, height: int, pass_not: int) -> list[Record]:
+    def course(self, history: History, height: int, pass_not: int) -> list[HistoryRecord]:
         """Return the state sync records from `height` to the last settled checkpoint at or below `pass_not`.
 
         If there is no such checkpoint and this node lacks the blocks after `height`, return the epoch ends up to
@@ -172,7 +172,7 @@ class CheckpointIndex:
         steps.append(landing._replace(state=self.whole_snapshot(end)))
         return steps if _all_fit(steps) else []
 
-    def proof(self, history: History, height: int) -> list[Record]:
+    def proof(self, history: History, height: int) -> list[HistoryRecord]:
         """Return the records that prove the held block at `height`.
 
         They lead from the genesis over the epoch ends and the nearest checkpoint. If this history has a gap or a
@@ -193,9 +193,9 @@ class CheckpointIndex:
     def _settled(self, height: int) -> list[int]:
         return sorted(at for at in self._checkpoints if at + _LEAST < height)
 
-    def _via_epoch_ends(self, history: History, height: int, end: int) -> list[Record]:
+    def _via_epoch_ends(self, history: History, height: int, end: int) -> list[HistoryRecord]:
         """Return the records from `height` to the last block up to `end` that ended an epoch."""
-        steps: list[Record] = []
+        steps: list[HistoryRecord] = []
         reached = height
         for turn in self.turns.between(height, end):
             if turn.height - reached <= _LEAST and reached + 1 >= history.first:
@@ -208,13 +208,13 @@ class CheckpointIndex:
         return steps
 
 
-def _all_fit(steps: Iterable[Record]) -> bool:
+def _all_fit(steps: Iterable[HistoryRecord]) -> bool:
     return all(len(step.state or b"") <= snapshot.MAX_SNAPSHOT for step in steps)
 
 
-def bounded(records: Iterable[Record], max_bytes: int, most: int) -> list[Record]:
+def bounded(records: Iterable[HistoryRecord], max_bytes: int, most: int) -> list[HistoryRecord]:
     """Return the leading records that fit into `max_bytes`: at most `most`, and at least one."""
-    found: list[Record] = []
+    found: list[HistoryRecord] = []
     size = 0
     for record in records:
         size += len(record.block) + len(record.certificate) + len(record.state or b"")
@@ -224,5 +224,5 @@ def bounded(records: Iterable[Record], max_bytes: int, most: int) -> list[Record
     return found
 
 
-def hash_of(record: Record | None) -> bytes | None:
+def hash_of(record: HistoryRecord | None) -> bytes | None:
     return None if record is None else block_hash(record.block)

@@ -21,7 +21,7 @@ MAX_WITHOUT_VOTE = 16
 _NEXT = SwarmId(bytes(16))  # a placeholder for the next joiner
 
 
-def brought_in(membership: Membership, swarm: SwarmId, creator: SwarmId) -> set[SwarmId]:
+def with_invitees(membership: Membership, swarm: SwarmId, creator: SwarmId) -> set[SwarmId]:
     """Return `swarm` and every swarm that it invited, directly or not: past members too, but never the creator."""
     guests: dict[SwarmId | None, list[SwarmId]] = {}
     for member in membership.everyone.values():
@@ -49,7 +49,7 @@ def against_vote(
     if inviter == creator:
         return ""
     first = _first_of_group(membership, inviter, creator)
-    group = brought_in(membership, first, creator) | {guest}
+    group = with_invitees(membership, first, creator) | {guest}
     weights = {m.swarm: m.certified_weight for m in membership.members() if m.weight or _returns(m, group)}
     weights = clamped({**weights, guest: 1})
     share, total = sum(weight for swarm, weight in weights.items() if swarm in group), sum(weights.values())
@@ -65,7 +65,7 @@ def without_vote(membership: Membership, inviter: SwarmId, creator: SwarmId) -> 
     """Count the members without a vote in the inviter's group, or among the creator's own guests."""
     if inviter == creator:
         return sum(1 for m in membership.members() if m.inviter == creator and not m.certified_weight)
-    group = brought_in(membership, _first_of_group(membership, inviter, creator), creator)
+    group = with_invitees(membership, _first_of_group(membership, inviter, creator), creator)
     return sum(1 for m in membership.members() if m.swarm in group and not m.certified_weight)
 
 

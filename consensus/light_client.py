@@ -17,7 +17,7 @@ from consensus import snapshot, takeover
 from consensus.blocks import MAX_BLOCK, Block, block_hash
 from consensus.fields import Natural
 from consensus.genesis import Genesis, parse_genesis
-from consensus.history import Record
+from consensus.history import HistoryRecord
 from consensus.reader import Reader
 from consensus.state import Context, State
 from wire import cbor, keys
@@ -53,7 +53,7 @@ class LightClient(Reader):
         """Serialize the client for local storage."""
         return cbor.encode_struct(_Saved(self.genesis.raw, self.epoch, snapshot.encode(self.state, whole=False)))
 
-    def after(self, record: Record, verify: keys.Verify = keys.verify) -> LightClient:
+    def after(self, record: HistoryRecord, verify: keys.Verify = keys.verify) -> LightClient:
         """Return the client after the block that ends its epoch. A block of an earlier epoch changes nothing.
 
         Raises:

@@ -20,7 +20,13 @@ from functools import cached_property
 from consensus import transactions
 from consensus.blocks import Block, decode_tx
 from consensus.genesis import Genesis
-from consensus.governance.actions import ActionContext, goes_on, left_out, read_details, take_effect
+from consensus.governance.actions import (
+    ActionContext,
+    continues_next_block,
+    excluded_voter,
+    read_details,
+    take_effect,
+)
 from consensus.governance.state import GovernanceState, OpenProposal, Outcome
 from consensus.governance.tally import Status, Tally, count, judge
 from consensus.membership import VOTING, Membership, MemberState
@@ -69,9 +75,9 @@ class State:
             RemoteError: a transaction is invalid, the block changes too many voters or nothing at all, or this code
                 does not know the current rules version.
         """
-        if beyond := self.standing.beyond_us:
+        if beyond := self.standing.unsupported_rules_reason:
             raise ProtocolViolation(beyond)
-        step = Step(self, block.height, block.time_ms, context)
+        step = BlockApplication(self, block.height, block.time_ms, context)
         step.expire()
         for raw in block.txs:
             step.transact(raw)
@@ -109,7 +115,7 @@ class TooManyVoterChanges(ProtocolViolation):
     """A transaction would change too many voters for this block. A later block can include it."""
 
 
-class Step:
+class BlockApplication:
     """The mutable state while one block is applied."""
 
     def __init__(self, before: State, height: int, time_ms: int, context: Context) -> None:
@@ -175,7 +181,7 @@ class Step:
             if not self._fits_one_block(membership):
                 return  # it stays open, and the next block tallies it again
             self.membership, self.standing = membership, standing
-            if goes_on(replace(context, membership=membership), details):
+            if continues_next_block(replace(context, membership=membership), details):
                 self.decided += 1
                 return
         except RemoteError as error:
@@ -226,5 +232,5 @@ def _voters(membership: Membership) -> dict[SwarmId, tuple[bytes, int]]:
 
 def _tally_of(entry: OpenProposal, voters: ValidatorSet) -> tuple[Tally, Status]:
     body = entry.proposal.body
-    tally = count(entry.ballots, voters, left_out(body))
+    tally = count(entry.ballots, voters, excluded_voter(body))
     return tally, judge(tally, body.subject, voters)

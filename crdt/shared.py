@@ -282,7 +282,7 @@ class Shared:
 
     # garbage collection
 
-    def waste(self, author: Author, latest: int) -> Iterator[Op]:
+    def obsolete_entry_ops(self, author: Author, latest: int) -> Iterator[Op]:
         """Yield ops that delete those of `author`'s entries that have no effect on any visible value."""
         for key in dict.fromkeys([*self._keys, *self._undecoded]):
             for (collection, element), entries in self._slots(key).items():

@@ -43,7 +43,7 @@ class Found:
         return bool(self.federation) and is_name(self.swarm) and is_name(self.federation_name)
 
 
-def way_to(member: Found, home: Path) -> str:
+def switch_advice(member: Found, home: Path) -> str:
     """Return a message that reports a member of another federation on the LAN and explains how to join it."""
     seen = (
         f"{member.swarm} is on this LAN but belongs to another federation, {member.federation_name}. To switch to it"

@@ -39,7 +39,7 @@ class Verified:
     names: Mapping[str, str]
 
 
-def spelled(document: Document, *, ascii_only: bool = False) -> str:
+def serialize_decision(document: Document, *, ascii_only: bool = False) -> str:
     """Serialize a decision to the text of a decision file."""
     return json.dumps(document, ensure_ascii=ascii_only) + "\n"
 
@@ -69,7 +69,11 @@ def verify(text: bytes, genesis: bytes) -> Verified:
         raise NotProven(f"its last block does not decide proposal {said['proposal']}")
     proven = proofs.document(chain, proposal, chain.records())
     meant = proven if "votes" in said else portable(proven)
-    if text not in (spelled(meant).encode(), spelled(meant, ascii_only=True).encode(), printed(meant).encode()):
+    if text not in (
+        serialize_decision(meant).encode(),
+        serialize_decision(meant, ascii_only=True).encode(),
+        printed(meant).encode(),
+    ):
         raise NotProven(_difference(said, meant))
     names = {swarm.hex(): member.name for swarm, member in chain.state.membership.everyone.items()}
     return Verified(proven, _signers(chain, voters), names)

@@ -29,7 +29,7 @@ from bootstrap.daemon.namesakes import Namesakes
 from bootstrap.daemon.open_files import allow_open_files
 from bootstrap.daemon.pairing_worker import PairingWorker
 from bootstrap.daemon.pools import Pools
-from bootstrap.daemon.renewal import renew_ended
+from bootstrap.daemon.renewal import renew_when_expired
 from bootstrap.daemon.review_worker import ReviewWorker
 from bootstrap.daemon.secret_watch import SecretFile
 from bootstrap.daemon.systemd import notify
@@ -77,7 +77,7 @@ from mesh.protocol.node.node import Node
 from mesh.protocol.peers.relay_io import RelaysConfigured, UseRelays
 from mesh.protocol.work.commands import GetAgents
 from mesh.runtime import clock
-from mesh.runtime.allocator import give_back, keep_trimming
+from mesh.runtime.allocator import keep_trimming, release_free_memory
 from mesh.runtime.awake import AwakeClock
 from mesh.runtime.chunk_worker import ChunkWorker
 from mesh.runtime.interfaces import InterfaceAddress, Scope
@@ -259,7 +259,7 @@ class Daemon:
                 nursery.start_soon(keep_trimming)
                 nursery.start_soon(self._watch_machine)
                 nursery.start_soon(_watch_own_files)
-                nursery.start_soon(renew_ended, self._home, self.execute)
+                nursery.start_soon(renew_when_expired, self._home, self.execute)
                 nursery.start_soon(self._agents.run)
                 nursery.start_soon(self._pools.serve)
                 nursery.start_soon(self._chunk_worker.run)
@@ -270,7 +270,7 @@ class Daemon:
                     nursery.start_soon(self._hook.run)
                 for address in network.addresses:
                     LOGGER.info("listening at %s/p2p/%s", address, network.peer_id)
-                give_back()
+                release_free_memory()
                 notify("READY=1")
             if not self.switching:  # systemd would kill a process that reports STOPPING but keeps running
                 notify("STOPPING=1")

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from bootstrap.client.lan_discover import Found, found_of, way_to
+from bootstrap.client.lan_discover import Found, found_of, switch_advice
 from consensus.chain import Chain
 from mesh.protocol.events import PeerFound
 from mesh.runtime.mdns.table import RECALL_S
@@ -38,14 +38,14 @@ class Namesakes:
         if is_other and found.federation_name == chain.genesis.name and _is_alone(chain) and len(self._seen) < MOST:
             self._seen[event.peer] = found, now
             if is_new:
-                LOGGER.warning("%s", way_to(found, self._home))
+                LOGGER.warning("%s", switch_advice(found, self._home))
 
     def warnings(self, chain: Chain, now: Instant) -> list[str]:
         """Return one warning for each such federation."""
         self._forget(chain, now)
         members = sorted((found for found, _ in self._seen.values()), key=lambda one: (one.pairs, one.peer))
         by_federation = {one.federation: one for one in members}
-        return [Coded(Code.OTHER_FEDERATION, way_to(one, self._home)) for one in by_federation.values()]
+        return [Coded(Code.OTHER_FEDERATION, switch_advice(one, self._home)) for one in by_federation.values()]
 
     def _forget(self, chain: Chain, now: Instant) -> None:
         for peer, (_, heard) in list(self._seen.items()):

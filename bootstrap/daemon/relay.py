@@ -12,7 +12,7 @@ from bootstrap.daemon.open_files import raise_limit
 from bootstrap.daemon.systemd import notify
 from mesh.api.metrics import Metrics
 from mesh.api.server import serve_metrics
-from mesh.runtime.allocator import give_back, keep_trimming, one_arena
+from mesh.runtime.allocator import keep_trimming, one_arena, release_free_memory
 from mesh.runtime.relay_server.server import RelayConfig, RelayServer, open_relay
 from mesh.runtime.reporting import configure_logging
 from wire.errors import ZenmeshError
@@ -43,7 +43,7 @@ async def _serve(config: RelayConfig, seed: bytes, metrics: str | None, started:
             scraped = await nursery.start(serve_metrics, lambda: _metrics(relay), metrics) if metrics else []
             nursery.start_soon(keep_trimming)
             started(relay, scraped)
-            give_back()
+            release_free_memory()
             notify("READY=1")
             await anext(signals)
             nursery.cancel_scope.cancel()

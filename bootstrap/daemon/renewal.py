@@ -23,7 +23,7 @@ from wire.ids import peer_id_of
 LOOK_AGAIN_S = 20.0
 
 
-async def renew_ended(home: Home, execute: Callable[[Operation], Awaitable[Outcome]]) -> None:
+async def renew_when_expired(home: Home, execute: Callable[[Operation], Awaitable[Outcome]]) -> None:
     """Check the certificate periodically, and renew it if it has expired."""
     while True:
         if has_key(home.keys, ROOT) and (renewal := renewal_of(home, await execute(GetMembers()), clock.wall_ms())):

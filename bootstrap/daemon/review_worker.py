@@ -37,7 +37,7 @@ from mesh.storage.chunks import ChunkStore
 from wire.errors import ZenmeshError
 from zenmesh.common.own_files import FilesChanged
 from zenmesh.files.git.commits import GitData
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 
 BRANCHING = 4  # branches created concurrently, so that a large change does not block others
 COMPARE_S = 5.0  # timeout for comparing all bases of one request
@@ -163,7 +163,7 @@ def moved_base(change: Based, chunks: ChunkStore) -> str:
     from zenmesh.files.project.own_repository import OwnRepository
     from zenmesh.files.project.starting import has_moved
 
-    with suppress(OSError, ZenmeshError), explained():
+    with suppress(OSError, ZenmeshError), as_directory_error():
         repository = OwnRepository(Path(os.path.expanduser(change.repo)))
         tip = repository.tip(change.branch or repository.default_branch())
         if (sent := GitData(change.root, chunks).sent()) and has_moved(repository, tip, sent.head):

@@ -62,7 +62,7 @@ from bootstrap.home.format import (
     unpacked_in,
 )
 from bootstrap.home.keyfiles import MAX_KEY_FILE, KeyName, holds_root_key, write_key
-from bootstrap.home.ownership import give_to_neighbours, hand_to_owner, make_private
+from bootstrap.home.ownership import chown_to_node_user, chown_to_parent_owner, make_private
 from consensus.tickets import Anchor
 from mesh.storage.files import DIRECTORY_MODE, POSIX, disk_errors, remove_temporaries, replace_file
 from mesh.storage.store import Store
@@ -228,7 +228,7 @@ class Home:
         with disk_errors(self.path):
             if is_new:
                 POSIX.make_directory(self.path)
-                give_to_neighbours(self.path)
+                chown_to_parent_owner(self.path)
                 POSIX.sync_directory(self.path.parent)
         if not os.access(self.path, os.W_OK | os.X_OK):
             command = f"sudo chown {os.geteuid()} {shlex.quote(str(self.path))}"
@@ -386,7 +386,7 @@ class Home:
             try:
                 yield
             finally:
-                hand_to_owner(self.path)
+                chown_to_node_user(self.path)
         finally:
             os.close(handle)
 
@@ -449,7 +449,7 @@ def copy_home(path: Path, copy: Path) -> None:
         try:
             shutil.copytree(path, partial, True, _not_copied, _copy_file, dirs_exist_ok=True)
             partial.chmod(DIRECTORY_MODE)  # copytree gave it the mode of `path`
-            hand_to_owner(partial)
+            chown_to_node_user(partial)
             POSIX.rename(partial, copy)
         except OSError:
             shutil.rmtree(partial, ignore_errors=True)
@@ -466,7 +466,7 @@ def _not_copied(directory: str, names: list[str]) -> list[str]:
 def private_directory(path: Path) -> Path:
     """Create a directory (0700) with a random name beside `path`. Raises OSError."""
     made = Path(tempfile.mkdtemp(prefix=f".{path.name}.", dir=path.parent))
-    give_to_neighbours(made)
+    chown_to_parent_owner(made)
     return made
 
 

@@ -67,7 +67,7 @@ def _close(paths: Iterable[Path], user: int) -> list[Path]:
     return closed
 
 
-def hand_to_owner(home: Path) -> None:
+def chown_to_node_user(home: Path) -> None:
     """Change the owner of root's files in `home` to the node's user. Does nothing unless run as root."""
     if os.geteuid() != 0 or not home.exists():  # it may have been moved while its node ran
         return
@@ -95,7 +95,7 @@ def _prune(directory: str, directories: list[str]) -> None:
         directories.clear()
 
 
-def give_to_neighbours(directory: Path) -> None:
+def chown_to_parent_owner(directory: Path) -> None:
     """Give the new `directory` the same owner as its parent, for when root creates a home for another user."""
     owner = directory.parent.stat()
     if os.geteuid() == 0 and owner.st_uid != 0:
@@ -103,7 +103,7 @@ def give_to_neighbours(directory: Path) -> None:
             os.chown(directory, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
 
-def out_of_reach(home: Path) -> Iterator[Path]:
+def inaccessible_files(home: Path) -> Iterator[Path]:
     """Yield other users' files in `home` that this user cannot read or write. Yield none on a read-only disk."""
     if os.statvfs(home).f_flag & os.ST_RDONLY:
         return

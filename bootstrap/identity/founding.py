@@ -4,7 +4,7 @@
 |---|---|---|
 | `found_home` | root, node and first queen key | `format` |
 | `found_federation` | this swarm's certificate inside a new genesis | `genesis` |
-| `keep_join` | nothing, or a certificate for the federation that is known | `join.ticket` |
+| `save_pending_join` | nothing, or a certificate for the federation that is known | `join.ticket` |
 | `begin_new_term` | the next queen key, and a certificate that names it | `member.cert` |
 
 The root key signs only certificates and the genesis. Each step but the first holds the home's lock, so that no node
@@ -125,7 +125,7 @@ def check_join(home: Home, operation: Join, wall_ms: int) -> JoinIntent:
     return intent
 
 
-def keep_join(home: Home, operation: Join, wall_ms: int, implied: bool = False) -> None:
+def save_pending_join(home: Home, operation: Join, wall_ms: int, implied: bool = False) -> None:
     """Save a join for the node's next start, replacing any earlier one.
 
     An `implied` join comes from `run --bootstrap`. It is marked as such, so that another address can replace it.

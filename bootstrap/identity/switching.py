@@ -1,8 +1,9 @@
 """Moves a swarm to another federation, along with its keys, pools, tasks and conversations.
 
-The swarm only leaves the old federation once the new one has admitted it, or the new genesis is signed. `keep_switch`
-then saves a pending join that identifies the federation to leave. `finish_switch`, which runs at each start, removes
-that federation from the home. The node then joins as usual. Every step is safe to repeat after a crash.
+The swarm only leaves the old federation once the new one has admitted it, or the new genesis is signed.
+`save_pending_switch` then saves a pending join that identifies the federation to leave. `finish_switch`, which runs
+at each start, removes that federation from the home. The node then joins as usual. Every step is safe to repeat after
+a crash.
 
 No other member is consulted, and the old federation's chain does not change. So no quorum is required or forced.
 """
@@ -48,7 +49,7 @@ _NEXT, _FORMER = "state.next", "state.former"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Standing:
+class MembershipStatus:
     """A swarm's membership status in the federation that it is about to leave."""
 
     genesis: Genesis
@@ -62,7 +63,7 @@ class Standing:
     def is_alone(self) -> bool:
         return self.is_member and not self.others and not self.has_backups and not self.abandons
 
-    def refuse_company(self) -> None:
+    def require_no_dependents(self) -> None:
         """Raise Rejected if other members or backups still depend on this node."""
         belongs = f"this home already belongs to the federation {self.genesis.name!r}"
         if self.is_member and self.others:
@@ -75,7 +76,7 @@ class Standing:
             raise Rejected(f"{belongs}, and its backups cannot be moved with it: {remedy}")
 
 
-def stored_standing(home: Home, genesis: Genesis, *, abandon: bool = False) -> Standing:
+def read_membership_status(home: Home, genesis: Genesis, *, abandon: bool = False) -> MembershipStatus:
     """Read the swarm's membership status from the stored chain. The caller must hold the home's lock.
 
     Raises Rejected if the store is damaged, because members may be missing from it, unless `abandon` is set.
@@ -84,7 +85,7 @@ def stored_standing(home: Home, genesis: Genesis, *, abandon: bool = False) -> S
     if (load_chain(chain, recovered_of(found)) or found.damaged) and not abandon:
         raise Rejected(f"{home.state} is damaged, so the list of members may be incomplete: run `zenmesh doctor`")
     known = chain.state.membership.everyone.get(me.swarm)  # None until the node has fetched its own admission
-    return Standing(
+    return MembershipStatus(
         genesis=genesis,
         others=[member.name for member in chain.members() if member.swarm != me.swarm],
         is_member=known is None or chain.member(me.swarm) is not None,
@@ -93,7 +94,7 @@ def stored_standing(home: Home, genesis: Genesis, *, abandon: bool = False) -> S
     )
 
 
-def root_for_switch(home: Home, leaving: Standing, file: Path | None) -> SigningKey:
+def root_for_switch(home: Home, leaving: MembershipStatus, file: Path | None) -> SigningKey:
     """Return the swarm's root key. Raises ConfigError if it is missing or belongs to another swarm."""
     root, me = root_of(home, file), load_member(home, leaving.genesis.raw).identity
     if swarm_id_of(root.public) != me.swarm:
@@ -102,7 +103,7 @@ def root_for_switch(home: Home, leaving: Standing, file: Path | None) -> Signing
 
 
 def next_certificate(
-    home: Home, leaving: Standing, root: SigningKey, federation: FederationId | None, ends_ms: int
+    home: Home, leaving: MembershipStatus, root: SigningKey, federation: FederationId | None, ends_ms: int
 ) -> bytes:
     """Sign a certificate for the next federation, without saving it: the current one is used until the switch.
 
@@ -115,14 +116,14 @@ def next_certificate(
     return certificate_of(home, federation, root, term, Claims.of(home.config()), ends_ms)
 
 
-def keep_switch(home: Home, leaving: Standing, to: Ticket | Genesis, certificate: bytes) -> None:
+def save_pending_switch(home: Home, leaving: MembershipStatus, to: Ticket | Genesis, certificate: bytes) -> None:
     """Record a pending switch to the federation of a ticket or a new genesis. The node may be running."""
     fields = intent_fields(JoinIntent(ticket=to)) if isinstance(to, Ticket) else {_GENESIS: to.raw.hex()}
     kind = _ABANDONS if carries_entries(leaving, to) else _LEAVES
     home.write_pending_join(fields | {kind: leaving.genesis.federation_id.hex(), _CERTIFICATE: certificate.hex()})
 
 
-def carries_entries(leaving: Standing, to: Ticket | Genesis) -> bool:
+def carries_entries(leaving: MembershipStatus, to: Ticket | Genesis) -> bool:
     """Return whether the swarm's entries move to the new federation.
 
     They do not if a lone swarm joins its first team, because they were not written for others to read.
@@ -187,7 +188,7 @@ def _prepare(home: Home, genesis: Genesis, directory: Path, *, abandon: bool) ->
     shutil.rmtree(directory, ignore_errors=True)
     try:
         if not abandon:
-            stored_standing(home, genesis).refuse_company()
+            read_membership_status(home, genesis).require_no_dependents()
     except Rejected:
         home.clear_pending_join()
         raise

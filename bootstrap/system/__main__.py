@@ -19,7 +19,7 @@ def main(action: str, *earlier: str) -> int:
     """Run an action and return the exit code."""
     installation = Installation([Path(path).resolve() for path in earlier], _say)
     if action == "remove":
-        installation.stop_for_good()
+        installation.uninstall_nodes()
     else:
         installation.rewrite_services()
         if action == "refresh":

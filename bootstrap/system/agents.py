@@ -79,7 +79,7 @@ def install_agent(preset: Preset, tell: Tell) -> None:
 
 
 @contextmanager
-def on_trial(preset: Preset, tell: Tell) -> Iterator[None]:
+def provisional_install(preset: Preset, tell: Tell) -> Iterator[None]:
     """Install an agent, and delete the new copy if the block raises ZenmeshError.
 
     npm succeeds even if it fails to download an optional package, such as the agent's binary. Only reinstalling fixes

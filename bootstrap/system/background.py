@@ -22,12 +22,14 @@ _LOOK_S = 0.05
 
 def start(home: Path, variables: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
     """Start the node in a new session. The previous run's log is kept next to the new one."""
-    from bootstrap.system.service_variables import for_any_directory  # it loads the configuration's modules
+    from bootstrap.system.service_variables import (
+        environment_with_absolute_paths,  # it loads the configuration's modules
+    )
 
     with suppress(FileNotFoundError):
         (home / LOG).replace(home / f"{LOG}.1")
     (home / LOG).touch(0o600)
-    variables = for_any_directory() if variables is None else variables
+    variables = environment_with_absolute_paths() if variables is None else variables
     command = launch.command("frontends.cli", "run", "--home", str(home), "--log-format", "text")
     with (home / LOG).open("ab") as log:
         return subprocess.Popen(

@@ -37,11 +37,13 @@ def saved_names(home: Path) -> list[str]:
     return [_name(line) for line in _lines(home) if "=" in line and not line.startswith("#")]
 
 
-def other_in_service(home: Path, key_env: str) -> list[str]:
+def variables_differing_in_service(home: Path, key_env: str) -> list[str]:
     """Return the variables that affect model access and differ between the service and this process."""
     saved = {_name(line): line.partition("=")[2] for line in _lines(home)}
     names = filter(None, (*_NETWORK, key_env) if saved else ())
-    return [name for name in names if _unquoted(saved.get(name, "")) != for_any_directory().get(name, "")]
+    return [
+        name for name in names if _unquoted(saved.get(name, "")) != environment_with_absolute_paths().get(name, "")
+    ]
 
 
 def variables_of_service(home: Path) -> dict[str, str]:
@@ -53,7 +55,7 @@ def variables_of_service(home: Path) -> dict[str, str]:
     return own | {name: saved[name] for name in _EGRESS if name in saved}
 
 
-def for_any_directory() -> dict[str, str]:
+def environment_with_absolute_paths() -> dict[str, str]:
     """Return this process's environment with certificate and settings paths made absolute, as nodes run in /."""
     variables = dict(os.environ)
     for name in _EGRESS:
@@ -71,7 +73,7 @@ def _unquoted(text: str) -> str:
 
 def save_variables(home: Path, config: Config) -> None:
     """Write this process's values of the needed variables to `service.env`; keep other lines. Raises UsageError."""
-    own = for_any_directory()
+    own = environment_with_absolute_paths()
     values = {name: own[name] for name in (*_ALWAYS, *named_by_pools(config)) if name in own}
     values["PATH"] = os.pathsep.join(dict.fromkeys(filter(os.path.isabs, os.get_exec_path())))
     for name, value in values.items():

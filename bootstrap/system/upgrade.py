@@ -76,7 +76,7 @@ class Installation:
             is_version = environment in versions.environments()
             shutil.rmtree(environment.parent if is_version else environment, ignore_errors=True)
 
-    def stop_for_good(self) -> None:
+    def uninstall_nodes(self) -> None:
         """Remove the services, and stop all other nodes."""
         for service in self._services:
             with self._attempt(service.home):

@@ -14,7 +14,7 @@ from crdt.sync.staging import Staging
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.dialer import Contact, Dialer
-from mesh.protocol.peers.relaying import carrier_of, through
+from mesh.protocol.peers.relaying import carrier_of, relayed_address
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 from wire.errors import ProtocolViolation
 from wire.ids import PeerId, SwarmId
@@ -73,7 +73,7 @@ class OneStagingArea(Rules):
 
 def _last_carrier_only(dialer: Dialer, peer: PeerId, contact: Contact) -> tuple[str, ...]:
     """Always dial through the last relaying member, even if it is gone."""
-    return (through(contact.carrier),) if contact.carrier else Dialer._relay_routes(dialer, peer, contact)
+    return (relayed_address(contact.carrier),) if contact.carrier else Dialer._relay_routes(dialer, peer, contact)
 
 
 class CarrierNeverReplaced(Rules):

@@ -14,7 +14,7 @@ from consensus.chain import Chain
 from consensus.governance.proposals import peek_ballot
 from consensus.governance.state import OpenProposal
 from consensus.governance.tally import Status, count, judge
-from consensus.state import State, Step
+from consensus.state import BlockApplication, State
 from consensus.validators import ValidatorSet
 from mesh.protocol.governance.voting import Voting
 from wire.ids import Digest, SwarmId
@@ -23,10 +23,10 @@ _BOAST = 1_000
 _BOASTER = "s1"
 
 
-def _step_by(chain: Chain, kind: type[Step]) -> None:
-    """Make `chain` apply its blocks with another `Step` class."""
+def _step_by(chain: Chain, kind: type[BlockApplication]) -> None:
+    """Make `chain` apply its blocks with another `BlockApplication` class."""
 
-    def next_step(chain: Chain, time_ms: int) -> Step:
+    def next_step(chain: Chain, time_ms: int) -> BlockApplication:
         step = kind(chain.state, chain.height + 1, max(time_ms, chain.time_ms + 1), chain._context)
         step.expire()
         return step
@@ -44,7 +44,7 @@ def _step_by(chain: Chain, kind: type[Step]) -> None:
     plant(chain._judge, judged)
 
 
-class _LateDeadlineStep(Step):
+class _LateDeadlineStep(BlockApplication):
     """Checks deadlines only after it has counted the block's ballots."""
 
     def expire(self) -> None:
@@ -62,7 +62,7 @@ class BallotAfterDeadline(Rules):
         _step_by(process.node.context.chain, _LateDeadlineStep)
 
 
-class _ClaimedWeightStep(Step):
+class _ClaimedWeightStep(BlockApplication):
     """Counts each ballot with the weight that it claims."""
 
     def transact(self, raw: bytes) -> None:

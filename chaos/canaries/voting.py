@@ -14,7 +14,7 @@ from consensus.bft.normal_case import NormalCase
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.replica import Replica
 from consensus.bft.safety import SafetyRules
-from consensus.bft.viewchange import Change, Plan, ViewChangeRules
+from consensus.bft.viewchange import Change, NewViewPlan, ViewChangeRules
 from consensus.bft.views import Views
 from consensus.blocks import Block, Core
 from consensus.chain import Chain
@@ -42,7 +42,7 @@ class VoteBeforeFsync(Rules):
             yield Commit(compact=None, records=late, rest=())
 
 
-def _plan_without_lock(elections: ViewChangeRules, changes: Iterable[Change]) -> Plan:
+def _plan_without_lock(elections: ViewChangeRules, changes: Iterable[Change]) -> NewViewPlan:
     """Plan a view without its forced block."""
     return replace(ViewChangeRules.plan(elections, changes), forced=None)
 

@@ -99,7 +99,7 @@ def _waits_for_absent(lender: Host, core: Sequence[Host], agents: int) -> bool:
     """Return True if every agent of `lender` waits for a borrower outside the core. That may last until a timeout."""
     if lender.process is None:
         return False
-    peers, heir_of = {host.peer for host in core}, lender.process.node.context.heir_of
+    peers, heir_of = {host.peer for host in core}, lender.process.node.context.successor_of
     return sum(heir_of(borrower_of(run)) not in peers for run in lender.process.workers.asking()) == agents
 
 

@@ -13,7 +13,7 @@ from chaos.simulator.host import Running
 from chaos.simulator.reference_chain import quorum
 from chaos.simulator.world import World
 from consensus.bft.messages import NewView, NewViewHeader, PrePrepare, ViewChange, ViewChangeHeader, Vote
-from consensus.bft.safety import MAX_RECORD, Record
+from consensus.bft.safety import MAX_RECORD, VoteRecord
 from consensus.blocks import Certificate, Core, open_certificate
 from consensus.validators import ValidatorSet
 from mesh.protocol.effects import Effect, Persist, RecordKind, Send
@@ -61,11 +61,11 @@ def said_in(effect: Effect) -> Statement | None:
     return None if kind is None else read(kind, unpack_message(effect.message)[1])
 
 
-def kept_in(record: Persist) -> tuple[Record, Statement] | None:
+def kept_in(record: Persist) -> tuple[VoteRecord, Statement] | None:
     """Return the vote journal's record and its statement, or None for a record of another kind."""
     if record.kind is not RecordKind.VOTE:
         return None
-    found = cbor.decode_as(record.body, Record, MAX_RECORD)
+    found = cbor.decode_as(record.body, VoteRecord, MAX_RECORD)
     return found, read(MessageType(found.message), found.body)
 
 

@@ -24,7 +24,7 @@ from chaos.checkers.statements import (
 )
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
-from consensus.bft.safety import MAX_RECORD, Record
+from consensus.bft.safety import MAX_RECORD, VoteRecord
 from consensus.blocks import MAX_BLOCK, Block, block_hash
 from mesh.protocol.effects import Effect, Persist, RecordKind, Send, Subscribe
 from mesh.protocol.governance.replica_driver import ReplicaDriver
@@ -71,7 +71,7 @@ class VoteFirst(Checker):
             if vote[1].kind is MessageType.COMMIT and process.host.honest and promised(world):
                 yield from self._lock(world, process, *vote)
 
-    def _lock(self, world: World, process: Running, record: Record, said: Statement) -> Iterator[str]:
+    def _lock(self, world: World, process: Running, record: VoteRecord, said: Statement) -> Iterator[str]:
         """Check that a COMMIT is stored with its block and its prepare certificate."""
         what = f"the node's COMMIT at height {said.height} was persisted without"
         if record.block is None or block_hash(record.block) != said.block:
@@ -117,4 +117,4 @@ class VoteFirst(Checker):
         kept.height = node.context.chain.height
         kept.ballots.update(dict.fromkeys(ballot for _, ballot in node.services.find(Voting).records()))
         for _, raw in node.services.find(ReplicaDriver).records():
-            kept.votes[cbor.decode_as(raw, Record, MAX_RECORD).body] = None
+            kept.votes[cbor.decode_as(raw, VoteRecord, MAX_RECORD).body] = None

@@ -182,7 +182,7 @@ def _disk(world: World, action: Disk) -> None:
             host.disk, host.robbed = SimulatedDisk(rng=host.disk.rng), True
             host.archive = MemoryArchive()
         case DiskFault.ROLLBACK if host.process is None:
-            host.disk, host.robbed = SimulatedDisk.holding(host.image, host.disk.rng), True
+            host.disk, host.robbed = SimulatedDisk.from_files(host.image, host.disk.rng), True
             host.archive = copy(host.archive_image or MemoryArchive())
         case _:
             pass

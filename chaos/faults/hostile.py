@@ -25,7 +25,7 @@ def _twin(world: World, action: Twin) -> None:
     if host is None or name in world.hosts:
         return
     twin = world.settle_in(host.home, name)
-    twin.disk = SimulatedDisk.holding(host.disk.image(), twin.disk.rng)
+    twin.disk = SimulatedDisk.from_files(host.disk.image(), twin.disk.rng)
     twin.boots, twin.archive = host.boots, copy(host.archive)
     twin.byzantine = host.byzantine = True
     world.start(twin)

@@ -59,8 +59,8 @@ class CorruptingNetwork:
     async def receive(self) -> NetworkEvent:
         return await self._network.receive()
 
-    def hand_over(self, take: Callable[[NetworkEvent], bool]) -> None:
-        self._network.hand_over(take)
+    def deliver_directly(self, take: Callable[[NetworkEvent], bool]) -> None:
+        self._network.deliver_directly(take)
 
     def corked(self) -> AbstractContextManager[None]:
         return self._network.corked()

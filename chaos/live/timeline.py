@@ -10,7 +10,7 @@ from chaos.live.conditions import CLEAR, LinkConditions
 from chaos.live.liar import RATE
 from chaos.scenarios.actions import Cut, Lie, Link
 from chaos.scenarios.scenario import Scenario
-from chaos.simulator.trace import Kind, Record, Trace
+from chaos.simulator.trace import Kind, Trace, TraceRecord
 from chaos.timeline import node_traces, page
 from chaos.timeline.node_traces import MILLISECOND, Line
 
@@ -66,16 +66,16 @@ def live_page(
     return page(trace, scenario, title=title, violations=broken, command=command, ground=ground, zero=zero)
 
 
-def _deeds(deeds: Sequence[StoryStep], begin: int) -> Iterator[Record]:
+def _deeds(deeds: Sequence[StoryStep], begin: int) -> Iterator[TraceRecord]:
     for deed in deeds:
         at = (deed.wall_ms - begin) * MILLISECOND
         if not deed.started:  # a start already shows as a mark on the swarm's lane
             kind = "cut" if deed.cut else "link" if deed.worse else "lie" if deed.lies else "step"
-            yield Record(at, "", Kind.FAULT, (kind, deed.text.removeprefix(f"{kind}: ")))
-        yield from (Record(at, swarm, Kind.STATE, ("down", deed.text)) for swarm in deed.killed)
-        yield from (Record(at, swarm, Kind.STATE, ("started", None)) for swarm in deed.started)
-        yield from (Record(at, swarm, Kind.STATE, ("paused", deed.text)) for swarm in deed.paused)
-        yield from (Record(at, swarm, Kind.STATE, ("resumed", None)) for swarm in deed.resumed)
+            yield TraceRecord(at, "", Kind.FAULT, (kind, deed.text.removeprefix(f"{kind}: ")))
+        yield from (TraceRecord(at, swarm, Kind.STATE, ("down", deed.text)) for swarm in deed.killed)
+        yield from (TraceRecord(at, swarm, Kind.STATE, ("started", None)) for swarm in deed.started)
+        yield from (TraceRecord(at, swarm, Kind.STATE, ("paused", deed.text)) for swarm in deed.paused)
+        yield from (TraceRecord(at, swarm, Kind.STATE, ("resumed", None)) for swarm in deed.resumed)
 
 
 def _faults(deeds: Sequence[StoryStep], swarms: tuple[str, ...], begin: int, end: int) -> Iterator[Cut | Link | Lie]:

@@ -93,7 +93,7 @@ class SimulatedDisk:
     _above: Path | None = None  # the parent directory, whose entries are not simulated
 
     @classmethod
-    def holding(cls, files: Mapping[str, bytes], rng: Rng) -> SimulatedDisk:
+    def from_files(cls, files: Mapping[str, bytes], rng: Rng) -> SimulatedDisk:
         """Return a healthy disk with these files on the platter."""
         entries = {name: Inode(bytearray(data), bytearray(data), len(data)) for name, data in files.items()}
         return cls(rng=rng, entries=entries, durable_entries=dict(entries))
@@ -227,7 +227,7 @@ class SimulatedDisk:
     def after_power_cut(self) -> SimulatedDisk:
         """Return the disk after a power cut. Only synced data survives."""
         files = {name: bytes(inode.platter) for name, inode in self.durable_entries.items()}
-        return SimulatedDisk.holding(files, self.rng)
+        return SimulatedDisk.from_files(files, self.rng)
 
     def after_tear(self, rng: Rng) -> SimulatedDisk:
         """Return the disk after torn writes. Each unsynced name change, and part of each append, may survive."""
@@ -236,7 +236,7 @@ class SimulatedDisk:
             inode = rng.choice([self.durable_entries, self.entries]).get(name)
             if inode is not None:
                 files[name] = inode.torn(rng)
-        return SimulatedDisk.holding(files, self.rng)
+        return SimulatedDisk.from_files(files, self.rng)
 
     def after(self, left: Left, rng: Rng) -> SimulatedDisk:
         match left:

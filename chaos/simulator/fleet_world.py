@@ -185,7 +185,7 @@ class FleetWorld(World):
             return node.context.federation
         if host.process is not None or host.robbed:
             return None
-        _, found = Store.open(STATE, SimulatedDisk.holding(host.disk.image(), self.rng.split("copy")))
+        _, found = Store.open(STATE, SimulatedDisk.from_files(host.disk.image(), self.rng.split("copy")))
         return sha256(found.snapshots[_GENESIS]) if _GENESIS in found.snapshots else None
 
     def admitted(self, host: Host) -> bool:

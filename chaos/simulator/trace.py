@@ -52,10 +52,10 @@ VALUES: dict[Kind, tuple[str, ...]] = {
 }
 
 
-_Raw = tuple[int, str, Kind, tuple[Value, ...]]  # a `Record` as a plain tuple
+_Raw = tuple[int, str, Kind, tuple[Value, ...]]  # a `TraceRecord` as a plain tuple
 
 
-class Record(NamedTuple):
+class TraceRecord(NamedTuple):
     """One thing that happened; `values` are named by `VALUES[kind]`."""
 
     at: int
@@ -74,8 +74,8 @@ class Trace:
         self._unhashed: tuple[list[_Raw], bytearray] = [], bytearray()
 
     @property
-    def records(self) -> list[Record]:
-        return [Record(*record) for record in self._records]
+    def records(self) -> list[TraceRecord]:
+        return [TraceRecord(*record) for record in self._records]
 
     def note(self, at: int, host: str, kind: Kind, *values: Value) -> None:
         record = (at, host, kind, values)

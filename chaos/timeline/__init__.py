@@ -20,7 +20,7 @@ from typing import Any
 from chaos.checkers.base import Violation
 from chaos.scenarios.named import again
 from chaos.scenarios.scenario import Scenario
-from chaos.simulator.trace import VALUES, Kind, Record, Trace, Value
+from chaos.simulator.trace import VALUES, Kind, Trace, TraceRecord, Value
 from chaos.timeline.arrows import arrows
 from chaos.timeline.milestones import milestones
 from chaos.timeline.spans import lanes, lasting
@@ -61,7 +61,7 @@ def page(
     return _html(facts | model(records, scenario))
 
 
-def traces_page(records: Sequence[Record], hosts: Sequence[str], begin_ms: int) -> str:
+def traces_page(records: Sequence[TraceRecord], hosts: Sequence[str], begin_ms: int) -> str:
     """Return the page for the traces of real nodes. They have no scenario, and nothing has checked them."""
     began = datetime.fromtimestamp(begin_ms / 1_000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
     return _html(
@@ -83,19 +83,19 @@ def _html(data: dict[str, Any]) -> str:
     return "".join(filled[piece] if place % 2 else piece for place, piece in enumerate(pieces))
 
 
-def with_violations(records: Iterable[Record], violations: Sequence[Violation]) -> list[Record]:
+def with_violations(records: Iterable[TraceRecord], violations: Sequence[Violation]) -> list[TraceRecord]:
     """Return the records sorted by time, with a record added for each violation that has none."""
     known = list(records)
     told = {record.values for record in known if record.kind is Kind.VIOLATION}
     extra = [
-        Record(one.at, one.host, Kind.VIOLATION, (one.checker, one.what))
+        TraceRecord(one.at, one.host, Kind.VIOLATION, (one.checker, one.what))
         for one in violations
         if (one.checker, one.what) not in told
     ]
     return sorted([*known, *extra], key=lambda record: record.at)
 
 
-def model(records: Sequence[Record], scenario: Scenario) -> dict[str, Any]:
+def model(records: Sequence[TraceRecord], scenario: Scenario) -> dict[str, Any]:
     """Return the data that the script draws. Each distinct text is stored once, in `texts`."""
     names = dict.fromkeys(f"s{number}" for number in range(1, scenario.swarms + 1))
     hosts = list(names | dict.fromkeys(record.host for record in records if record.host))
@@ -106,7 +106,7 @@ def _places(hosts: Sequence[str]) -> dict[str, int]:
     return {name: place for place, name in enumerate(hosts)} | {"": -1}
 
 
-def _drawn(records: Sequence[Record], hosts: Sequence[str]) -> dict[str, Any]:
+def _drawn(records: Sequence[TraceRecord], hosts: Sequence[str]) -> dict[str, Any]:
     places = _places(hosts)
     texts: dict[str, int] = {}
     rows = [

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
 
-from chaos.simulator.trace import Kind, Record
+from chaos.simulator.trace import Kind, TraceRecord
 
 Arrow = tuple[int, int, int, int, int, int, int]  # start, end, source and target lane, fate, two record indexes
 
@@ -24,7 +24,7 @@ class Fate(IntEnum):
     NEVER = 3  # neither an arrival nor a loss was recorded
 
 
-def arrows(records: Sequence[Record], places: Mapping[str, int]) -> list[Arrow]:
+def arrows(records: Sequence[TraceRecord], places: Mapping[str, int]) -> list[Arrow]:
     """Return every arrow, in order of departure."""
     found: list[Arrow] = []
     sent: dict[object, int] = {}  # message: the record of its departure
@@ -52,7 +52,7 @@ def arrows(records: Sequence[Record], places: Mapping[str, int]) -> list[Arrow]:
 
 
 def _arrival(
-    records: Sequence[Record],
+    records: Sequence[TraceRecord],
     index: int,
     sent: Mapping[object, int],
     had: dict[tuple[object, str], int],

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from chaos.simulator.trace import Kind, Record
+from chaos.simulator.trace import Kind, TraceRecord
 from mesh.protocol.trace import TraceKind
 
 _FIELD = re.compile(r"(\w+)=(.*?)(?= \w+=|\Z)", re.DOTALL)
@@ -42,7 +42,7 @@ class _Event(NamedTuple):
     fields: dict[str, str]
 
 
-def milestones(records: Sequence[Record]) -> list[Milestone]:
+def milestones(records: Sequence[TraceRecord]) -> list[Milestone]:
     """Return the milestones in the order of their records."""
     events = [
         _Event(index, at, host, str(values[0]), dict(reversed(_FIELD.findall(str(values[1])))))

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import Any
 
-from chaos.simulator.trace import Kind, Record
+from chaos.simulator.trace import Kind, TraceRecord
 
 MILLISECOND = 1_000  # microseconds
 LAST_LINE_MS = 1_100  # a running node writes a line every second
@@ -30,7 +30,7 @@ def lanes_of_peers(traced: Traces) -> dict[str, str]:
     return {line["peer"]: lane for lane, lines in traced.items() for line in lines if line["kind"] == "alive"}
 
 
-def records(traced: Traces, begin: int, names: Mapping[str, str]) -> Iterator[Record]:
+def records(traced: Traces, begin: int, names: Mapping[str, str]) -> Iterator[TraceRecord]:
     """Yield the records in the order of time. `begin` is the wall time of 0, and `names` has further peers' names."""
     lanes = lanes_of_peers(traced)
     names = {**names, **lanes}
@@ -41,27 +41,31 @@ def records(traced: Traces, begin: int, names: Mapping[str, str]) -> Iterator[Re
         at, kind, other = (line["wall_ms"] - begin) * MILLISECOND, line["kind"], lanes.get(line.get("peer", ""))
         if kind == "sent" and other and line["wall_ms"] >= traced[other][0]["wall_ms"]:
             under_way[lane, other, line["crc"]].append(number)
-            yield Record(at, lane, Kind.SENT, (number, other, line["channel"], line["type"], line["bytes"]))
+            yield TraceRecord(at, lane, Kind.SENT, (number, other, line["channel"], line["type"], line["bytes"]))
         elif kind == "received" and other and (sent := under_way[other, lane, line["crc"]]):
-            yield Record(at, lane, Kind.ARRIVED, (sent.pop(), other))  # the latest: an equal earlier one may be lost
+            yield TraceRecord(
+                at, lane, Kind.ARRIVED, (sent.pop(), other)
+            )  # the latest: an equal earlier one may be lost
         elif kind == "published":
-            yield Record(at, lane, Kind.PUBLISHED, (f"{line['crc']:08x}", line["topic"], line["type"], line["bytes"]))
+            yield TraceRecord(
+                at, lane, Kind.PUBLISHED, (f"{line['crc']:08x}", line["topic"], line["type"], line["bytes"])
+            )
         elif kind == "gossip_received" and other:
-            yield Record(at, lane, Kind.ARRIVED, (f"{line['crc']:08x}", other))
+            yield TraceRecord(at, lane, Kind.ARRIVED, (f"{line['crc']:08x}", other))
         elif kind not in ("sent", "alive", *_ARRIVALS):
-            yield Record(at, lane, Kind.NODE, (kind, _detail(line, names)))
+            yield TraceRecord(at, lane, Kind.NODE, (kind, _detail(line, names)))
 
 
 def _detail(line: Line, names: Mapping[str, str]) -> str:
     return " ".join(f"{key}={names.get(str(value), value)}" for key, value in line.items() if key not in _STAMPS)
 
 
-def process_states(traced: Traces, begin: int) -> Iterator[Record]:
+def process_states(traced: Traces, begin: int) -> Iterator[TraceRecord]:
     """Yield the starts, pauses and ends of the processes, as far as their lines show them."""
     end = max(line["wall_ms"] for lines in traced.values() for line in lines)
     for lane, lines in traced.items():
         for wall_ms, state, why in _states(lines, end):
-            yield Record((wall_ms - begin) * MILLISECOND, lane, Kind.STATE, (state, why))
+            yield TraceRecord((wall_ms - begin) * MILLISECOND, lane, Kind.STATE, (state, why))
 
 
 def _states(lines: Sequence[Line], end: int) -> Iterator[tuple[int, str, str | None]]:

@@ -11,7 +11,7 @@ from typing import Any
 
 from chaos.scenarios.actions import Clog, Cut, Lag, Lie, Link, Pause, Silence
 from chaos.scenarios.scenario import Scenario, hosts_of
-from chaos.simulator.trace import Kind, Record
+from chaos.simulator.trace import Kind, TraceRecord
 
 Lasting = Cut | Clog | Link | Silence | Pause | Lag | Lie
 Stretch = tuple[int, int, str, int]  # from, until, state, the record that began it (-1: none)
@@ -20,7 +20,7 @@ _WAITING = "absent"  # not started yet
 _STATES = {"started": "running", "resumed": "running", "down": "down", "paused": "paused"}
 
 
-def lanes(records: Sequence[Record], hosts: Sequence[str]) -> list[list[Stretch]]:
+def lanes(records: Sequence[TraceRecord], hosts: Sequence[str]) -> list[list[Stretch]]:
     """Return each host's intervals: down, paused, or running in a lifecycle state."""
     end = records[-1].at if records else 0
     open_: dict[str, tuple[int, str, int]] = dict.fromkeys(hosts, (0, _WAITING, -1))
@@ -54,7 +54,7 @@ def _lifecycle(detail: str) -> str:
     return next((word[6:] for word in detail.split() if word.startswith("state=")), "running")
 
 
-def lasting(records: Sequence[Record], scenario: Scenario, places: Mapping[str, int]) -> list[dict[str, Any]]:
+def lasting(records: Sequence[TraceRecord], scenario: Scenario, places: Mapping[str, int]) -> list[dict[str, Any]]:
     """Return each fault that has a duration, with its times, its name, and the lanes on each side."""
     end = records[-1].at if records else 0
     actions = _by_start(scenario)

@@ -18,7 +18,7 @@ from chaos.simulator.reference_chain import quorum
 from chaos.twins.queens import TwinQueens
 from consensus.bft.effects import Blame, Convict, Effect
 from consensus.bft.messages import CONTENT, Phase
-from consensus.bft.safety import MAX_RECORD, Record
+from consensus.bft.safety import MAX_RECORD, VoteRecord
 from consensus.blocks import open_certificate
 from consensus.chain import Chain
 from wire import cbor
@@ -56,7 +56,7 @@ class Judge:
 
     def kept(self, process: int, raw: bytes) -> None:
         """Check a record that a process persists."""
-        record = cbor.decode_as(raw, Record, MAX_RECORD)
+        record = cbor.decode_as(raw, VoteRecord, MAX_RECORD)
         if record.message == MessageType.COMMIT:
             self._certified(process, record.certificate or b"", Phase.PREPARE)
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from chaos.workloads.coding import Lines, Work
-from mesh.protocol.agent_io import RunOutput, RunTask, TellRun, Words
+from mesh.protocol.agent_io import RunOutput, RunTask, SteeringMessage, TellRun
 from mesh.protocol.task_events import Answered, Event, Field, Option, Plan, Question, Said, encode
 
 HEARD = "heard"  # the prefix of a steering message's line in a history; its ID and text follow
@@ -33,11 +33,13 @@ class Listener:
     tell: Callable[[msgspec.Struct], None]
     told: list[TellRun] = field(default_factory=list)
     question: str = ""  # the id of the open question
-    _unheard: list[Words] = field(init=False)
+    _unheard: list[SteeringMessage] = field(init=False)
     _attended: bool = field(init=False)
 
     def __post_init__(self) -> None:
-        prompt = [Words(self.order.task, self.order.input.decode(errors="replace"))] if self.order.raw else []
+        prompt = (
+            [SteeringMessage(self.order.task, self.order.input.decode(errors="replace"))] if self.order.raw else []
+        )
         self._unheard, self._attended = [*prompt, *self.order.words], self.order.attended
 
     def take(self, order: TellRun, work: Work | None) -> bool:
@@ -51,7 +53,7 @@ class Listener:
         self._show(Answered(id=self.question, approved=reply.approve if reply else None))
         self.question = ""
         if reply is not None:
-            self._hear(Words(reply.id, reply.text), work)
+            self._hear(SteeringMessage(reply.id, reply.text), work)
         return True
 
     def listen(self, work: Work) -> None:
@@ -68,7 +70,7 @@ class Listener:
             self._show(Plan(id=id_, text="Paint") if self.order.plan else Question(id=id_, text="", fields=(colour,)))
         return self._attended
 
-    def _hear(self, words: Words, work: Work) -> None:
+    def _hear(self, words: SteeringMessage, work: Work) -> None:
         if words.id not in dict(heard_in(work.history)):
             work.add(f"{HEARD} {words.id} {' '.join(words.text.split())}")
         if words.id != self.order.task:

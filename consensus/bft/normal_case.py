@@ -37,7 +37,7 @@ class NormalCase:
         state = self._state
         core = open_core(message.core, state.federation)
         # A proposal for the next height is only buffered: rounds overlap, so it does not mean that we are behind.
-        here = core.height != state.height + 1 and state.place(sender, core.epoch, core.height)
+        here = core.height != state.height + 1 and state.check_height(sender, core.epoch, core.height)
         begun = here and (core.view < state.view or (core.view == state.view and state.entered))
         if not begun and core.epoch == state.validators.epoch and core.height >= state.height:
             state.held.add(sender, MessageType.PRE_PREPARE, body)
@@ -47,7 +47,7 @@ class NormalCase:
         check_vote(Phase.PRE_PREPARE, message.core, leader.key, message.signature, state.federation, state.verify)
         if block_hash(message.block) != core.block_hash:
             raise ProtocolViolation("PRE_PREPARE block does not match its hash")
-        state.book(Phase.PRE_PREPARE, core, leader.swarm, message.signature)
+        state.record_vote(Phase.PRE_PREPARE, core, leader.swarm, message.signature)
         if state.round.proposal is None and self._acceptable(core, message.block, now, wall_ms):
             self._accept(core, message.block, now)
 
@@ -55,7 +55,7 @@ class NormalCase:
         """Handle a PREPARE or COMMIT. Raises RemoteError if it is forged."""
         state = self._state
         core = open_core(message.core, state.federation)
-        state.place_vote(sender, phase, core)
+        state.check_vote_height(sender, phase, core)
         swarm = SwarmId(message.voter)
         if swarm == state.me or not state.votes.wanted(core, state.view, state.chain.height):
             return
@@ -65,7 +65,7 @@ class NormalCase:
         if state.votes.known(phase, core, swarm):
             return
         check_vote(phase, message.core, voter.key, message.signature, state.federation, state.verify)
-        state.book(phase, core, swarm, message.signature)
+        state.record_vote(phase, core, swarm, message.signature)
         self.count(now)
 
     def on_certificate(self, sender: SwarmId, message: CertificateNews, now: Instant) -> None:
@@ -74,7 +74,7 @@ class NormalCase:
         if message.phase is Phase.PRE_PREPARE:
             raise ProtocolViolation("certificates are not valid for the PRE_PREPARE phase")
         claimed = open_core(cbor.decode_as(message.certificate, Certificate, MAX_CERTIFICATE).core, state.federation)
-        if not state.place(sender, claimed.epoch, claimed.height):
+        if not state.check_height(sender, claimed.epoch, claimed.height):
             return
         core = state.validators.open(message.certificate, CONTENT[message.phase], state.federation, state.verify)
         if message.phase is Phase.PREPARE:
@@ -88,12 +88,12 @@ class NormalCase:
         if state.entered and state.rules.voted(Phase.COMMIT, state.view, state.height) is None:
             agreed = state.agreed(Phase.PREPARE, state.view)
             if agreed is not None:
-                state.hand_on(Phase.PREPARE, agreed[1])
+                state.broadcast_certificate(Phase.PREPARE, agreed[1])
                 self._prepared(agreed[0], agreed[1])
         for view in state.votes.views(Phase.COMMIT, state.height):
             agreed = state.agreed(Phase.COMMIT, view)
             if agreed is not None:
-                state.hand_on(Phase.COMMIT, agreed[1])
+                state.broadcast_certificate(Phase.COMMIT, agreed[1])
                 self._decide(agreed[0], agreed[1], next(iter(agreed[2])), now)
                 return
 
@@ -167,8 +167,10 @@ class NormalCase:
     def _cast(self, phase: Phase, core: Core, signed: Signed) -> None:
         """Persist, send and count this replica's own vote."""
         state = self._state
-        state.say(signed, None if state.all_to_all else state.validators.leader(core.view, core.height).swarm)
-        state.book(phase, core, state.me, cbor.decode_as(signed.body, Vote).signature)
+        state.persist_and_send(
+            signed, None if state.all_to_all else state.validators.leader(core.view, core.height).swarm
+        )
+        state.record_vote(phase, core, state.me, cbor.decode_as(signed.body, Vote).signature)
 
     # proposing
 
@@ -185,8 +187,8 @@ class NormalCase:
         core = state.chain.core(block_hash(block), state.view)
         signed = state.rules.pre_prepare(core, block)
         state.note(NoteKind.PROPOSED, core.view, core.height, core.block_hash.hex())
-        state.say(signed)
-        state.book(Phase.PRE_PREPARE, core, state.me, cbor.decode_as(signed.body, PrePrepare).signature)
+        state.persist_and_send(signed)
+        state.record_vote(Phase.PRE_PREPARE, core, state.me, cbor.decode_as(signed.body, PrePrepare).signature)
         self._accept(core, block, now)
 
     def batch_deadline(self) -> Instant | None:

@@ -176,8 +176,8 @@ class Replica:
         state = self._state
         if self.voting and state.validators.position(peer) is not None:
             for signed in self._said():
-                state.say(signed, peer)
-            self._views.show(peer)
+                state.persist_and_send(signed, peer)
+            self._views.send_new_view(peer)
         return state.take()
 
     def chain_grew(self, now: Instant, wall_ms: int) -> list[Effect]:
@@ -283,7 +283,7 @@ class Replica:
         """Return this replica's signed messages that others may still need.
 
         Once a view has started, its VIEW_CHANGE and NEW_VIEW are left out. Every receiver would answer the
-        VIEW_CHANGE with the NEW_VIEW, and `Views.show` sends that once.
+        VIEW_CHANGE with the NEW_VIEW, and `Views.send_new_view` sends that once.
         """
         state = self._state
         over = (MessageType.VIEW_CHANGE, MessageType.NEW_VIEW) if state.entered else ()
@@ -307,9 +307,9 @@ class Replica:
         for_all = times in FOR_ALL and (not many or times * REPEATS_PER_PAUSE >= voters)
         for signed in self._said():
             rare = signed.message is MessageType.VIEW_CHANGE or (many and leader != state.me)
-            state.say(signed, leader if rare and not for_all else None)
+            state.persist_and_send(signed, leader if rare and not for_all else None)
         if leader == state.me:
-            self._views.show()
+            self._views.send_new_view()
             return
         handed = state.round.handed
         late = [tx for tx in state.pool.overdue(now - state.config.repeat) if (state.view, tx) not in handed]
@@ -324,7 +324,7 @@ class Replica:
             if signed.message in (MessageType.PREPARE, MessageType.COMMIT):
                 vote = cbor.decode_as(signed.body, Vote)
                 phase = Phase.PREPARE if signed.message is MessageType.PREPARE else Phase.COMMIT
-                state.book(phase, open_core(vote.core, state.federation), state.me, vote.signature)
+                state.record_vote(phase, open_core(vote.core, state.federation), state.me, vote.signature)
         state.round.bodies.update(state.rules.bodies())
         self._views.resume()
         state.round.proposal = state.rules.voted(Phase.PREPARE, state.view, state.height)

@@ -55,7 +55,7 @@ class Round:
     proposal: Digest | None = None  # the block accepted in the current view
     began: Instant | None = None  # when that block was accepted
     bodies: dict[Digest, bytes] = field(default_factory=dict)  # known blocks, from any view
-    # (sender, phase, height) of the votes seen for the heights before and after this one (`place_vote`)
+    # (sender, phase, height) of the votes seen for the heights before and after this one (`check_vote_height`)
     neighbours: dict[tuple[SwarmId, Phase, int], None] = field(default_factory=dict)
     repeated: dict[int, int] = field(default_factory=dict)  # number of retransmissions, per view
     handed: dict[tuple[int, bytes], None] = field(default_factory=dict)  # (view, tx) forwarded to its leader
@@ -113,7 +113,12 @@ class ReplicaState:
         Its key must be in the validator set, and it must not abstain. The creator must have handed governance to the
         queens, and this code must know the federation's version of the rules.
         """
-        return self._seated and not self.abstains and self.chain.governed and not self.chain.standing.beyond_us
+        return (
+            self._seated
+            and not self.abstains
+            and self.chain.governed
+            and not self.chain.standing.unsupported_rules_reason
+        )
 
     def leader(self, ahead: int = 0) -> Validator:
         """Return the leader of the open height in the current view, or `ahead` views later."""
@@ -128,7 +133,7 @@ class ReplicaState:
         begun = self.round.proposal is not None or not self.entered or self.forced() is not None
         return begun or len(self.pool) > 0 or self.chain.state.overdue(time_ms)
 
-    def place(self, sender: SwarmId, epoch: int, height: int) -> bool:
+    def check_height(self, sender: SwarmId, epoch: int, height: int) -> bool:
         """Return True if a message is for the open height. Otherwise send blocks to `sender`, or fetch from it."""
         if epoch < self.validators.epoch or height < self.height:
             self.serve(sender, min(height, self.chain.height))
@@ -138,8 +143,8 @@ class ReplicaState:
             return False
         return True
 
-    def place_vote(self, sender: SwarmId, phase: Phase, core: Core) -> None:
-        """Run the catch-up check (`place`) for a vote, unless it is its sender's first at an adjacent height.
+    def check_vote_height(self, sender: SwarmId, phase: Phase, core: Core) -> None:
+        """Run the catch-up check (`check_height`) for a vote, unless it is its sender's first at an adjacent height.
 
         Rounds overlap. The last votes on a block arrive after its decision, and the first votes on the next block
         arrive before it. So at an adjacent height, only a retransmitted vote shows that one side is behind.
@@ -148,11 +153,11 @@ class ReplicaState:
         if abs(core.height - self.height) == 1 and said not in self.round.neighbours:
             self.round.neighbours[said] = None
         else:
-            self.place(sender, core.epoch, core.height)
+            self.check_height(sender, core.epoch, core.height)
 
     # incoming votes
 
-    def book(self, phase: Phase, core: Core, voter: SwarmId, signature: bytes) -> None:
+    def record_vote(self, phase: Phase, core: Core, voter: SwarmId, signature: bytes) -> None:
         """Count a verified vote. If its voter equivocated, emit a `Convict` effect."""
         contradiction = self.votes.add(phase, core, voter, signature)
         if contradiction is not None:
@@ -168,7 +173,7 @@ class ReplicaState:
 
     # outgoing effects
 
-    def say(self, signed: Signed, to: SwarmId | None = None) -> None:
+    def persist_and_send(self, signed: Signed, to: SwarmId | None = None) -> None:
         """Persist a signed message, then send it to one validator or to all."""
         if signed.record is not None:
             self._out.append(Store(signed.record))
@@ -178,7 +183,7 @@ class ReplicaState:
         if to != self.me:
             self._out.append(Say(message, body, to))
 
-    def hand_on(self, phase: Phase, certificate: bytes) -> None:
+    def broadcast_certificate(self, phase: Phase, certificate: bytes) -> None:
         """Broadcast a certificate if only the leader collects votes."""
         if not self.all_to_all:
             self.send(MessageType.CERTIFICATE, cbor.encode_struct(CertificateNews(phase, certificate)))

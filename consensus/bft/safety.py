@@ -47,7 +47,7 @@ _MESSAGES = {
 }
 
 
-class Record(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class VoteRecord(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """One record of the vote journal: a message as it was sent, with the block and certificate behind it."""
 
     message: int
@@ -128,7 +128,7 @@ class SafetyRules:
         """Return the blocks that this replica proposed or voted on, by hash."""
         found: dict[Digest, bytes] = {}
         for raw in self._records.values():
-            record = cbor.decode_as(raw, Record, MAX_RECORD)
+            record = cbor.decode_as(raw, VoteRecord, MAX_RECORD)
             proposed = record.message == MessageType.PRE_PREPARE
             block = cbor.decode_as(record.body, PrePrepare).block if proposed else record.block
             if block is not None:
@@ -216,7 +216,7 @@ class SafetyRules:
         return lost
 
     def _restore(self, raw: bytes, height: int) -> None:
-        record = cbor.decode_as(raw, Record, MAX_RECORD)
+        record = cbor.decode_as(raw, VoteRecord, MAX_RECORD)
         match record.message:
             case MessageType.VIEW_CHANGE:
                 self._restore_change(Signed(MessageType.VIEW_CHANGE, record.body, None), raw)
@@ -231,7 +231,7 @@ class SafetyRules:
             case _:
                 raise DecodeError("vote journal record has an unknown message type")
 
-    def _restore_record(self, record: Record, signed: Signed, raw: bytes, height: int) -> None:
+    def _restore_record(self, record: VoteRecord, signed: Signed, raw: bytes, height: int) -> None:
         phase = Phase.PREPARE if signed.message is MessageType.PREPARE else Phase.COMMIT
         core = open_core(cbor.decode_as(record.body, Vote).core, self._federation)
         if not self._restore_vote(phase, core, signed, raw, height) or phase is Phase.PREPARE:
@@ -295,7 +295,7 @@ class SafetyRules:
         block: bytes | None = None,
         certificate: bytes | None = None,
     ) -> Signed:
-        record = cbor.encode_struct(Record(message, body, block, certificate))
+        record = cbor.encode_struct(VoteRecord(message, body, block, certificate))
         self._records[slot] = record
         return Signed(message, body, record)
 

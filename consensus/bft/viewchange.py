@@ -46,7 +46,7 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Plan:
+class NewViewPlan:
     """The start of a view: its base, and the view change whose block is forced, if any."""
 
     base: int
@@ -97,13 +97,13 @@ class ViewChangeRules:
             raise ProtocolViolation("VIEW_CHANGE is missing the certificate or block for its lock")
         self._check_prepared(header, change.certificate, change.block)
 
-    def plan(self, changes: Iterable[Change]) -> Plan:
+    def plan(self, changes: Iterable[Change]) -> NewViewPlan:
         """Compute the base and the forced block from a quorum of view changes."""
         changes = list(changes)
         base = max(change.header.committed_height for change in changes)
         locked = [c for c in changes if c.header.committed_height == base and c.header.prepared_view != NOTHING]
         forced = max(locked, key=lambda change: (change.header.prepared_view, change.swarm), default=None)
-        return Plan(base=base, forced=forced)
+        return NewViewPlan(base=base, forced=forced)
 
     def peek(self, message: NewView) -> NewViewHeader:
         """Decode the header of a NEW_VIEW unverified. Raises DecodeError."""
@@ -160,7 +160,7 @@ class ViewChangeRules:
         return voter
 
 
-def weakest(changes: Sequence[Change], view: int, validators: ValidatorSet) -> int | None:
+def lowest_requested_view(changes: Sequence[Change], view: int, validators: ValidatorSet) -> int | None:
     """Return the lowest requested view above `view`; None unless a weak quorum (f + 1) requests such views."""
     higher = [change for change in changes if change.header.new_view > view]
     if not higher or not validators.is_weak(change.swarm for change in higher):

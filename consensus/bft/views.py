@@ -13,7 +13,7 @@ from __future__ import annotations
 from consensus.bft.effects import NoteKind
 from consensus.bft.messages import NewView, ViewChange
 from consensus.bft.replica_state import ReplicaState
-from consensus.bft.viewchange import Change, ValidNewView, ViewChangeRules, weakest
+from consensus.bft.viewchange import Change, ValidNewView, ViewChangeRules, lowest_requested_view
 from wire import cbor
 from wire.errors import Offence, ProtocolViolation
 from wire.ids import SwarmId
@@ -82,7 +82,7 @@ class Views:
         state.pacemaker.view_failed(now)
         # the note's text is the timeout of the next view
         state.note(NoteKind.VIEW_LEFT, left, state.height, f"{state.pacemaker.timeout()} us")
-        state.say(signed)
+        state.persist_and_send(signed)
         self._changes[state.me] = self._change_rules.read(cbor.decode_as(signed.body, ViewChange))
 
     def on_view_change(self, sender: SwarmId, message: ViewChange, now: Instant) -> None:
@@ -90,7 +90,7 @@ class Views:
         state = self._state
         claimed = self._change_rules.claim(message)
         if claimed.epoch != state.validators.epoch:  # not an offence: the signer may be a validator of that epoch
-            state.place(sender, claimed.epoch, claimed.committed_height + 1)
+            state.check_height(sender, claimed.epoch, claimed.committed_height + 1)
             return
         change = self._change_rules.read(message)
         header = change.header
@@ -103,7 +103,7 @@ class Views:
             self._changes[change.swarm] = change
         if alone and not state.entered and self._quorum_followed():
             state.pacemaker.deadline = now + state.pacemaker.timeout()  # the next leader gets a full timeout
-        joined = weakest(list(self._changes.values()), state.view, state.validators)
+        joined = lowest_requested_view(list(self._changes.values()), state.view, state.validators)
         if joined is not None:
             self.leave_for(joined, now)
 
@@ -134,7 +134,7 @@ class Views:
         forced = plan.forced
         certificate, block = (forced.certificate, forced.block) if forced else (None, None)
         signed = state.rules.new_view(state.view, tuple(change.raw for change in backed), certificate, block)
-        state.say(signed)
+        state.persist_and_send(signed)
         self._enter(self._change_rules.open(cbor.decode_as(signed.body, NewView)), signed.body, now)
 
     def _usable(self, change: Change) -> bool:
@@ -147,7 +147,7 @@ class Views:
         state = self._state
         claimed = self._change_rules.peek(message)
         if claimed.epoch != state.validators.epoch:
-            state.place(sender, claimed.epoch, state.height)
+            state.check_height(sender, claimed.epoch, state.height)
             return
         if claimed.view < state.view or (claimed.view == state.view and state.entered):
             return
@@ -181,9 +181,9 @@ class Views:
         """Send the NEW_VIEW to a peer that asks for a started view. Rate-limited, since it can carry a block."""
         if self.opening is not None and now >= self._answered.get(peer, 0):
             self._answered[peer] = now + self._state.config.pause(len(self.opening))
-            self.show(peer)
+            self.send_new_view(peer)
 
-    def show(self, peer: SwarmId | None = None) -> None:
+    def send_new_view(self, peer: SwarmId | None = None) -> None:
         """Send the current view's NEW_VIEW to one validator or to all."""
         if self.opening is not None:
             self._state.send(MessageType.NEW_VIEW, self.opening, peer)

@@ -37,7 +37,7 @@ from consensus.governance.state import (
     Policy,
     check_version,
 )
-from consensus.invitations import brought_in
+from consensus.invitations import with_invitees
 from consensus.membership import VOTING, Member, Membership, MemberState
 from consensus.quorum import QuorumSetting
 from wire import cbor, keys
@@ -238,12 +238,12 @@ def _expel(context: ActionContext, details: Expel) -> Changed:
 def _expelled_with(context: ActionContext, details: Expel) -> list[Member]:
     """Return the remaining members of the group to expel, starting with the named swarm."""
     first = SwarmId(bytes.fromhex(details.swarm))
-    group = brought_in(context.membership, first, context.creator)
+    group = with_invitees(context.membership, first, context.creator)
     found = [member for member in context.membership.members() if member.swarm in group]
     return sorted(found, key=lambda member: member.swarm != first)
 
 
-def goes_on(context: ActionContext, details: Details) -> bool:
+def continues_next_block(context: ActionContext, details: Details) -> bool:
     """Whether an approved action continues in the next block. A group is expelled one voter per block."""
     return isinstance(details, Expel) and details.with_invited and bool(_expelled_with(context, details))
 
@@ -409,7 +409,7 @@ def read_directive(directive: Directive) -> AllocateAgents | PreemptLease:
     return msgspec.convert(details, PreemptLease)
 
 
-def left_out(body: ProposalBody) -> SwarmId | None:
+def excluded_voter(body: ProposalBody) -> SwarmId | None:
     """Return the member that neither votes nor counts for a proposal: the target of an expulsion."""
     if body.action != "expel":
         return None

@@ -137,7 +137,7 @@ class GovernanceState:
     directives: Table[ProposalId, Directive] = field(default_factory=directive_table)
 
     @cached_property
-    def beyond_us(self) -> str:
+    def unsupported_rules_reason(self) -> str:
         """The reason why this code is too old for the federation's rules; empty if it is not."""
         return unknown_rules(self.protocol_version, RULES)
 

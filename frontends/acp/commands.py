@@ -10,7 +10,7 @@ from frontends.acp.editor import Editor
 from frontends.acp.user import EditorUser
 from zenmesh import Conversation, UsageError
 from zenmesh.conversation import commands as shared
-from zenmesh.conversation.words import Words
+from zenmesh.conversation.words import UserMessage
 
 COMMANDS = {  # the description, and the hint for the argument
     **{name: (one.help.capitalize(), one.argument) for name, one in shared.COMMANDS.items()},
@@ -43,6 +43,8 @@ def command_of(blocks: list[object]) -> tuple[str, str] | None:
     return name, argument
 
 
-async def run(name: str, argument: str, editor: Editor, conversation: Conversation, directory: Path) -> Words | None:
+async def run(
+    name: str, argument: str, editor: Editor, conversation: Conversation, directory: Path
+) -> UserMessage | None:
     """Run a shared slash command, and return the prompt for the next turn, if any. Raises ZenmeshError."""
     return await shared.COMMANDS[name].run(EditorUser(editor, conversation, directory), conversation, argument)

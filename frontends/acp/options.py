@@ -10,7 +10,7 @@ from acp import schema
 
 from frontends.acp.markdown import label
 from zenmesh import Client, Rejected, UsageError
-from zenmesh.client.submission import several
+from zenmesh.client.submission import as_list
 from zenmesh.common.policy import allowed_text
 from zenmesh.common.settings import offered_by
 from zenmesh.conversation.offers import Offer, coding_offers
@@ -129,7 +129,7 @@ class Options:
 
     @property
     def _swarms(self) -> list[str]:
-        return several(self._swarm or (None if self.fixed_type else self.defaults.get("to")))
+        return as_list(self._swarm or (None if self.fixed_type else self.defaults.get("to")))
 
     def _offered(self, field: str) -> list[str]:
         return [value for offer in self.matching() for value in getattr(offer, field)]
@@ -138,7 +138,7 @@ class Options:
         lenders = {self._lender(): (self._lender().replace("@", " from ") if self.type else "Choose a lender", "")}
         for offer in self.offers:
             if self.fixed_type in (None, type_ := offer.type):
-                lenders[type_] = f"{type_} from {' or '.join(several(self.defaults.get('to'))) or 'any swarm'}", ""
+                lenders[type_] = f"{type_} from {' or '.join(as_list(self.defaults.get('to'))) or 'any swarm'}", ""
                 lenders[f"{type_}@{offer.swarm}"] = f"{type_} from {offer.swarm}", label(offer.preset)
         values = {"lender": dict(sorted(lenders.items())), "mode": dict(MODES)}
         for name in ("model", "effort"):

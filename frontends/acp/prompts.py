@@ -23,7 +23,7 @@ from frontends.acp.paths import inside
 from zenmesh import UsageError
 from zenmesh.client.async_client import in_thread
 from zenmesh.conversation.mentions import private_files
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 
 MAX_INLINE = 16_000  # characters of resources to inline in the prompt; the rest are attached
 
@@ -46,7 +46,7 @@ class Prompt:
         for number, file in enumerate(self.files):
             paths.append(file if isinstance(file, Path) else scratch / str(number) / file[0])
             if not isinstance(file, Path):
-                with explained(file[0]):
+                with as_directory_error(file[0]):
                     paths[-1].parent.mkdir()
                     paths[-1].write_bytes(file[1])
         return paths

@@ -25,11 +25,11 @@ from zenmesh.client.submission import TaskOptions
 from zenmesh.codes import Serious
 from zenmesh.conversation.conversation import limits_after
 from zenmesh.conversation.mentions import offer_instructions
-from zenmesh.conversation.opening import Wishes
+from zenmesh.conversation.opening import ConversationOptions
 from zenmesh.conversation.requested import RequestWatch
 from zenmesh.conversation.settings import user_settings
 from zenmesh.conversation.standby import request_standby
-from zenmesh.conversation.words import Words
+from zenmesh.conversation.words import UserMessage
 from zenmesh.files.git import git
 from zenmesh.personal.settings_file import UserSettings
 
@@ -214,7 +214,7 @@ class Session:
             notes.remember(self.id, self._note)
         return None
 
-    async def _send(self, blocks: list[object], of_command: Words | None = None) -> Task:
+    async def _send(self, blocks: list[object], of_command: UserMessage | None = None) -> Task:
         conversation, options = self._conversation, self.options
         settings, is_first = await in_thread(self._read_settings), conversation.task is None
         checks = conversation.options.get("checks", "changes")
@@ -222,7 +222,7 @@ class Session:
         if options.fixed_type is None:
             await in_thread(lambda: options.look(self._client))
             self.tell_options()
-            wishes = Wishes(self._directory, options.type, chosen, settings=settings)
+            wishes = ConversationOptions(self._directory, options.type, chosen, settings=settings)
             conversation = self._conversation = wishes.new(self._client, options.type or "", options.matching())
             if not wishes.only_words:
                 await in_thread(lambda: git.top_of(self._directory))
@@ -230,7 +230,9 @@ class Session:
                 raise UsageError(problem)
         else:
             conversation.options.pop("personal", None)
-            conversation.options |= Wishes(self._directory, options.type, chosen, settings=settings).resuming
+            conversation.options |= ConversationOptions(
+                self._directory, options.type, chosen, settings=settings
+            ).resuming
         sent = conversation.task.info.get("sent_files") if conversation.task else None
         prompt = await prompts.read(self.editor, blocks, self._directory, sent)
         if sent or (is_first and conversation.options.get("repo")):
@@ -241,7 +243,7 @@ class Session:
         def send() -> Task:
             with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
                 attach = prompt.attachments(Path(scratch))
-                words = of_command or Words(prompt.text, is_typed=True)
+                words = of_command or UserMessage(prompt.text, is_typed=True)
                 task = words.send(conversation, attach, options.mode == PLAN)
             self._note.conversation, self._note.turn, options.fixed_type = conversation.id, task.id, conversation.type
             notes.remember(self.id, self._note)

@@ -24,11 +24,11 @@ from frontends.chat.history import PromptHistory
 from frontends.chat.screen import Screen
 from frontends.chat.shell import Shell
 from frontends.chat.slash import as_sent, is_slash_command
-from frontends.chat.talk import Talk
+from frontends.chat.talk import ChatController
 from frontends.chat.view import StrayOutput, View
 from wire.text import counted
 from zenmesh import Client, UsageError
-from zenmesh.conversation.opening import Wishes
+from zenmesh.conversation.opening import ConversationOptions
 
 AGAIN_S = 2.0  # a second Ctrl-C within this time exits the chat
 _SHIFT_ENTER = "\x1b[27;"  # prompt_toolkit reads these codes as a plain Enter
@@ -43,7 +43,7 @@ Connect = Callable[..., Client]  # takes `on_transfer` and `on_warning`
 class Chat:
     """One run of `zenmesh chat`. If `client` is a connect function, its transfers and warnings are displayed."""
 
-    def __init__(self, client: Client | Connect, wishes: Wishes) -> None:
+    def __init__(self, client: Client | Connect, wishes: ConversationOptions) -> None:
         self._screen = Screen(
             lambda: list(status.above(self._talk, self._unsent, self._commands)),
             lambda: list(status.footer(self._talk, self._hint())),
@@ -54,7 +54,7 @@ class Chat:
         if callable(client):
             warn = partial(self._view.soon, self._view.warn)
             client = client(on_transfer=self._view.transfer.update, on_warning=warn)
-        self._talk: Talk = Talk(self._view, client, wishes)
+        self._talk: ChatController = ChatController(self._view, client, wishes)
         self._own_shell = Shell(self._talk)
         self._actions: asyncio.Queue[Callable[[], Awaitable[None]]] = asyncio.Queue()
         self._unsent: list[str] = []

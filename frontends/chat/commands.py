@@ -12,7 +12,7 @@ from rich.table import Table
 from frontends.chat.choice import Choice, Option
 from frontends.chat.drawing import BLANK, Marked, plain
 from frontends.chat.facts import show_cost, show_status
-from frontends.chat.talk import Talk
+from frontends.chat.talk import ChatController
 from frontends.chat.user import ChatUser
 from zenmesh import UsageError
 from zenmesh.client.submission import MAX_ATTACHMENTS
@@ -33,7 +33,7 @@ KEYS = {
 }
 
 
-async def _shared(command: shared.Command, talk: Talk, line: str) -> None:
+async def _shared(command: shared.Command, talk: ChatController, line: str) -> None:
     talk.view.warn_of_files_again()
     had_turns = talk.conversation.id is not None
     try:
@@ -43,20 +43,22 @@ async def _shared(command: shared.Command, talk: Talk, line: str) -> None:
     if had_turns and talk.conversation.id is None:
         await talk.begin_again()
     if words:
-        await talk.send_words(words)
+        await talk.send_message(words)
 
 
-async def _model(talk: Talk, value: str) -> None:
+async def _model(talk: ChatController, value: str) -> None:
     offers = await talk.require("model")
     await _choose(talk, "model", value, [offer.models for offer in offers])
 
 
-async def _effort(talk: Talk, value: str) -> None:
+async def _effort(talk: ChatController, value: str) -> None:
     offers = await talk.require("effort")
     await _choose(talk, "effort", value, [offer.efforts for offer in offers])
 
 
-async def _choose(talk: Talk, name: Literal["model", "effort"], value: str, offered: list[tuple[str, ...]]) -> None:
+async def _choose(
+    talk: ChatController, name: Literal["model", "effort"], value: str, offered: list[tuple[str, ...]]
+) -> None:
     names, is_open = list(dict.fromkeys(one for some in offered for one in some)), not all(offered)
     if not (value or names):
         now = talk.chosen(name) or "the agent's default"
@@ -74,7 +76,7 @@ async def _choose(talk: Talk, name: Literal["model", "effort"], value: str, offe
     talk.view.tell(f"Set the {name} to {value}, starting with the next turn")
 
 
-async def _plan(talk: Talk, text: str) -> None:
+async def _plan(talk: ChatController, text: str) -> None:
     await talk.require("plan")
     if talk.follower.runs and (text or (talk.plans and not talk.wishes.plan)):
         raise UsageError(
@@ -85,7 +87,7 @@ async def _plan(talk: Talk, text: str) -> None:
         await talk.send(text)
 
 
-async def _attach(talk: Talk, name: str) -> None:
+async def _attach(talk: ChatController, name: str) -> None:
     if not name:
         talk.wishes.attach = []
         talk.view.tell("No files are attached. Use `/attach FILE` to send a file with your next message")
@@ -98,16 +100,16 @@ async def _attach(talk: Talk, name: str) -> None:
     talk.view.tell(f"{path.name} will be sent with your next message")
 
 
-async def _new(talk: Talk, text: str) -> None:
+async def _new(talk: ChatController, text: str) -> None:
     if await talk.begin() and text:
         await talk.send(text)
 
 
-async def _resume(talk: Talk, id_: str) -> None:
+async def _resume(talk: ChatController, id_: str) -> None:
     await talk.resume(id_ or None)
 
 
-async def _help(talk: Talk, _: str) -> None:
+async def _help(talk: ChatController, _: str) -> None:
     table = Table.grid(padding=(0, 2))
     table.add_column(style="cyan", overflow="fold")
     table.add_column(overflow="fold")
@@ -125,7 +127,7 @@ async def _help(talk: Talk, _: str) -> None:
 class Command(NamedTuple):
     """A slash command. `run` is called with the rest of the line."""
 
-    run: Callable[[Talk, str], Awaitable[None]]
+    run: Callable[[ChatController, str], Awaitable[None]]
     argument: str
     help: str
 

@@ -14,7 +14,7 @@ from prompt_toolkit.completion import CompleteEvent, Completer, Completion, Path
 from prompt_toolkit.document import Document
 
 from frontends.chat.commands import COMMANDS, EXITS
-from frontends.text.controls import harmless
+from frontends.text.controls import replace_control_chars
 from zenmesh import ZenmeshError
 from zenmesh.files.git import git
 from zenmesh.personal.sending import Named, Personal
@@ -75,8 +75,10 @@ class Completions(Completer):
 
 def _paths(completer: Completer, beginning: str, event: CompleteEvent) -> Iterator[Completion]:
     for found in completer.get_completions(Document(beginning), event):
-        name = harmless(found.display_text)
-        yield Completion(harmless(found.text) + "/" * name.endswith("/"), found.start_position, display=name)
+        name = replace_control_chars(found.display_text)
+        yield Completion(
+            replace_control_chars(found.text) + "/" * name.endswith("/"), found.start_position, display=name
+        )
 
 
 def _matches(files: list[str], part: str, listed: str) -> Iterator[Completion]:
@@ -84,7 +86,7 @@ def _matches(files: list[str], part: str, listed: str) -> Iterator[Completion]:
     wanted = part.lower()
     found = (path for path in files if wanted in path.lower() and not (listed and path.startswith(listed)))
     for path in heapq.nsmallest(MATCHES, found, lambda one: (wanted not in os.path.basename(one).lower(), len(one))):
-        yield Completion(harmless(f'"{path}"' if " " in path else path), -len(part))
+        yield Completion(replace_control_chars(f'"{path}"' if " " in path else path), -len(part))
 
 
 @lru_cache(1)

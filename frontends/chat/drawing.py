@@ -15,7 +15,7 @@ from rich.text import Text
 from rich.theme import Theme
 
 from frontends.chat.slash import as_typed
-from frontends.text.controls import harmless
+from frontends.text.controls import replace_control_chars
 from frontends.text.task_events import Row
 
 BLANK = Text()
@@ -53,7 +53,10 @@ class Canvas:
             for part in parts:
                 for segments in console.render_lines(part, options, pad=False):
                     line = Text.assemble(
-                        *((harmless(one.text), one.style.update_link() if one.style else "") for one in segments)
+                        *(
+                            (replace_control_chars(one.text), one.style.update_link() if one.style else "")
+                            for one in segments
+                        )
                     )
                     line.rstrip()
                     console.print(line, soft_wrap=True)
@@ -80,8 +83,8 @@ class Marked:
 def plain(text: str, style: str = "", *, one_line: bool = False) -> Text:
     """Return text that is never read as markup."""
     if one_line:
-        return Text(harmless(" ".join(text.split())), style, no_wrap=True, overflow="ellipsis")
-    return Text("\n".join(map(harmless, text.replace("\r\n", "\n").split("\n"))), style, overflow="fold")
+        return Text(replace_control_chars(" ".join(text.split())), style, no_wrap=True, overflow="ellipsis")
+    return Text("\n".join(map(replace_control_chars, text.replace("\r\n", "\n").split("\n"))), style, overflow="fold")
 
 
 def note(text: str, style: str = "dim") -> Marked:

@@ -10,13 +10,13 @@ from rich.table import Table
 
 from frontends.chat.drawing import BLANK, Marked, note, plain
 from frontends.chat.slash import as_typed
-from frontends.chat.talk import Talk, branch_in
+from frontends.chat.talk import ChatController, branch_in
 from frontends.chat.waits import wait_of_turn
 from frontends.text.costs import cost_text, usd_cell, usd_text
 from wire.text import counted, shortened
 from zenmesh.client.async_client import in_thread
-from zenmesh.client.session import given
-from zenmesh.client.submission import several
+from zenmesh.client.session import without_none
+from zenmesh.client.submission import as_list
 from zenmesh.common.manifest import shown
 from zenmesh.conversation.conversation import limits_after
 from zenmesh.conversation.offers import offline_members
@@ -31,7 +31,7 @@ PROMPT = 36  # characters of a prompt
 _ENDS = {"DONE": "completed", "CANCELLED": "interrupted"}
 
 
-async def show_status(talk: Talk, _: str) -> None:
+async def show_status(talk: ChatController, _: str) -> None:
     """Show the node, the agent, the conversation and the choices for its next turn."""
     conversation, follower = talk.conversation, talk.follower
     with talk.view.busy("Querying your node"):
@@ -52,8 +52,8 @@ async def show_status(talk: Talk, _: str) -> None:
         "effort": talk.chosen("effort"),
         "mode": "plan: the agent makes no changes until you approve" * talk.plans,
         "memory": conversation.options.get("memory_prefix"),
-        "may ask": ", ".join(several(conversation.options.get("ask"))),
-        "may request": ", ".join(several(conversation.options.get("request_changes"))),
+        "may ask": ", ".join(as_list(conversation.options.get("ask"))),
+        "may request": ", ".join(as_list(conversation.options.get("request_changes"))),
         "attached": ", ".join(path.name for path in talk.wishes.attach),
         "to apply": counted(len(follower.changes), "file") if follower.changes else info and "nothing",
         "cost": info and _spent(info),
@@ -62,7 +62,7 @@ async def show_status(talk: Talk, _: str) -> None:
     talk.view.print(BLANK, _table([(name, str(value)) for name, value in facts.items() if value]))
 
 
-async def show_cost(talk: Talk, _: str) -> None:
+async def show_cost(talk: ChatController, _: str) -> None:
     """Show the token usage and estimated cost of each turn, and the total."""
     id_ = talk.conversation.id
     with talk.view.busy("Querying your node"):
@@ -81,7 +81,7 @@ async def show_cost(talk: Talk, _: str) -> None:
         talk.view.print(note(f"Limits: {limits}"))
 
 
-def _branch(talk: Talk) -> str | None:
+def _branch(talk: ChatController) -> str | None:
     if switch := talk.conversation.switch():
         return f"you are on {branch_text(switch.now)}, but the conversation is on {branch_text(switch.was)}"
     name = None if talk.directory is None else branch_in(talk.directory)
@@ -90,7 +90,7 @@ def _branch(talk: Talk) -> str | None:
     return shown(os.fsencode(name)) if name else branch_text(name)
 
 
-def _state(talk: Talk, turn: TaskInfo) -> str:
+def _state(talk: ChatController, turn: TaskInfo) -> str:
     if turn["ended_ms"]:
         return _ENDS.get(turn["state"], f"failed: {turn['error']}")
     if turn.get("question"):
@@ -106,11 +106,11 @@ def _spent(info: ConversationInfo) -> str | None:
     return cost_text(info["cost"]) or (usage and f"{usage['input_tokens'] + usage['output_tokens']:,} tokens") or None
 
 
-def _limits(talk: Talk, info: ConversationInfo | None) -> str:
+def _limits(talk: ChatController, info: ConversationInfo | None) -> str:
     """Describe the limits of the next turn: those of the command line, or else of the last turn."""
     limits: Mapping[str, object] = {
         **(limits_after(info["last_turn"]) if info else {}),
-        **given(**talk.conversation.options),
+        **without_none(**talk.conversation.options),
     }
     texts = {"max_usd": "per turn", "max_tokens": "tokens per turn", "conversation_usd": "for the conversation"}
     return ", ".join(

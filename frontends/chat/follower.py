@@ -18,7 +18,7 @@ from frontends.chat.drawing import BLANK, Marked, note, plain, prompt
 from frontends.chat.markdown import Markdown
 from frontends.chat.patches import show_patch
 from frontends.chat.questions import ask
-from frontends.chat.slash import as_words
+from frontends.chat.slash import escape_as_message
 from frontends.chat.transcript import Transcript
 from frontends.chat.view import View
 from frontends.text.turns import answered_text, has_decision, request_lines, review_lines
@@ -215,7 +215,7 @@ class Follower:
 
         task = await in_thread(read)
         is_done = task.info["state"] == "DONE"
-        self._view.print(*transcript.close(), *(transcript.take_as_read() if is_done else ()))
+        self._view.print(*transcript.close(), *(transcript.mark_messages_read() if is_done else ()))
         self.transcript = None
         self._changed(task, task.info)
         self._note_cost(task.info)
@@ -228,7 +228,7 @@ class Follower:
                 "This prompt will be resent with your next message, such as “try again”. Use /rewind to discard it"
             )
         if not is_done and (lost := transcript.unread(task.info)):
-            self._view.give_back(as_words("\n".join(lost)))  # another client may have sent them
+            self._view.give_back(escape_as_message("\n".join(lost)))  # another client may have sent them
             self._view.tell("The agent may not have read your last message. Press Enter to resend it")
         if is_done and task.info.get("plan"):  # approving or rejecting the plan then begins the next turn
             self._put(task, transcript.open_plan)

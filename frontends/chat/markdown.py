@@ -7,7 +7,7 @@ from itertools import dropwhile
 
 from rich.console import Console, ConsoleOptions, RenderResult
 
-from frontends.text.controls import harmless
+from frontends.text.controls import replace_control_chars
 
 MAX_LINES = 200  # of one block; a longer one is shown in parts
 MAX_CHARACTERS = 20_000
@@ -23,7 +23,7 @@ class Markdown:
         from frontends.chat.markdown_parser import PARSER, Document
 
         document = Document("", hyperlinks=False)
-        document.parsed = PARSER.parse("\n".join(map(harmless, self.text.split("\n"))))
+        document.parsed = PARSER.parse("\n".join(map(replace_control_chars, self.text.split("\n"))))
         for token in document.parsed:
             for child in token.children or ():
                 if child.type == "softbreak":

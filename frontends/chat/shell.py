@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from frontends.chat.talk import Talk
+from frontends.chat.talk import ChatController
 from frontends.chat.user import ChatUser
 from wire.text import counted
 from zenmesh import UsageError
@@ -31,7 +31,7 @@ _QUIET_S = 0.1  # a background process may keep the pipe open, so the reader als
 class Shell:
     """Runs the user's shell commands, and keeps attached outputs until the chat exits."""
 
-    def __init__(self, talk: Talk) -> None:
+    def __init__(self, talk: ChatController) -> None:
         self._talk = talk
         self._last = ""
         self._outputs = ExitStack()

@@ -29,6 +29,6 @@ def as_typed(prompt: str) -> str:
     return _BROKEN.sub(r"\1 ", prompt)
 
 
-def as_words(text: str) -> str:
+def escape_as_message(text: str) -> str:
     """Escape `text` so that Enter sends it as a message instead of running it as a command."""
     return f" {text}" if text.startswith(("/", "!")) else text

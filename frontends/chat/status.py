@@ -9,7 +9,7 @@ from rich.console import RenderableType
 from rich.text import Text
 
 from frontends.chat.drawing import BLANK, Marked, plain, prompt
-from frontends.chat.talk import Talk
+from frontends.chat.talk import ChatController
 from frontends.chat.waits import Wait, wait_of
 from frontends.text.costs import usd_text
 from wire.text import counted, shortened
@@ -21,7 +21,7 @@ _BAR = 24  # columns
 _REASON = 1000  # characters: more than the node's longest reason, and less than a screen
 
 
-def above(talk: Talk, unsent: list[str], commands: Sequence[str] = ()) -> Iterator[RenderableType]:
+def above(talk: ChatController, unsent: list[str], commands: Sequence[str] = ()) -> Iterator[RenderableType]:
     """Yield the parts between the scrollback and the input.
 
     `unsent` contains the messages that have not reached the node yet, and `commands` the commands that have not
@@ -43,7 +43,7 @@ def above(talk: Talk, unsent: list[str], commands: Sequence[str] = ()) -> Iterat
     yield from (Marked("  next: ", plain(line, "dim", one_line=True), "dim") for line in commands)
 
 
-def footer(talk: Talk, hint: str) -> Iterator[RenderableType]:
+def footer(talk: ChatController, hint: str) -> Iterator[RenderableType]:
     """Yield the lines below the input. The important facts come first, since a narrow terminal cuts the rest."""
     follower, choices = talk.follower, talk.view.choices
     if hint or choices:
@@ -67,7 +67,7 @@ def footer(talk: Talk, hint: str) -> Iterator[RenderableType]:
     yield Marked("  ", line)
 
 
-def moves(talk: Talk) -> bool:
+def moves(talk: ChatController) -> bool:
     """Return True while the screen shows a spinner and a timer."""
     return not talk.view.choices and wait_of(talk) is not None
 

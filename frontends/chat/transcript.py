@@ -49,7 +49,7 @@ class Transcript:
             return []
         self._call_ended |= event["kind"] == "tool_end"
         went_on = event["kind"] in _OF_THE_MODEL or (event["kind"] == "tool_start" and self._call_ended)
-        return [*(self.take_as_read() if went_on else ()), *self._take(event)]
+        return [*(self.mark_messages_read() if went_on else ()), *self._take(event)]
 
     def _is_of_agent(self, event: TaskEvent) -> bool:
         if event["kind"] in ("stdout", "stderr"):
@@ -60,7 +60,7 @@ class Transcript:
         """Return the user's messages that the model has not reacted to yet."""
         return [one["text"] for one in turn.get("words", ()) if not one["said"] or one["id"] in self._unread]
 
-    def take_as_read(self) -> list[RenderableType]:
+    def mark_messages_read(self) -> list[RenderableType]:
         """Mark the user's unread messages as read, and return the parts that show them."""
         if not self._unread:
             return []

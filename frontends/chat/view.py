@@ -16,7 +16,7 @@ from rich.console import RenderableType
 from frontends.chat.choice import Choice
 from frontends.chat.drawing import BLANK, note
 from frontends.chat.screen import Screen
-from frontends.text.complaints import complaint_of
+from frontends.text.complaints import failure_report
 from wire.text import clean
 from zenmesh.codes import OF_FILES, Code, Coded, Serious
 
@@ -117,7 +117,7 @@ class View:
 
     def fail(self, error: Exception) -> None:
         """Show an error without exiting the chat."""
-        self.tell(complaint_of(error).message, "red")
+        self.tell(failure_report(error).message, "red")
 
 
 class StrayOutput(io.StringIO):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, NamedTuple
 
-from frontends.chat.talk import Talk
+from frontends.chat.talk import ChatController
 from frontends.chat.transcript import Transcript
 from zenmesh.codes import Code
 from zenmesh.common.coded_rows import field_code
@@ -28,7 +28,7 @@ class Wait(NamedTuple):
     is_turn: bool = True  # whether Esc interrupts it
 
 
-def wait_of(talk: Talk) -> Wait | None:
+def wait_of(talk: ChatController) -> Wait | None:
     """Return the current wait, or None if the chat is idle."""
     view, follower = talk.view, talk.follower
     turn, transcript = follower.turn, follower.transcript

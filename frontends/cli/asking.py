@@ -109,7 +109,7 @@ def ask(option: str | None, operation: str, fields: Mapping[str, object] | None 
     return client_to(option).call(operation, fields)
 
 
-def hand_over(result: Result, as_json: bool, show: Callable[[Result], None]) -> None:
+def print_result(result: Result, as_json: bool, show: Callable[[Result], None]) -> None:
     """Print a command's result, either as one JSON object or, with `show`, in human-readable form."""
     if as_json:
         print_json(result)

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from frontends.text.controls import harmless
+from frontends.text.controls import replace_control_chars
 from wire.errors import UsageError
 from wire.text import clean
 
@@ -19,12 +19,12 @@ if TYPE_CHECKING:
     from rich.console import Console
 
 __all__ = [
-    "agrees",
     "can_ask",
     "clean",
+    "confirm",
     "facts",
-    "harmless",
     "on_terminal",
+    "replace_control_chars",
     "rich_console",
     "say",
     "show_text",
@@ -45,7 +45,7 @@ def can_ask() -> bool:
     return on_terminal() and sys.stdin.isatty()
 
 
-def agrees(question: str) -> bool:
+def confirm(question: str) -> bool:
     """Ask a yes/no question that defaults to no."""
     print(f"{clean(question)} [y/N] ", end="", flush=True)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
@@ -81,7 +81,7 @@ def show_text(text: str) -> None:
     need.
     """
     for line in text.splitlines():
-        _line(harmless(line))
+        _line(replace_control_chars(line))
 
 
 def facts(pairs: Mapping[str, object]) -> None:

@@ -22,12 +22,12 @@ from __future__ import annotations
 import sys
 
 from frontends.cli.asking import print_json
-from frontends.text.complaints import Complaint
+from frontends.text.complaints import FailureReport
 from wire.text import clean
 from zenmesh.codes import code_in
 
 
-def tell(complaint: Complaint, as_json: bool) -> int:
+def tell(complaint: FailureReport, as_json: bool) -> int:
     """Print the failure to the appropriate stream, and return the exit code."""
     if as_json:
         error = {

@@ -22,7 +22,7 @@ from typer.main import get_command
 from bootstrap.streams import keep_open, write_out
 from frontends.cli import failures
 from frontends.cli.helping import Command, Group
-from frontends.cli.misuse import misuse_of
+from frontends.cli.misuse import usage_failure
 from frontends.text import complaints
 from wire.errors import FailureKind
 
@@ -290,11 +290,11 @@ def _run(given: list[str]) -> int:
     except SystemExit as ended:  # shell completion has finished, or the output pipe is closed
         return ended.code if isinstance(ended.code, int) else 1
     except TyperException as error:
-        return failures.tell(misuse_of(error), as_json="--json" in given)
+        return failures.tell(usage_failure(error), as_json="--json" in given)
     except Exception as error:
         if isinstance(error, OSError) and write_out():  # the output itself has failed
             raise
-        return failures.tell(complaints.complaint_of(error), as_json="--json" in given)
+        return failures.tell(complaints.failure_report(error), as_json="--json" in given)
     return code if isinstance(code, int) else 0
 
 

@@ -6,7 +6,7 @@ import re
 
 from typer.exceptions import TyperException
 
-from frontends.text.complaints import Complaint
+from frontends.text.complaints import FailureReport
 from wire.errors import FailureKind
 
 _OF_COMMANDS = ("--home", "--json")  # users may wrongly put these before the command, as other programs allow
@@ -21,7 +21,7 @@ _PHRASES = {
 }
 
 
-def misuse_of(error: TyperException) -> Complaint:
+def usage_failure(error: TyperException) -> FailureReport:
     context = getattr(error, "ctx", None)
     path = "zenmesh" if context is None else context.command_path
     # Empty at the top level, where the error prefix already names the program.
@@ -29,7 +29,7 @@ def misuse_of(error: TyperException) -> Complaint:
     what = _sentence(error, command).rstrip(".")
     advice = f"{path} --help" if command else "zenmesh help --all"
     see = " See" if what.endswith("?") else "; see"
-    return Complaint(kind=FailureKind.USAGE, message=f"{what}{see} `{advice}`")
+    return FailureReport(kind=FailureKind.USAGE, message=f"{what}{see} `{advice}`")
 
 
 def _sentence(error: TyperException, command: str) -> str:

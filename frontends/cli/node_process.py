@@ -60,7 +60,9 @@ def main(order_text: str) -> int:
         return INTERRUPTED
     except Exception as error:
         complaint = (
-            complaints.complaint_of(error) if complaints.is_foreseen(error) else _crashed(error, Path(order.home))
+            complaints.failure_report(error)
+            if complaints.is_expected_error(error)
+            else _crashed(error, Path(order.home))
         )
         return failures.tell(complaint, order.as_json)
     finally:
@@ -68,7 +70,7 @@ def main(order_text: str) -> int:
     return 0
 
 
-def _crashed(error: Exception, home: Path) -> complaints.Complaint:
+def _crashed(error: Exception, home: Path) -> complaints.FailureReport:
     """Save the traceback of an internal error, since it may be hard to reproduce."""
     file = home / CRASH
     happened = "".join(traceback.format_exception(error))
@@ -78,7 +80,7 @@ def _crashed(error: Exception, home: Path) -> complaints.Complaint:
     except OSError as refused:  # a full disk may be the original cause
         sys.stderr.write(happened)
         where = f"keep the traceback above (failed to write {file}: {refused.strerror})"
-    return complaints.Complaint(kind=FailureKind.FAILED, message=complaints.unforeseen(error, where))
+    return complaints.FailureReport(kind=FailureKind.FAILED, message=complaints.internal_error_message(error, where))
 
 
 def _run(order: Order) -> None:

@@ -15,7 +15,7 @@ from zenmesh import Rejected
 Call = Callable[[str, Json], Json]
 AsTool = Callable[[Callable[..., str]], Callable[..., Awaitable[str]]]
 
-NO_YES = (
+NOT_APPROVED = (
     "the request was not sent, because the user did not approve it. If the client cannot show a confirmation, the"
     " user can list the project under `request_changes` in their zenmesh settings"
 )
@@ -48,7 +48,7 @@ def request_change(call: Call, as_tool: AsTool) -> Callable[..., Awaitable[str]]
     def send(project: str, request: str, approved: bool) -> str:
         def with_answer(operation: str, fields: Json) -> Json:
             if (row := call(operation, fields | {"approved": approved}))["state"] == "unapproved":
-                raise Rejected(NO_YES)
+                raise Rejected(NOT_APPROVED)
             return row
 
         return ProjectTools(with_answer, FOLLOW_UP).request_change(project, request)

@@ -37,7 +37,7 @@ KINDS: tuple[tuple[type[Exception], FailureKind], ...] = (  # the first matching
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Complaint:
+class FailureReport:
     """A failure as it is reported to the user."""
 
     kind: FailureKind
@@ -45,24 +45,28 @@ class Complaint:
     retry_after_s: float | None = None
 
 
-def complaint_of(error: Exception) -> Complaint:
+def failure_report(error: Exception) -> FailureReport:
     """Return the report for `error`. An unexpected error is raised again if $ZENMESH_DEBUG is set."""
     match error:
         case ConfigError(field=field, value=value, rule=rule) if field.startswith("/"):
-            return Complaint(kind=FailureKind.USAGE, message=Coded(error.error_code, f"{field} is {value}: {rule}"))
+            return FailureReport(
+                kind=FailureKind.USAGE, message=Coded(error.error_code, f"{field} is {value}: {rule}")
+            )
         case ZenmeshError():
             kind = next(kind for known, kind in KINDS if isinstance(error, known))
-            return Complaint(kind=kind, message=error.coded_message, retry_after_s=error.retry_after_s)
+            return FailureReport(kind=kind, message=error.coded_message, retry_after_s=error.retry_after_s)
         case FileNotFoundError(filename=None) if _cwd_is_removed():
-            return Complaint(
+            return FailureReport(
                 kind=FailureKind.FAILED, message="the current directory no longer exists: change to another directory"
             )
         case OSError(strerror=str(reason)):
             where = "" if error.filename is None else f"{error.filename}: "
-            return Complaint(kind=FailureKind.FAILED, message=f"{where}{reason}")
+            return FailureReport(kind=FailureKind.FAILED, message=f"{where}{reason}")
     if os.environ.get(DEBUG):
         raise error
-    return Complaint(kind=FailureKind.FAILED, message=unforeseen(error, f"rerun with {DEBUG}=1 to get a traceback"))
+    return FailureReport(
+        kind=FailureKind.FAILED, message=internal_error_message(error, f"rerun with {DEBUG}=1 to get a traceback")
+    )
 
 
 def _cwd_is_removed() -> bool:
@@ -73,12 +77,12 @@ def _cwd_is_removed() -> bool:
     return False
 
 
-def is_foreseen(error: Exception) -> bool:
+def is_expected_error(error: Exception) -> bool:
     """Return True if `error` is an expected kind of failure. Any other is a bug in zenmesh."""
     return isinstance(error, ZenmeshError | OSError)
 
 
-def unforeseen(error: Exception, where: str) -> str:
+def internal_error_message(error: Exception, where: str) -> str:
     """Return the message for an internal error. `where` explains how to get the traceback."""
     what = f"{type(error).__name__}: {error}".strip(": ")
     return f"unexpected error ({what}); {where}, and report this as a bug"

@@ -8,7 +8,7 @@ import unicodedata
 _BIDI_CONTROLS = frozenset({"LRE", "RLE", "LRO", "RLO", "PDF", "LRI", "RLI", "FSI", "PDI"})
 
 
-def harmless(line: str) -> str:
+def replace_control_chars(line: str) -> str:
     """Replace the control characters in one line with question marks."""
     return line if line.isprintable() else "".join("?" if _is_control(one) else one for one in line)
 

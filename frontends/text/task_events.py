@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from frontends.text.controls import harmless
+from frontends.text.controls import replace_control_chars
 from frontends.text.costs import usd_text
 from frontends.text.turns import commit_text, question_lines
 from wire.text import counted
@@ -232,7 +232,7 @@ class EventView:
             yield ("  ⎿ " if self._styled and not number else "    ", "dim"), (text[:WIDTH], style)
 
 
-class LastWords:
+class LatestResponse:
     """Collects the lines of the agent's latest answer. Text after a tool call or a check starts a new answer."""
 
     def __init__(self) -> None:
@@ -294,12 +294,12 @@ def _first(lines: list[str], most: int) -> list[str]:
 
 
 def plain_row(row: Row) -> str:
-    return "".join(harmless(text) for text, _ in row)
+    return "".join(replace_control_chars(text) for text, _ in row)
 
 
 def styled_row(row: Row, *, one_line: bool = False) -> Text:
     """Convert a row to styled text for a terminal. Its content is never read as markup or as escape codes."""
     from rich.text import Text
 
-    pieces = ((harmless(text), style) for text, style in row)
+    pieces = ((replace_control_chars(text), style) for text, style in row)
     return Text.assemble(*pieces, no_wrap=one_line, overflow="ellipsis" if one_line else None)

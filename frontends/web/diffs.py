@@ -12,15 +12,15 @@ from frontends.web.colours import Line, coloured_files
 from wire.text import clean
 from zenmesh import Client
 from zenmesh.client.session import session_of
-from zenmesh.client.submission import work_of
+from zenmesh.client.submission import apply_id_of
 from zenmesh.codes import without_label
 from zenmesh.errors import UsageError
 from zenmesh.files.borrower import origins
-from zenmesh.files.git.diffing import cut_warning, missing_from
+from zenmesh.files.git.diffing import missing_from, truncation_warning
 from zenmesh.files.git.visible import decoded, files_of, readable, visible_lines
 from zenmesh.files.project.proposal import Proposal
 from zenmesh.files.trees.blobs import Blob
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 
 T = TypeVar("T")
 
@@ -118,7 +118,7 @@ def review_diff(node: Client, body: bytes) -> ReviewDiff:
         kept = readable((review["diff"] or "").encode())
         return {"diff": kept, "truncated": review["diff_cut"], "warnings": [], "commits": [], "paths": []}
     if len(patch := proposal.diff(MAX_DIFF + 1)) > MAX_DIFF:
-        warnings.append(cut_warning(missing_from(patch, map(os.fsencode, proposal.paths()))))
+        warnings.append(truncation_warning(missing_from(patch, map(os.fsencode, proposal.paths()))))
     paths = [[file.old_path.hex(), file.path.hex()] for file in files_of(patch)]
     return {**_shown(patch, warnings), "commits": [commit.message for commit in proposal.commits], "paths": paths}
 
@@ -144,7 +144,7 @@ def size(node: Client, body: bytes) -> Size:
     sent, runs = task.info.get("sent_files"), task.info["ended_ms"] is None
     patch = task.diff(limit=MAX_DIFF) if sent and task.info["files"] and not runs else b""
     edits = list(_reported_edits(node, task.id)) if runs else [(one.name, *one.counts) for one in files_of(patch)]
-    branch = sent and origins.branch_of(work_of(task.info), bytes.fromhex(sent))
+    branch = sent and origins.branch_of(apply_id_of(task.info), bytes.fromhex(sent))
     return {
         "branch": clean(branch) if branch else None,
         "files_changed": len({path for path, _, _ in edits}),
@@ -165,7 +165,7 @@ def _reported_edits(node: Client, task: str) -> Iterator[tuple[str, int, int]]:
 
 
 def _lines(blob: Blob | None) -> list[str]:
-    with explained():
+    with as_directory_error():
         data = blob.read() if blob is not None and blob.size <= MAX_FILE else b""
     if not data or b"\0" in data:
         return []

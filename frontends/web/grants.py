@@ -22,7 +22,7 @@ from cryptography import x509
 
 from bootstrap.home import checksummed_file
 from bootstrap.home.home import Home
-from bootstrap.home.ownership import give_to_neighbours, hand_to_owner
+from bootstrap.home.ownership import chown_to_node_user, chown_to_parent_owner
 from consensus.fields import NAME_RULE, is_name
 from frontends.web.certificates import KeyPair, common_name, issue_client, new_authority, thumbprint
 from frontends.web.scopes import Scope
@@ -112,13 +112,13 @@ class Grants:
         """Lock the `access` directory. The home's own lock cannot be used, because the running node holds it."""
         with disk_errors(self.directory):
             self.directory.mkdir(DIRECTORY_MODE, exist_ok=True)
-            give_to_neighbours(self.directory)
+            chown_to_parent_owner(self.directory)
             handle = os.open(self.directory, os.O_RDONLY)
         try:
             fcntl.flock(handle, fcntl.LOCK_EX)
             yield
         finally:
-            hand_to_owner(self.directory)
+            chown_to_node_user(self.directory)
             os.close(handle)
 
 

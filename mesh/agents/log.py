@@ -82,7 +82,7 @@ class AgentLog:
         self._tail = self.last = ""
 
     @property
-    def now(self) -> str:
+    def current_line(self) -> str:
         """The line that the agent is currently writing, or else its last line."""
         return _seen(self._begun) or self.last
 

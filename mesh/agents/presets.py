@@ -6,12 +6,12 @@ from mesh.agents.gateway.addresses import lacks_betas
 from mesh.agents.gateway.apis import APIS, PLACEHOLDER_KEY
 from mesh.agents.gateway.timeouts import AGENT_SILENCE_S
 from mesh.protocol.agent_io import Pool, efforts_of
-from zenmesh.presets.preset import Environment, Preset, Terms
+from zenmesh.presets.preset import Environment, PoolSettings, Preset
 
 
 def variables_of(preset: Preset, pool: Pool) -> Environment:
     """Return the environment variables for a preset's agent in this pool, as templates with $url and $model."""
-    terms = Terms(
+    terms = PoolSettings(
         models=pool.models,
         model_api=pool.model_api,
         efforts=efforts_of(pool),

@@ -355,7 +355,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
     unchecked: str = ""  # how it differs from the checked files; earlier versions had this in `notes`
 
 
-class Words(msgspec.Struct, frozen=True, array_like=True):
+class SteeringMessage(msgspec.Struct, frozen=True, array_like=True):
     """A message from the borrower to a running coding agent. Each `id` is delivered once across all attempts."""
 
     id: Name
@@ -381,7 +381,9 @@ class Chat(msgspec.Struct, frozen=True, array_like=True):
 
     checks: Literal["always", "changes", "only"] = "always"  # "only" runs the check without prompting the agent
     start_in: Subdirectory = ""  # the user's working directory, relative to the root of the files
-    unheard: Annotated[tuple[Words, ...], Meta(max_length=MAX_UNHEARD)] = ()  # prompts of turns that ended early
+    unheard: Annotated[
+        tuple[SteeringMessage, ...], Meta(max_length=MAX_UNHEARD)
+    ] = ()  # prompts of turns that ended early
     passed: Check | None = None  # an earlier turn's check, still valid if this turn leaves its tree unchanged
 
     @property
@@ -450,7 +452,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     plan: bool = False  # the agent changes nothing until its plan is approved
     attachments: tuple[bytes, ...] = ()  # roots of directories, each with an image or a document
     attended: bool = False  # a user is available to answer questions and approve plans
-    words: tuple[Words, ...] = ()  # all messages sent to this task so far, including in earlier attempts
+    words: tuple[SteeringMessage, ...] = ()  # all messages sent to this task so far, including in earlier attempts
     after: After | None = None  # the outcomes of earlier tasks. Its changes are in `changes`
     works_on: bool = False  # the agent changes its pool's repository. `files` is the conversation's base, if any
     builds_on: tuple[Accepted, ...] = ()  # a new base includes these changes
@@ -497,7 +499,7 @@ class TellRun(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     run: str
-    words: Words | None = None
+    words: SteeringMessage | None = None
     reply: Reply | None = None
     attended: bool | None = None  # None leaves it unchanged
     duration_s: int | None = None  # the run's remaining time, counted from now
@@ -734,7 +736,9 @@ class RunEnded(msgspec.Struct, frozen=True, kw_only=True):
     warning: str = ""  # for the borrower
     state_size: int = 0  # bytes
     check: Check | None = None
-    heard: tuple[str, ...] = ()  # IDs of the `Words` and `Reply` delivered to the agent in any attempt at this task
+    heard: tuple[
+        str, ...
+    ] = ()  # IDs of the `SteeringMessage` and `Reply` delivered to the agent in any attempt at this task
     change: Change | None = None  # with `works_on` and an answer, if `files` changes anything
     files_size: int = 0  # bytes of `files` and `output_files`
     packed: tuple[bytes, ...] = ()  # roots of all changes and histories stored during the run

@@ -38,7 +38,7 @@ def one_arena() -> None:
     _call("mallopt", _MMAP_THRESHOLD, _REUSED // 2)
 
 
-def give_back() -> None:
+def release_free_memory() -> None:
     """Collect garbage, and return free memory to the system."""
     gc.collect()
     gc.freeze()  # exclude the long-lived objects from later collections

@@ -26,7 +26,7 @@ from libp2p.peer.id import ID
 from mesh.protocol.peers.reach import Reach, reach_of
 from mesh.runtime.reader import reset
 from mesh.runtime.tokens import Tokens
-from mesh.runtime.words import begin, hear, say
+from mesh.runtime.words import begin, read_prefixed_text, write_prefixed_text
 from wire.ids import PeerId
 from zenmesh import results
 
@@ -69,7 +69,7 @@ class DialBack:
         stream = await begin(self._host, peer, DIAL_BACK, " ".join(map(str, ports)))
         try:
             with trio.fail_after(ANSWER_S):
-                seen, reached = await hear(stream), _ports(await hear(stream))
+                seen, reached = await read_prefixed_text(stream), _ports(await read_prefixed_text(stream))
             return seen, [port for port in ports if port in reached]
         finally:
             await reset(stream)
@@ -78,15 +78,15 @@ class DialBack:
         peer = PeerId(str(stream.muxed_conn.peer_id))
         try:
             with trio.fail_after(ANSWER_S):
-                ports = _ports(await hear(stream))
+                ports = _ports(await read_prefixed_text(stream))
             observed = stream.get_remote_address()
             host = observed[0] if observed and self._may_ask(peer) else ""
             reached: list[int] = []
             async with trio.open_nursery() as nursery:
                 for port in ports if host else ():
                     nursery.start_soon(self._dial, peer, host, port, reached)
-            await say(stream, host)
-            await say(stream, " ".join(map(str, sorted(reached))))
+            await write_prefixed_text(stream, host)
+            await write_prefixed_text(stream, " ".join(map(str, sorted(reached))))
             with trio.move_on_after(ANSWER_S), contextlib.suppress(Exception):
                 await stream.read(1)  # wait for the requester to close: a reset would discard the response
         finally:

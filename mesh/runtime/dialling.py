@@ -27,7 +27,7 @@ import trio
 from libp2p.security.noise.exceptions import PeerIDMismatchesPubkey
 
 from mesh.protocol.peers.relay_io import OTHER_PEER
-from mesh.runtime.interfaces import Scope, interface_addresses, routed, way_to
+from mesh.runtime.interfaces import Scope, interface_addresses, routed, source_address_for
 from mesh.runtime.names import Hosts
 from wire.ids import PeerId
 
@@ -107,7 +107,11 @@ async def resolved(address: str, hosts: Hosts, most: int = MAX_PLACES) -> list[s
 
 async def translated(places: Iterable[str], hosts: Hosts) -> list[str]:
     """Return the NAT64 forms of the IPv4 addresses in `places` to which this machine has no route."""
-    far = [parts for parts in (place.split("/") for place in places) if parts[1] == "ip4" and not way_to(parts[2])]
+    far = [
+        parts
+        for parts in (place.split("/") for place in places)
+        if parts[1] == "ip4" and not source_address_for(parts[2])
+    ]
     if not far or not any(":" in own for own in routed()):
         return []
     try:

@@ -153,7 +153,7 @@ def is_gone(local: tuple[Any, ...]) -> bool:
     return False
 
 
-def way_to(host: str) -> str | None:
+def source_address_for(host: str) -> str | None:
     """Return this machine's source address for `host`, or None without a route. No packet is sent."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM) as probe:
@@ -165,7 +165,7 @@ def way_to(host: str) -> str | None:
 
 def routed() -> tuple[str, ...]:
     """Return this machine's source addresses for the default routes."""
-    return tuple(own for own in map(way_to, _DOCUMENTATION) if own is not None)
+    return tuple(own for own in map(source_address_for, _DOCUMENTATION) if own is not None)
 
 
 def dialable(
@@ -197,7 +197,7 @@ def is_wildcard(listening: str) -> bool:
     return ip_address(listening.split("/")[2]).is_unspecified
 
 
-def told(
+def announced_addresses(
     listening: Iterable[str], addresses: Iterable[InterfaceAddress], first: Collection[str] = ()
 ) -> tuple[str, ...]:
     """Expand a node's listen addresses, which may be wildcards, into the multiaddrs to announce."""

@@ -49,10 +49,10 @@ from mesh.runtime.dialling import (
     who_answers,
 )
 from mesh.runtime.hardening.short_path import offering
-from mesh.runtime.hardening.yamux import hurry
+from mesh.runtime.hardening.yamux import prioritize_stream
 from mesh.runtime.host import Host, open_host
 from mesh.runtime.inbox import Inbox
-from mesh.runtime.interfaces import InterfaceWatch, is_gone, is_wildcard, routed, told
+from mesh.runtime.interfaces import InterfaceWatch, announced_addresses, is_gone, is_wildcard, routed
 from mesh.runtime.lanes import Lane, has_block
 from mesh.runtime.names import Hosts
 from mesh.runtime.notifee import Notifee, moved, remote_address
@@ -170,7 +170,7 @@ class Libp2pNetwork:
         """Wait for the next event and return it. Peers are served round-robin."""
         return await self._inbox.get()
 
-    def hand_over(self, take: Callable[[NetworkEvent], bool]) -> None:
+    def deliver_directly(self, take: Callable[[NetworkEvent], bool]) -> None:
         """Offer events directly to `take` while the inbox is empty. Those that it declines wait for `receive`."""
         self._inbox.take = take
 
@@ -237,7 +237,7 @@ class Libp2pNetwork:
         async def open_stream() -> Any:
             stream = await self._host.libp2p.new_stream(target, [TProtocol(channel.value)])
             if channel is Channel.PRIORITY and not lane.blocks:
-                hurry(stream)
+                prioritize_stream(stream)
             return stream
 
         scope = trio.CancelScope()
@@ -517,7 +517,7 @@ class Libp2pNetwork:
     def _dialable(self) -> tuple[str, ...]:
         return self._config.announce or (
             *self._mapped,
-            *told(self._listening(), self.interfaces.addresses(), routed()),
+            *announced_addresses(self._listening(), self.interfaces.addresses(), routed()),
         )
 
     def _listening(self) -> list[str]:

@@ -25,11 +25,11 @@ from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.peer.id import ID
 from multiaddr import Multiaddr
 
-from mesh.protocol.peers.relaying import MAX_PIPES, RelayedLinks, through
+from mesh.protocol.peers.relaying import MAX_PIPES, RelayedLinks, relayed_address
 from mesh.runtime.hardening.yamux import MAX_DATA
 from mesh.runtime.reader import reset
 from mesh.runtime.tokens import Tokens
-from mesh.runtime.words import begin, hear, say
+from mesh.runtime.words import begin, read_prefixed_text, write_prefixed_text
 from wire.ids import PeerId
 from wire.types import MIB
 
@@ -83,7 +83,7 @@ class Relay:
         end, other = _pair()
         self._nursery.start_soon(self._pass, stream, other)
         try:
-            raw = RawConnection(end, True, ConnectionType.RELAYED, [Multiaddr(through(carrier))])
+            raw = RawConnection(end, True, ConnectionType.RELAYED, [Multiaddr(relayed_address(carrier))])
             await self._host.get_network().upgrade_outbound_raw_conn(raw, ID.from_base58(target))
         except BaseException:
             await trio.aclose_forcefully(end.stream)
@@ -95,7 +95,7 @@ class Relay:
         try:
             stream = await begin(self._host, peer, RELAY, target)
             with trio.fail_after(ANSWER_S):
-                refusal = await hear(stream)
+                refusal = await read_prefixed_text(stream)
         except BaseException as error:
             if stream is not None:
                 await reset(stream)
@@ -112,7 +112,7 @@ class Relay:
         peer = PeerId(str(stream.muxed_conn.peer_id))
         try:
             with trio.fail_after(ANSWER_S):
-                target = PeerId(await hear(stream))
+                target = PeerId(await read_prefixed_text(stream))
             if target == str(self._host.get_id()):
                 await self._take(peer, stream)
             else:
@@ -122,13 +122,13 @@ class Relay:
 
     async def _take(self, carrier: PeerId, stream: Any) -> None:
         if not self._carries(carrier):
-            await say(stream, "only members can relay connections")
+            await write_prefixed_text(stream, "only members can relay connections")
             return
-        await say(stream, "")
+        await write_prefixed_text(stream, "")
         end, other = _pair()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._pass, stream, other)
-            address = Multiaddr(through(carrier))
+            address = Multiaddr(relayed_address(carrier))
             raw = RawConnection(end, False, ConnectionType.RELAYED, [address])
             await self._host.get_network().upgrade_inbound_raw_conn(raw, address)
 
@@ -136,16 +136,16 @@ class Relay:
         refusal = self._pipes.open(asker, target)
         if refusal:
             self._stats["pipes_refused"] += 1
-            await say(stream, refusal)
+            await write_prefixed_text(stream, refusal)
             return
         try:
             try:
                 onward = await self._ask(target, target)
             except ConnectionError as error:
-                await say(stream, str(error))
+                await write_prefixed_text(stream, str(error))
                 return
             self._stats["pipes_carried"] += 1
-            await say(stream, "")
+            await write_prefixed_text(stream, "")
             await self._pass(stream, onward, self._budgets)
         finally:
             self._pipes.close(asker, target)

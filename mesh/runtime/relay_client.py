@@ -25,8 +25,8 @@ from mesh.protocol.peers.relay_address import RelayAddress
 from mesh.protocol.peers.relay_credentials import MAX_REPLY, AdmissionReply, AdmissionRequest, Credentials, Prover
 from mesh.protocol.peers.relay_io import RelaysChanged, RelayState, UseRelays
 from mesh.runtime.dialling import dial_cause
-from mesh.runtime.hardening.yamux import hurry
-from mesh.runtime.words import hear, say
+from mesh.runtime.hardening.yamux import prioritize_stream
+from mesh.runtime.words import read_prefixed_text, write_prefixed_text
 from wire import cbor
 from wire.errors import DecodeError
 from wire.ids import PeerId
@@ -148,7 +148,7 @@ class RelayClient:
             with trio.fail_after(CONNECT_S):
                 await self._dial(peer, used.address)
                 stream = await self._host.new_stream(ID.from_base58(peer), [MEMBER_ADMISSION, ADMISSION])
-            hurry(stream)
+            prioritize_stream(stream)
             prover = Prover()
             while used in relay.states:
                 reply = await _show(stream, used, self._credentials, prover)
@@ -184,8 +184,8 @@ async def _show(stream: Any, relay: RelayAddress, credentials: Credentials, prov
 async def _exchange(stream: Any, request: AdmissionRequest) -> AdmissionReply:
     with trio.fail_after(ANSWER_S):
         if stream.get_protocol() == ADMISSION:
-            await say(stream, request.token)
-            return AdmissionReply(await hear(stream))
+            await write_prefixed_text(stream, request.token)
+            return AdmissionReply(await read_prefixed_text(stream))
         await write_message(stream, request)
         return await read_message(stream, AdmissionReply, MAX_REPLY)
 

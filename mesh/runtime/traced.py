@@ -42,13 +42,13 @@ class TracedNetwork:
         self._note_received(event)
         return event
 
-    def hand_over(self, take: Callable[[NetworkEvent], bool]) -> None:
+    def deliver_directly(self, take: Callable[[NetworkEvent], bool]) -> None:
         def take_and_note(event: NetworkEvent) -> bool:
             if is_taken := take(event):
                 self._note_received(event)
             return is_taken
 
-        self._network.hand_over(take_and_note)
+        self._network.deliver_directly(take_and_note)
 
     def _note_received(self, event: NetworkEvent) -> None:
         if isinstance(event, MessageReceived):

@@ -23,17 +23,17 @@ async def begin(host: Any, peer: PeerId, protocol: TProtocol, text: str) -> Any:
     with trio.CancelScope(shield=True):
         with trio.fail_after(OPEN_S):
             stream = await host.new_stream(ID.from_base58(peer), [protocol])
-        await say(stream, text)
+        await write_prefixed_text(stream, text)
     return stream
 
 
-async def say(stream: Any, text: str) -> None:
+async def write_prefixed_text(stream: Any, text: str) -> None:
     """Write `text` with its length prefix, truncated to `MAX_WORD` bytes."""
     data = text.encode()[:MAX_WORD]
     await stream.write(bytes((len(data),)) + data)
 
 
-async def hear(stream: Any) -> str:
+async def read_prefixed_text(stream: Any) -> str:
     """Read exactly one length-prefixed string. Raises the stream's errors."""
     (left,) = await stream.read(1)
     heard = b""

@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from frontends.cli.lending.lend_program import find_preset
-from mesh.protocol.agent_io import Mode, Pool, ThawRun, Words
+from mesh.protocol.agent_io import Mode, Pool, SteeringMessage, ThawRun
 from mesh.protocol.task_events import Plan, Question, Said
 from tests.support import agents, npm
 from tests.support.agent_scripts import SCRIPTS, chosen
@@ -70,7 +70,7 @@ async def test_an_approval_counts_after_its_agent_was_frozen(tmp_path, model, pr
         turn = await Turn.begin(driver, prompt, plan=True, attended=True, **shop)
         plan = await turn.event(Plan)
         await driver.freeze(turn.run)
-        turn.tell(words=Words(plan.id, model.prompt("Approved.", Shell("touch late")), approves=True))
+        turn.tell(words=SteeringMessage(plan.id, model.prompt("Approved.", Shell("touch late")), approves=True))
         driver.order(ThawRun(run=turn.run))
         assert await turn.changed() == ["late"], turn.pairs
 
@@ -117,11 +117,11 @@ async def test_words_come_once_during_a_request_and_just_before_the_process_ends
     async with lent(tmp_path, model, preset, ()) as driver:
         turn = await Turn.begin(driver, model.prompt("Paint it.", slow))
         await eventually(asked.is_set)
-        turn.tell(words=Words("1", model.prompt("MAGENTA", Shell(HOLD))))
+        turn.tell(words=SteeringMessage("1", model.prompt("MAGENTA", Shell(HOLD))))
         await turn.event(Said)
         steered.set()
         await eventually((tmp_path / "agents/test-1/task/begun").exists)
-        turn.tell(words=Words("2", model.prompt("CYAN", Say("Painted."))))
+        turn.tell(words=SteeringMessage("2", model.prompt("CYAN", Say("Painted."))))
         await turn.event(Said, 2)
         await driver.freeze(turn.run)
         driver.order(ThawRun(run=turn.run))

@@ -82,7 +82,7 @@ class ClockedWriter:
 
     def tidy(self) -> None:
         """Compact the log, and check that no visible value changes."""
-        before, ops = picture(self.replica), list(self.shared.waste(self.author, 1 << 63))
+        before, ops = picture(self.replica), list(self.shared.obsolete_entry_ops(self.author, 1 << 63))
         for op in ops:
             self.write(lambda stamp, op=op: [op], op, 0)  # type: ignore[misc]
         assert picture(self.replica) == before

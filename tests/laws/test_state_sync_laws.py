@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from consensus import snapshot
 from consensus.chain import Chain
-from consensus.history import Record
+from consensus.history import HistoryRecord
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.messages import BlockRecord
 from mesh.protocol.node.assembly import Recovered, load_chain
@@ -142,4 +142,4 @@ def test_a_synced_disk_gives_the_same_chain_however_it_is_compacted_or_cut(data:
 
 
 def test_a_chain_record_has_the_same_fields_as_a_block_record() -> None:
-    assert Record._fields == BlockRecord.__struct_fields__ == ("block", "certificate", "state")
+    assert HistoryRecord._fields == BlockRecord.__struct_fields__ == ("block", "certificate", "state")

@@ -119,7 +119,7 @@ async def test_export_and_doctor_pass_over_what_a_running_task_holds(tmp_path: P
         await driver.heard(RunOutput)
         try:
             assert list(archive._files_of(tmp_path / "agents", "agents/")) == []
-            assert list(ownership.out_of_reach(tmp_path)) == []
+            assert list(ownership.inaccessible_files(tmp_path)) == []
         finally:
             files.remove(tmp_path / "agents" / "test-1" / "d")
 

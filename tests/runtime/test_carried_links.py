@@ -7,7 +7,7 @@ import trio
 import trio.testing
 
 from mesh.protocol.events import DialFailed, PeerDown, PeerUp
-from mesh.protocol.peers.relaying import through
+from mesh.protocol.peers.relaying import relayed_address
 from tests.support.bare_libp2p import within
 from tests.support.endpoint import Endpoint, open_station, peers
 from wire.ids import PeerId
@@ -23,7 +23,7 @@ async def test_a_third_member_carries_a_link_until_a_direct_one_stands() -> None
             for endpoint in (one, other):
                 await endpoint.link(carrier.address)
                 await carrier.until(PeerUp, peer=endpoint.peer)
-            way = through(carrier.peer)
+            way = relayed_address(carrier.peer)
             one.network.dial(other.peer, (way, DEAD))
             await one.until(PeerUp, peer=other.peer, address=way, inbound=False)
             await other.until(PeerUp, peer=one.peer, address=way, inbound=True)
@@ -45,7 +45,7 @@ async def test_a_carried_link_ends_with_its_carrier() -> None:
                 for endpoint in (one, other):
                     await endpoint.link(carrier.address)
                     await carrier.until(PeerUp, peer=endpoint.peer)
-                one.network.dial(other.peer, (through(carrier.peer),))
+                one.network.dial(other.peer, (relayed_address(carrier.peer),))
                 await one.converse(await _linked(one, other))
             await one.until(PeerDown, peer=other.peer)
             await other.until(PeerDown, peer=one.peer)
@@ -62,7 +62,7 @@ async def test_strangers_are_not_carried() -> None:
                 await endpoint.link(carrier.address)
                 await carrier.until(PeerUp, peer=endpoint.peer)
             for asker, target in ((one, other), (other, one)):
-                asker.network.dial(target.peer, (through(carrier.peer),))
+                asker.network.dial(target.peer, (relayed_address(carrier.peer),))
                 failed = await asker.until(DialFailed, peer=target.peer)
                 assert failed.cause == "it relays only between members that have a direct link to it"
 

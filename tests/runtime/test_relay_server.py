@@ -22,13 +22,13 @@ from mesh.protocol.events import DialFailed, Notice, PeerDown, PeerUp
 from mesh.protocol.peers.relay_address import RelayAddress
 from mesh.protocol.peers.relay_credentials import Credentials
 from mesh.protocol.peers.relay_io import FULL, GONE, NO_MEMBER, OTHER_PEER, REFUSED, RelayState, UseRelays
-from mesh.protocol.peers.relaying import NOT_NEAR, through
+from mesh.protocol.peers.relaying import NOT_NEAR, relayed_address
 from mesh.runtime import dial_back, relay_client
 from mesh.runtime.relay import RELAY
 from mesh.runtime.relay_client import ADMISSION, MEMBER_ADMISSION, RelayClient
 from mesh.runtime.relay_server import listener
 from mesh.runtime.relay_server.server import RelayConfig, RelayServer, open_relay
-from mesh.runtime.words import hear, say
+from mesh.runtime.words import read_prefixed_text, write_prefixed_text
 from tests.support.bare_libp2p import within
 from tests.support.chain_builder import ChainBuilder
 from tests.support.endpoint import LOOPBACK, Endpoint, open_station, peers
@@ -64,8 +64,8 @@ async def use(endpoint: Endpoint, *relays: RelayAddress) -> RelayState:
 
 
 async def link(one: Endpoint, other: Endpoint, relay: RelayAddress) -> None:
-    one.network.dial(other.peer, (through(relay.peer),))
-    await one.until(PeerUp, peer=other.peer, address=through(relay.peer))
+    one.network.dial(other.peer, (relayed_address(relay.peer),))
+    await one.until(PeerUp, peer=other.peer, address=relayed_address(relay.peer))
     await other.until(PeerUp, peer=one.peer)
 
 
@@ -91,10 +91,10 @@ async def test_without_the_token_nothing_is_carried() -> None:
         async with open_station(202) as silent:
             await silent.link(f"{address.address}/p2p/{address.peer}")
             stream = await silent.host.new_stream(ID.from_base58(address.peer), [RELAY])
-            await say(stream, member.peer)
-            assert await hear(stream) == NOT_NEAR
+            await write_prefixed_text(stream, member.peer)
+            assert await read_prefixed_text(stream) == NOT_NEAR
             assert await silent.network._dial_back.ask({address.peer: address.address}, [9]) == []
-            member.network.dial(silent.peer, (through(address.peer),))
+            member.network.dial(silent.peer, (relayed_address(address.peer),))
             assert (await member.until(DialFailed, peer=silent.peer)).cause == NOT_NEAR
         assert relay.stats["bytes_carried"] == relay.stats["dials_back"] == 0
 
@@ -129,8 +129,8 @@ async def test_an_old_node_and_an_old_relay_need_only_the_token() -> None:
     async with running() as (relay, address), open_station(200) as new, open_station(201) as old:
         await old.link(f"{address.address}/p2p/{address.peer}")
         stream = await old.host.new_stream(ID.from_base58(address.peer), [ADMISSION])
-        await say(stream, TOKEN)
-        assert await hear(stream) == ""
+        await write_prefixed_text(stream, TOKEN)
+        assert await read_prefixed_text(stream) == ""
         del relay._host.get_mux().handlers[MEMBER_ADMISSION]
         credentials = Credentials.of_member(new.peer, ChainBuilder().chain, b"")
         new.network.relays.use(UseRelays(relays=(address,), credentials=credentials))
@@ -196,7 +196,7 @@ async def test_nodes_and_links_beyond_the_limits_are_refused() -> None:
             FULL,
         ]
         await link(one, other, address)
-        third.network.dial(one.peer, (through(address.peer),))
+        third.network.dial(one.peer, (relayed_address(address.peer),))
         assert (await third.until(DialFailed, peer=one.peer)).cause == "it is at its limit of relayed links"
 
 

@@ -83,7 +83,7 @@ def test_links_without_the_feature_never_rest(monkeypatch: pytest.MonkeyPatch) -
     world.stop(old)
     world.run(world.now + SECOND)
     world.start(old)
-    assert within(world, 5, lambda: all(context(host).links.stands(old.peer) for host in others))
+    assert within(world, 5, lambda: all(context(host).links.is_established(old.peer) for host in others))
     assert not within(world, 5, lambda: any(context(host).links.get(old.peer).resting for host in others))
 
 

@@ -11,7 +11,7 @@ from functools import cache
 from consensus.blocks import RenewTx, encode_tx
 from consensus.certificates import YEAR_MS
 from consensus.chain import Chain
-from consensus.history import Record
+from consensus.history import HistoryRecord
 from consensus.snapshot import encode
 from consensus.state import State
 from tests.support.chain_builder import CREATED_MS, ChainBuilder
@@ -62,17 +62,17 @@ class Story:
         """Return a new chain with the same genesis and no blocks."""
         return Chain.from_genesis(self.chain.genesis.raw)
 
-    def course(self, height: int = 0) -> list[Record]:
+    def course(self, height: int = 0) -> list[HistoryRecord]:
         return self.chain.course(height, None, 1 << 30)
 
     def hash(self, height: int) -> Digest:
         """The state hash at a recorded height."""
         return self.states[height].hash
 
-    def sync_to(self, height: int, *, whole: bool = True) -> Record:
+    def sync_to(self, height: int, *, whole: bool = True) -> HistoryRecord:
         """Return a state sync record: the block at `height`, its certificate, and the state before that block."""
         ((block, certificate),) = self.chain.blocks(height, 0)
-        return Record(block, certificate, encode(self.states[height - 1], whole=whole))
+        return HistoryRecord(block, certificate, encode(self.states[height - 1], whole=whole))
 
 
 @cache

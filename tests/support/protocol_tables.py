@@ -140,20 +140,20 @@ def _unless_named(kind: MessageType, layout: str) -> str:
 
 
 def _registry() -> str:
-    strangers = ", ".join(kind.name for kind, spec in REGISTRY.items() if spec.stranger)
+    allowed = ", ".join(kind.name for kind, spec in REGISTRY.items() if spec.stranger)
     parts = [
-        f"Strangers may send only {strangers}.\n\n"
-        "If no layout is named, it has the name of the message: HELLO has the layout `Hello`.\n"
+        f"Non-members may send only {allowed}.\n\n"
+        "Unless the table names another layout, a payload's layout is named after its message: HELLO uses `Hello`.\n"
     ]
     for page, layouts in _LAYOUTS.items():
-        ways = {kind: ", ".join(channel.name for channel in REGISTRY[kind].channels) for kind in layouts}
-        same = f", all on {ways[next(iter(ways))]}" if len(set(ways.values())) == 1 else ""
-        header = ["code", "name", *(["lanes"] * (not same)), "payload ≤", "layout"]
+        channels = {kind: ", ".join(channel.name for channel in REGISTRY[kind].channels) for kind in layouts}
+        same = f", all on {channels[next(iter(channels))]}" if len(set(channels.values())) == 1 else ""
+        header = ["code", "name", *(["channels"] * (not same)), "payload ≤", "layout"]
         rows = [
             [
                 str(int(kind)),
                 kind.name,
-                *([ways[kind]] * (not same)),
+                *([channels[kind]] * (not same)),
                 size_text(REGISTRY[kind].limit),
                 _unless_named(kind, layout),
             ]
@@ -164,7 +164,7 @@ def _registry() -> str:
 
 
 def _channels() -> str:
-    return aligned(["lane", "protocol id"], [[channel.name, channel.value] for channel in lanes.POLICIES])
+    return aligned(["channel", "protocol ID"], [[channel.name, channel.value] for channel in lanes.POLICIES])
 
 
 _NAMES = {kind: kind.value.removeprefix("application/zenmesh.").partition("+")[0] for kind in ContentType}
@@ -212,54 +212,53 @@ def _offences() -> str:
 
 def _bounds() -> str:
     rows = {
-        "body of a frame, from a member": size_text(frame.MAX_BODY),
-        "body of a frame, from a stranger": size_text(readers.STRANGER_FRAME),
-        "body of a frame on JOIN": size_text(readers.JOIN_FRAME),
-        "messages of one frame, read": f"{frame.MAX_MESSAGES}",
-        "time from the first byte of a frame to its last": f"{readers.FRAME_S:g} s",
-        "the same on BULK": f"{readers.BULK_FRAME_S:g} s",
-        "life of a stream on JOIN": f"{readers.JOIN_S:g} s",
-        "join streams at once, from everybody": f"{links.MAX_JOINS}",
-        "inbound streams at once, of one link": "; ".join(
+        "frame body, from a member": size_text(frame.MAX_BODY),
+        "frame body, from a non-member": size_text(readers.STRANGER_FRAME),
+        "frame body, on JOIN": size_text(readers.JOIN_FRAME),
+        "messages in a received frame": f"{frame.MAX_MESSAGES}",
+        "time to receive a frame, from its first byte": f"{readers.FRAME_S:g} s",
+        "time to receive a frame on BULK": f"{readers.BULK_FRAME_S:g} s",
+        "lifetime of a stream on JOIN": f"{readers.JOIN_S:g} s",
+        "concurrent JOIN streams, from all peers": f"{links.MAX_JOINS}",
+        "concurrent inbound streams per link": "; ".join(
             f"{channel.name} {count}" for channel, count in links.STREAMS_PER_LANE.items()
         ),
-        "streams at once, of one peer, of any protocol": f"{guard.MAX_STREAMS_PER_PEER}",
-        "a stranger's unpacked bytes: burst, then per second": f"{size_text(readers.STRANGER_BURST)}, "
+        "concurrent streams per peer, across all protocols": f"{guard.MAX_STREAMS_PER_PEER}",
+        "decompressed bytes from a non-member: burst, per second": f"{size_text(readers.STRANGER_BURST)}, "
         f"{size_text(readers.STRANGER_BYTES_S)}",
-        "a stranger's messages: burst, then per second": f"{readers.STRANGER_MESSAGES}, "
+        "messages from a non-member: burst, per second": f"{readers.STRANGER_MESSAGES}, "
         f"{readers.STRANGER_MESSAGES_S}",
-        "a member's messages, not on SYNC or BULK: burst, then per second": f"{readers.MEMBER_BURST}, "
+        "messages from a member, except SYNC and BULK: burst, per second": f"{readers.MEMBER_BURST}, "
         f"{readers.MEMBER_MESSAGES_S}",
-        "a member's messages about agents, per second": f"{readers.WORK_MESSAGES_S}",
-        "a member's messages on SYNC: burst, then per second": f"{readers.SYNC_BURST}, {readers.SYNC_MESSAGES_S}",
-        "links that a node carries: in all, from one member, to one": f"{relaying.MAX_PIPES}, "
+        "agent messages from a member, per second": f"{readers.WORK_MESSAGES_S}",
+        "SYNC messages from a member: burst, per second": f"{readers.SYNC_BURST}, {readers.SYNC_MESSAGES_S}",
+        "relayed connections: total, per requester, per target": f"{relaying.MAX_PIPES}, "
         f"{relaying.PIPES_OF_ONE}, {relaying.PIPES_OF_ONE}",
-        "bytes that a node carries: burst, then per second": f"{size_text(relay.CARRIED_BURST)}, "
-        f"{size_text(relay.CARRIED_S)}",
-        "a Yamux stream's window": size_text(yamux.MAX_WINDOW),
-        "unread bytes of one connection": size_text(yamux.MAX_UNREAD),
-        "a gossip RPC": size_text(pubsub.MAX_RPC),
+        "relayed bytes: burst, per second": f"{size_text(relay.CARRIED_BURST)}, {size_text(relay.CARRIED_S)}",
+        "Yamux stream window": size_text(yamux.MAX_WINDOW),
+        "unread bytes per connection": size_text(yamux.MAX_UNREAD),
+        "gossip RPC size": size_text(pubsub.MAX_RPC),
         "subscriptions and control entries in a gossip RPC": str(pubsub.MAX_CONTROL),
-        "gossip messages of one forwarder: burst, then per second": f"{pubsub.BURST}, {pubsub.MESSAGES_S}",
+        "gossip messages per forwarder: burst, per second": f"{pubsub.BURST}, {pubsub.MESSAGES_S}",
     }
-    return aligned(["what", "bound"], list(map(list, rows.items())))
+    return aligned(["quantity", "limit"], list(map(list, rows.items())))
 
 
 def _profiles() -> str:
     rows = {
-        "between two PINGs: a period": "probe",
-        "periods without an answer, until a member is suspected": "missed_probes",
-        "between two HEARTBEATs": "heartbeat",
-        "between two DISCOVERYs": "announce",
-        "silence after which a member counts as out of reach": "contact_window",
-        "longest pause before a node connects again": "redial_cap",
-        "between two comparisons with random members": "sync_round",
-        "the fence": "fence",
-        "the rank delay of backups": "rank_delay",
+        "PING interval (one period)": "probe",
+        "unanswered periods before a member is suspected": "missed_probes",
+        "HEARTBEAT interval": "heartbeat",
+        "DISCOVERY interval": "announce",
+        "silence before a member counts as unreachable": "contact_window",
+        "maximum reconnection delay": "redial_cap",
+        "interval between root comparisons with random members": "sync_round",
+        "fence": "fence",
+        "rank delay between backups": "rank_delay",
     }
     profiles = node_config.PROFILES.values()
     return aligned(
-        ["time", *(name.value for name in node_config.PROFILES)],
+        ["setting", *(name.value for name in node_config.PROFILES)],
         [
             [
                 what,

@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from mesh.protocol.agent_io import Reply, RunEnded, RunOutput, TellRun, Words
+from mesh.protocol.agent_io import Reply, RunEnded, RunOutput, SteeringMessage, TellRun
 from mesh.protocol.task_events import Event, decode
 from tests.support.agents import AgentDriver, eventually
 from zenmesh import files
@@ -52,7 +52,7 @@ class Turn:
     def reply(self, id_: str, **fields: Any) -> None:
         """Reply to a question as a node does: also send a plain message, in case the question is already closed."""
         self.tell(reply=Reply(id_, **fields))
-        self.tell(words=Words(id_, "a reply that came too late"))
+        self.tell(words=SteeringMessage(id_, "a reply that came too late"))
 
     async def ended(self) -> RunEnded:
         await eventually(lambda: self.outcome)

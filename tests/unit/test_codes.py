@@ -17,7 +17,7 @@ import zenmesh
 from frontends.cli.failures import tell
 from frontends.cli.lending import lend_change
 from frontends.cli.work.task_branches import make_branch
-from frontends.text.complaints import complaint_of
+from frontends.text.complaints import failure_report
 from mesh.api import routes
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.sendable import for_earlier_versions, sendable
@@ -141,7 +141,7 @@ def test_a_code_travels_from_the_node_to_the_exception_and_to_json(message, code
     with pytest.raises(zenmesh.Rejected, match=r"^no$") as raised:
         client.call("status")
     assert pickle.loads(pickle.dumps(raised.value)).error_code == code
-    assert tell(complaint_of(raised.value), as_json=True) == 6
+    assert tell(failure_report(raised.value), as_json=True) == 6
     assert json.loads(capsys.readouterr().out)["error"]["error_code"] == code
 
 
@@ -157,7 +157,10 @@ def test_a_command_that_adds_words_to_an_error_keeps_its_code():
 def test_lend_warns_only_of_its_own_pool(monkeypatch):
     warnings = [f"the pool {type_} names bbo, but no member has that name" for type_ in ("coder", "member")]
     monkeypatch.setattr(lend_change, "ask", lambda home, operation: {"warnings": warnings})
-    assert lend_change._strangers(SimpleNamespace(path=""), SimpleNamespace(type="member")) == warnings[1:]
+    assert (
+        lend_change._unknown_borrower_warnings(SimpleNamespace(path=""), SimpleNamespace(type="member"))
+        == warnings[1:]
+    )
 
 
 def test_an_older_node_without_the_operation_is_too_old():

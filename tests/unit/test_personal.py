@@ -10,7 +10,7 @@ from frontends.cli.work.user_settings import offer_personal
 from mesh.storage.chunks import ChunkStore
 from zenmesh import UsageError, files
 from zenmesh.common.settings import Derived
-from zenmesh.conversation.opening import Wishes
+from zenmesh.conversation.opening import ConversationOptions
 from zenmesh.conversation.settings import user_settings, with_defaults
 from zenmesh.personal import front_matter, receiving, sending
 from zenmesh.personal.rules import admit
@@ -94,7 +94,7 @@ def test_an_option_and_a_conversation_win_over_the_file(home, monkeypatch):
     assert "model" not in with_defaults(settings, ["other"], {}, None)[1]
     assert with_defaults(settings, [], {}, Derived.TURN) == ([], {"max_usd": 5, "personal": {}})
     monkeypatch.setattr("zenmesh.conversation.opening.Conversation", lambda client, id_=None, **options: options)
-    wishes = Wishes(home, settings=settings)
+    wishes = ConversationOptions(home, settings=settings)
     assert wishes.resumed(None, "last") == {"type": None, "personal": {}}
     assert wishes.new(None, wishes.type) == {"type": "coder", "repo": home, "start_in": None, **own}
     assert user_settings(ignored=True) is None

@@ -14,17 +14,17 @@ from zenmesh.client.batch import Batch
 from zenmesh.client.memory import Memory
 from zenmesh.client.packing_ahead import PackingAhead
 from zenmesh.client.projects import at_project, find_project, projects_in
-from zenmesh.client.session import POLL_S, RECONNECT_S, Restrictions, Session, given
+from zenmesh.client.session import POLL_S, RECONNECT_S, Restrictions, Session, without_none
 from zenmesh.client.submission import (
     TaskOptions,
+    apply_id_of,
+    as_list,
     data_fields,
     json_fields,
     new_key,
     option_fields,
     preview_of,
-    several,
     type_fields,
-    work_of,
 )
 from zenmesh.client.target import StrPath, open_transport
 from zenmesh.client.task import ENDED, Task, printable
@@ -152,30 +152,30 @@ class Client:
 
         Raises `UsageError` for invalid arguments, and `Rejected` if the node refuses the task.
         """
-        if len(given(input=input, text=text, data=data)) > 1:
+        if len(without_none(input=input, text=text, data=data)) > 1:
             raise UsageError("only one of input, text and data can be specified")
         if project is not None:
-            type, options = at_project(self.project(project), several(type), options)
+            type, options = at_project(self.project(project), as_list(type), options)
         last_turn = self._continued(continues, options, key)
         if last_turn is not None and last_turn["state"] not in ENDED:
             raise UsageError(
                 f"task {last_turn['id'][:8]} has not finished: wait for it before continuing the conversation"
             )
-        fields = given(key=new_key() if key is None else key, continues=last_turn and last_turn["id"])
+        fields = without_none(key=new_key() if key is None else key, continues=last_turn and last_turn["id"])
         # Older nodes do not report or inherit limits.
         if keep_limits and last_turn is not None and "limits" in last_turn:
             fields["keep_limits"] = True
-        fields |= type_fields(type) | given(settings_of=settings_of, charge_to=charge_to)
+        fields |= type_fields(type) | without_none(settings_of=settings_of, charge_to=charge_to)
         exact = data if text is None else text
         fields |= json_fields(self._session, input) if exact is None else data_fields(self._session, exact)
         parent = self.task(settings_of).info if settings_of and not last_turn else last_turn
         is_chat = keep_limits or settings_of is not None
-        options = restricted(self._session, several(type), options, parent, keep_limits=is_chat)
+        options = restricted(self._session, as_list(type), options, parent, keep_limits=is_chat)
         own = None
         if options.get("repo") or (last_turn and last_turn.get("repo")):
             from zenmesh.conversation.project import Project
 
-            own = Project(self._session, several(type), options, parent, is_chat=is_chat)
+            own = Project(self._session, as_list(type), options, parent, is_chat=is_chat)
             fields |= own.fields
         fields |= option_fields(self._session, options, last_turn)
         task = Task(self._session, listing.submit(self._session, fields))
@@ -199,8 +199,8 @@ class Client:
         `tasks` is a task ID or a list of IDs. The `check` and `setup` commands default to those that the tasks were
         submitted with. Returns a new task that compares the results, like a task submitted with `best_of`.
         """
-        ids = [self.task(one).id if one == listing.LAST else one for one in several(tasks)]
-        check_commands(fields := given(tasks=ids, check=check, setup=setup, key=new_key()))
+        ids = [self.task(one).id if one == listing.LAST else one for one in as_list(tasks)]
+        check_commands(fields := without_none(tasks=ids, check=check, setup=setup, key=new_key()))
         return Task(self._session, self._session.retry("task/check", fields))
 
     def preview(self, *, continues: str | None = None, **options: Unpack[TaskOptions]) -> Preview:
@@ -241,7 +241,7 @@ class Client:
 
         Filter by `state`, agent `type`, the `swarm` that runs the task, or the ID of the `parent` task.
         """
-        fields = given(state=state, type=type, swarm=swarm, parent=parent, limit=_PAGE, results=False)
+        fields = without_none(state=state, type=type, swarm=swarm, parent=parent, limit=_PAGE, results=False)
         while True:
             page = self._session.retry("task/list", fields)
             yield from reversed(page["tasks"])
@@ -296,7 +296,7 @@ class Client:
         first, works = id, {id}
         with suppress(UsageError):  # the task is unknown or not part of a conversation
             found = self._session.retry("conversation/show", {"conversation": id, "results": False})
-            first, works = found["id"], set(map(work_of, found["turns"]))
+            first, works = found["id"], set(map(apply_id_of, found["turns"]))
         typed = prompts.typed_in(self._session, id)
         removed = cast("results.Removed", self.call("conversation/rm", {"conversation": id}))
         warnings = *prompts.forget(typed), *authorship.forget(first), *journal.forget(works)
@@ -421,7 +421,7 @@ class Client:
         return self._review("send-back", id, comment=comment)
 
     def _review(self, action: str, id: str, **fields: object) -> results.Review:
-        return cast("results.Review", self._session.retry(f"review/{action}", given(review=id, **fields)))
+        return cast("results.Review", self._session.retry(f"review/{action}", without_none(review=id, **fields)))
 
     # agents and leases
 
@@ -462,7 +462,7 @@ class Client:
         You may receive fewer than you requested. `budget` caps the hourly price, `to` selects the lending swarm, and
         `context` is a note for the lender. To run a task on a leased agent, pass the lease ID to `submit` as `lease`.
         """
-        fields = given(type=type, count=count, duration_s=duration_s, budget=budget, swarm=to, context=context)
+        fields = without_none(type=type, count=count, duration_s=duration_s, budget=budget, swarm=to, context=context)
         return list(self.call("lease/request", fields)["leases"])
 
     def release(self, lease: str) -> results.Lease:
@@ -495,8 +495,12 @@ class Client:
         from zenmesh.common.times import parse_time
 
         at_s = parse_time(at, time.time()) if isinstance(at, str) else at.timestamp() if at else None
-        fields = given(type=type, count=count, duration_s=duration_s, within_s=within_s, budget=budget, swarm=to)
-        fields |= given(at_ms=None if at_s is None else max(0, round(at_s * 1000)), book=not dry_run, context=context)
+        fields = without_none(
+            type=type, count=count, duration_s=duration_s, within_s=within_s, budget=budget, swarm=to
+        )
+        fields |= without_none(
+            at_ms=None if at_s is None else max(0, round(at_s * 1000)), book=not dry_run, context=context
+        )
         return cast("results.Negotiation", self.call("booking/request", fields))
 
     def release_booking(self, booking: str) -> results.Booking:
@@ -518,7 +522,7 @@ class Client:
         raises `WaitTimeout` after `timeout` seconds. With `wait=False`, it returns once the migration has started.
         """
         deadline = Deadline(timeout, f"the migration of {agent} did not finish")
-        move = self.call("migrate", given(agent=agent, swarm=to))
+        move = self.call("migrate", without_none(agent=agent, swarm=to))
         while wait and move["state"] == "MOVING":
             deadline.pause(_LOOK_S)
             found = self._session.retry("migrations", {"move": move["id"]}, deadline)["migrations"]
@@ -582,7 +586,7 @@ class Client:
 
         Raises `NoQuorum` if too few voters are reachable. With `keep`, the node stores the vote in that case instead.
         """
-        self.call("vote", given(proposal=proposal, choice=choice, reason=reason, keep=keep or None))
+        self.call("vote", without_none(proposal=proposal, choice=choice, reason=reason, keep=keep or None))
 
     def decision(self, proposal: str, timeout: float | None = None) -> results.ProvenDecision:
         """Wait until a proposal is decided, and return the decision with its proof.

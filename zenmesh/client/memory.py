@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Any
 
-from zenmesh.client.session import Session, given
+from zenmesh.client.session import Session, without_none
 from zenmesh.common.waiting import Deadline
 from zenmesh.errors import OperationFailed
 
@@ -65,7 +65,9 @@ class Memory:
         `once` is an idempotency key: increments with the same `once` are counted only once.
         """
         return int(
-            self._session.call("shared/increment", given(key=key, by=by, id=once, replicated=replicated))["value"]
+            self._session.call("shared/increment", without_none(key=key, by=by, id=once, replicated=replicated))[
+                "value"
+            ]
         )
 
     def remove(self, key: str, *, shared: bool = True, replicated: bool = False) -> None:
@@ -74,11 +76,13 @@ class Memory:
 
     def keys(self, prefix: str = "", *, swarm: str | None = None) -> list[str]:
         """Return a sorted list of the keys that start with `prefix`."""
-        found = self._session.retry("memory/list" if swarm else "shared/list", given(prefix=prefix, swarm=swarm))
+        found = self._session.retry(
+            "memory/list" if swarm else "shared/list", without_none(prefix=prefix, swarm=swarm)
+        )
         return sorted(key for keys in found["keys"].values() for key in keys)
 
     def _get(self, key: str, default: Any, swarm: str | None, deadline: Deadline) -> Any:
-        operation, fields = "memory/get" if swarm else "shared/get", given(key=key, swarm=swarm)
+        operation, fields = "memory/get" if swarm else "shared/get", without_none(key=key, swarm=swarm)
         try:
             return self._session.retry(operation, fields, deadline)["value"]
         except OperationFailed:  # this may mean a missing key, but other failures must not be mistaken for that

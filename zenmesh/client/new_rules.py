@@ -18,7 +18,7 @@ from zenmesh.codes import Code, Coded
 from zenmesh.conversation.settings import own_excludes
 from zenmesh.errors import ZenmeshError
 from zenmesh.files.borrower import origins
-from zenmesh.files.borrower.withdrawn import withdrawn_from
+from zenmesh.files.borrower.withdrawn import newly_excluded_files
 from zenmesh.files.git.rules import Rules
 from zenmesh.files.trees.errors import some
 
@@ -80,7 +80,7 @@ def _withdrawn(session: Session, rows: Iterable[Row]) -> Iterator[tuple[list[str
             by_root[sent].append(row)
     for sent, tasks in by_root.items():
         _follow_excludes(tasks[0])
-        if names := withdrawn_from(bytes.fromhex(sent), session.chunks()):
+        if names := newly_excluded_files(bytes.fromhex(sent), session.chunks()):
             yield [task["id"][:8] for task in tasks], names
 
 

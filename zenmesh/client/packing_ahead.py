@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from zenmesh.client.session import Session, bytes_of
-from zenmesh.client.submission import TaskOptions, check_excludes, several
+from zenmesh.client.submission import TaskOptions, as_list, check_excludes
 from zenmesh.client.transport import SocketTransport
 from zenmesh.common.waiting import Abandoned, abandoned, pause
 from zenmesh.errors import ZenmeshError
@@ -53,9 +53,9 @@ class PackingAhead:
     def _pack(self, options: TaskOptions, last_turn: TaskInfo | None) -> None:
         from zenmesh.files.borrower.borrowing import pack_allowed
         from zenmesh.files.borrower.conversation import Conversation
-        from zenmesh.files.borrower.survey import Survey
+        from zenmesh.files.borrower.survey import DirectoryScan
         from zenmesh.files.git.rules import Rules
-        from zenmesh.files.trees.errors import explained
+        from zenmesh.files.trees.errors import as_directory_error
         from zenmesh.files.trees.memo import remembering
         from zenmesh.files.trees.node import AHEAD, NodeChunks
 
@@ -65,12 +65,12 @@ class PackingAhead:
             return bytes_of(*self._session.transport.request("POST", f"/v1/{AHEAD.get(operation, operation)}", body))
 
         path = Path(repo).expanduser() if (repo := options.get("repo")) else None
-        exclude, include = several(options.get("exclude")), several(options.get("include"))
+        exclude, include = as_list(options.get("exclude")), as_list(options.get("include"))
         check_excludes(exclude, path, last_turn)
         store = NodeChunks(call)
-        with explained(), remembering():
+        with as_directory_error(), remembering():
             if last_turn is None and path is not None:
-                survey = Survey(Path(os.path.realpath(path)), repo=True, note=False)
+                survey = DirectoryScan(Path(os.path.realpath(path)), repo=True, note=False)
                 rules = survey.rules
             elif last_turn and last_turn["ended_ms"] and last_turn["repo"] and (sent := last_turn.get("sent_files")):
                 known = Conversation(bytes.fromhex(sent), store, path, note=False)

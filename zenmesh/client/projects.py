@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from zenmesh.client.submission import several
+from zenmesh.client.submission import as_list
 from zenmesh.common.project_names import full_name
 from zenmesh.common.version import node_too_old
 from zenmesh.errors import UsageError
@@ -37,7 +37,7 @@ def at_project(project: OfferedProject, types: Sequence[str], options: TaskOptio
         raise UsageError("specify either a project or an agent type, not both")
     if options.get("repo") or options.get("dir"):
         raise UsageError(f"cannot send files to project {project['name']}: it accepts only a prompt")
-    if (to := several(options.get("to"))) and project["owner"] not in to:
+    if (to := as_list(options.get("to"))) and project["owner"] not in to:
         raise UsageError(f"project {project['name']} is not hosted by {', '.join(to)}: omit --to")
     read_only = options.get("read_only") or not project["takes_changes"]
     return project["type"], options | {"to": [project["owner"]], "despite_block": (), "read_only": read_only}

@@ -133,7 +133,7 @@ def session_of(owner: _HasSession) -> Session:
     return owner._session
 
 
-def given(**fields: object) -> dict[str, object]:
+def without_none(**fields: object) -> dict[str, object]:
     """Drop the fields that are None, because older nodes reject unknown fields even if they are null."""
     return {name: value for name, value in fields.items() if value is not None}
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 
-from zenmesh.client.session import Session, encode, given
+from zenmesh.client.session import Session, encode, without_none
 from zenmesh.client.target import StrPath
 from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.keys import RANDOM_BYTES, default_key
@@ -49,8 +49,8 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
     if unknown := sorted(options.keys() - TaskOptions.__optional_keys__):
         raise TypeError(f"unexpected keyword argument {unknown[0]!r}")
     check_commands(options)
-    swarms, deadline_s = several(options.get("to")), options.get("deadline_s")
-    fields = given(
+    swarms, deadline_s = as_list(options.get("to")), options.get("deadline_s")
+    fields = without_none(
         **{name: _plain(name, options.get(name)) for name in SETTINGS if name not in _CONVERTED},
         swarm=swarms[0] if len(swarms) == 1 else None,
         swarms=swarms if len(swarms) > 1 else None,
@@ -67,7 +67,7 @@ def option_fields(session: Session, options: TaskOptions, last_turn: TaskInfo | 
 def _plain(name: str, value: Any) -> object:
     """Return the request value of a setting that needs no conversion, or None if it is not set."""
     if SETTINGS[name].type is list:
-        return several(value) or None
+        return as_list(value) or None
     return None if value is False else value
 
 
@@ -89,20 +89,20 @@ def _despite_block(session: Session, options: TaskOptions) -> Sequence[str] | No
     passed = options.get("despite_block")
     if passed is None or not options.get("to") or _blocked(session) is None:
         return None
-    return several(passed)
+    return as_list(passed)
 
 
 def _chat_fields(session: Session, options: TaskOptions, last: TaskInfo | None, files: str) -> dict[str, object]:
     """Return the request fields specific to chat turns. Older nodes support none of them and check every turn."""
     if not (options.get("checks") and session.has("chats")):
         return {}
-    fields = given(checks=options.get("checks"), start_in=options.get("start_in"))
+    fields = without_none(checks=options.get("checks"), start_in=options.get("start_in"))
     if last and (check := last.get("check")) and check["status"] == "passed" and (sent := last.get("sent_files")):
         from zenmesh.files.borrower.unchecked import still_checked
 
         result = bytes.fromhex(last["files"]) if last["files"] else None
         tree = still_checked(bytes.fromhex(sent), result, check.get("tree"), bytes.fromhex(files), session.chunks())
-        fields |= given(checked_tree=tree)
+        fields |= without_none(checked_tree=tree)
     return fields
 
 
@@ -117,8 +117,8 @@ def _handover(session: Session, options: TaskOptions) -> dict[str, str] | None:
 
 def type_fields(types: str | Sequence[str] | None) -> dict[str, object]:
     """Return the request fields for one agent type, or for several types in a best-of-N task."""
-    names = several(types)
-    return given(type=names[0] if names else None, other_types=names[1:] or None)
+    names = as_list(types)
+    return without_none(type=names[0] if names else None, other_types=names[1:] or None)
 
 
 def attachments(session: Session, paths: Paths) -> list[str] | None:
@@ -226,8 +226,8 @@ def file_fields(
     session: Session, options: TaskOptions, last_turn: TaskInfo | None, chunks: Callable[[], Chunks]
 ) -> dict[str, object]:
     """Upload the directory or repository specified in `options`, and return the request fields that describe it."""
-    repo, directory, exclude = options.get("repo"), options.get("dir"), several(options.get("exclude"))
-    include = several(options.get("include"))
+    repo, directory, exclude = options.get("repo"), options.get("dir"), as_list(options.get("exclude"))
+    include = as_list(options.get("include"))
     if repo is not None and directory is not None:
         raise UsageError("specify either a repository or a directory, not both")
     if options.get("history") and repo is None and not (last_turn and last_turn.get("repo")):
@@ -243,10 +243,10 @@ def file_fields(
         from zenmesh.files.trees.memo import remembering
 
         result = None if last_turn["files"] is None else bytes.fromhex(last_turn["files"])
-        chosen, own = (path, exclude, include, work_of(last_turn)), list[bytes]()
+        chosen, own = (path, exclude, include, apply_id_of(last_turn)), list[bytes]()
         with remembering():
             root = send_next_turn(bytes.fromhex(sent), result, chunks(), session.warn, *chosen, own.append)
-            made = given(made_from=own[0].hex() if own != [root] and session.has("made-from") else None)
+            made = without_none(made_from=own[0].hex() if own != [root] and session.has("made-from") else None)
             if last_turn["repo"]:
                 return made | _repository_fields(
                     session, chunks(), root, path, options, (bytes.fromhex(sent), result)
@@ -301,10 +301,10 @@ def _repository_fields(
     root = add_git(
         root, store, session.warn, path, history=history, last_turn=last, on_branch=bool(options.get("checks"))
     )
-    return given(files=root.hex(), repo=True, want_files=True, history=history or None)
+    return without_none(files=root.hex(), repo=True, want_files=True, history=history or None)
 
 
-def work_of(turn: TaskInfo) -> str:
+def apply_id_of(turn: TaskInfo) -> str:
     """Return the ID under which `apply` records a turn. Turns with the same files share it, and the last one wins."""
     return turn.get("first_turn") or turn["id"]
 
@@ -314,6 +314,6 @@ def is_rewind(turn: TaskInfo) -> bool:
     return turn["state"] == "DONE" and not turn["attempts"] and turn.get("summary") == "/rewind"
 
 
-def several(value: str | Sequence[str] | None) -> list[str]:
+def as_list(value: str | Sequence[str] | None) -> list[str]:
     """Normalize an argument that may be a string, a sequence of strings or None to a list."""
     return [value] if isinstance(value, str) else list(value or ())

@@ -11,8 +11,8 @@ from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
-from zenmesh.client.session import Session, encode, given
-from zenmesh.client.submission import Paths, Patterns, attachments, is_rewind, new_key, several, work_of
+from zenmesh.client.session import Session, encode, without_none
+from zenmesh.client.submission import Paths, Patterns, apply_id_of, as_list, attachments, is_rewind, new_key
 from zenmesh.client.target import StrPath
 from zenmesh.codes import OF_FILES, Code, Coded, Serious, prefixed
 from zenmesh.common.coded_rows import field_code, warnings_in
@@ -84,7 +84,7 @@ class Task:
         """
         answers = self._session.poll(
             "task/wait",
-            lambda: given(task=self.id, seen=self.info["revision"] if on_change else None),
+            lambda: without_none(task=self.id, seen=self.info["revision"] if on_change else None),
             self._deadline(timeout),
         )
         while self.info["state"] not in ENDED:
@@ -198,7 +198,7 @@ class Task:
         has persisted the message. Raises `Rejected` if a new turn would send a file that your ignore rules now
         exclude.
         """
-        fields = given(text=text, attachments=attachments(self._session, attach), key=key or new_key())
+        fields = without_none(text=text, attachments=attachments(self._session, attach), key=key or new_key())
         return self._steer("task/say", fields)
 
     def answer(
@@ -220,8 +220,10 @@ class Task:
         """
         if id is None and (question := self.refresh().get("question")) and not question["id"].startswith(CONSENT):
             id = question["id"]  # a retried request must not answer the next question
-        by_field = answers and {name: several(value) for name, value in answers.items()}
-        return self._steer("task/answer", given(id=id, answers=by_field, text=text, approve=approve, key=new_key()))
+        by_field = answers and {name: as_list(value) for name, value in answers.items()}
+        return self._steer(
+            "task/answer", without_none(id=id, answers=by_field, text=text, approve=approve, key=new_key())
+        )
 
     def _steer(self, operation: str, fields: dict[str, object]) -> Task:
         if "question" not in self.info:
@@ -241,7 +243,7 @@ class Task:
         A running turn already has those files and must still accept corrections, so it only causes a warning.
         """
         from zenmesh.files import DirectoryError
-        from zenmesh.files.borrower.withdrawn import withdrawn_from
+        from zenmesh.files.borrower.withdrawn import newly_excluded_files
 
         last: Mapping[str, Any] = self.info
         with suppress(UsageError, Rejected):  # not a conversation turn, or a task socket forbids this operation
@@ -252,7 +254,7 @@ class Task:
         _follow_excludes(last)
         short, has_ended = last["id"][:8], last["state"] in ENDED
         try:
-            names = withdrawn_from(bytes.fromhex(sent), self._session.chunks())
+            names = newly_excluded_files(bytes.fromhex(sent), self._session.chunks())
         except DirectoryError as error:
             if has_ended:
                 raise Rejected(f"nothing was sent: {error}") from error
@@ -368,7 +370,7 @@ class Task:
             self._session.chunks(),
             self._warn_once,
             optional_path(directory),
-            several(include),
+            as_list(include),
         )
         return changes(*arguments, checked=self._checked)
 
@@ -398,7 +400,7 @@ class Task:
             self._warn_once,
             limit,
             optional_path(directory),
-            several(include),
+            as_list(include),
         )
         self._warn_of_outcome()
         return diff(*arguments, checked=self._checked)
@@ -431,12 +433,12 @@ class Task:
             self._session.chunks(),
             self._warn_once,
             optional_path(directory),
-            several(include),
+            as_list(include),
         )
         self._warn_of_outcome()
-        task, checked = work_of(self.info), self._checked
+        task, checked = apply_id_of(self.info), self._checked
         return apply(
-            *arguments, conflicts=conflicts, task=task, checked=checked, paths=several(paths), lacking=lacking
+            *arguments, conflicts=conflicts, task=task, checked=checked, paths=as_list(paths), lacking=lacking
         )
 
     def undo(self, directory: StrPath | None = None, *, conflicts: bool = False) -> list[Change]:
@@ -446,7 +448,7 @@ class Task:
         """
         from zenmesh.files import undo
 
-        return undo(optional_path(directory), self._session.warn, conflicts=conflicts, task=work_of(self.info))
+        return undo(optional_path(directory), self._session.warn, conflicts=conflicts, task=apply_id_of(self.info))
 
     def _warn_once(self, warning: str) -> None:
         if warning not in self._warned:
@@ -570,11 +572,11 @@ class Task:
 
     def _warn_of_withdrawn(self, lenders: list[str]) -> None:
         """Warn if a retry or migration sent files that are now excluded to additional lenders."""
-        from zenmesh.files.borrower.withdrawn import withdrawn_from
+        from zenmesh.files.borrower.withdrawn import newly_excluded_files
 
         with suppress(ZenmeshError):
             sent = self.info.get("sent_files")
-            if sent and (names := withdrawn_from(bytes.fromhex(sent), self._session.chunks())):
+            if sent and (names := newly_excluded_files(bytes.fromhex(sent), self._session.chunks())):
                 went = f"task {self.id[:8]} continued on {', '.join(lenders)} with {names}"
                 advice = (
                     f"once it has finished, run `zenmesh conversation rm {self.id[:8]}` to delete the lenders' copies"
@@ -621,7 +623,7 @@ class Task:
         with suppress(UsageError, Rejected):  # a task socket forbids this operation
             fields = {"conversation": self.id, "after": self.id, "results": False}
             for turn in reversed(self._session.retry("conversation/show", fields)["turns"]):
-                if work_of(turn) == work_of(self.info) and turn["files"] not in (None, self.info["files"]):
+                if apply_id_of(turn) == apply_id_of(self.info) and turn["files"] not in (None, self.info["files"]):
                     self._warn_once(
                         Coded(
                             Code.LATER_WORK,

@@ -14,7 +14,7 @@ from zenmesh.common.version import node_too_old
 from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.offers import coding_offers
 from zenmesh.conversation.user import User, waiting
-from zenmesh.conversation.words import Words
+from zenmesh.conversation.words import UserMessage
 from zenmesh.errors import OperationFailed, UsageError, ZenmeshError
 from zenmesh.files import Conflict
 
@@ -26,7 +26,7 @@ _CONFLICTS = "--conflicts"
 class Command(NamedTuple):
     """A slash command. `run` receives the rest of the line, may return the next prompt, and raises ZenmeshError."""
 
-    run: Callable[[User, Conversation, str], Awaitable[Words | None]]
+    run: Callable[[User, Conversation, str], Awaitable[UserMessage | None]]
     argument: str
     help: str
 
@@ -72,7 +72,7 @@ async def _rewind(user: User, conversation: Conversation, line: str) -> None:
     user.tell(f"To view the discarded changes, run {diffs}")
 
 
-async def _check(user: User, conversation: Conversation, line: str) -> Words | None:
+async def _check(user: User, conversation: Conversation, line: str) -> UserMessage | None:
     def require() -> None:
         client = conversation._client
         if not client._session.has("chats"):
@@ -86,7 +86,7 @@ async def _check(user: User, conversation: Conversation, line: str) -> Words | N
         raise UsageError("usage: /check [on|off]. To send this text to the agent, start the line with a space")
     await waiting(user, "Contacting your node", require)
     if not line:
-        return Words("/check")  # the node handles this prompt specially
+        return UserMessage("/check")  # the node handles this prompt specially
     conversation.options["checks"] = "changes" if line == "on" else "never"
     user.tell(
         "The check will run after each turn that changes files"
@@ -96,7 +96,7 @@ async def _check(user: User, conversation: Conversation, line: str) -> Words | N
     return None
 
 
-async def _commit(user: User, conversation: Conversation, line: str) -> Words | None:
+async def _commit(user: User, conversation: Conversation, line: str) -> UserMessage | None:
     from zenmesh.conversation.committing import Committing
 
     option = re.match(r"--(no-)?hooks(\s+|\Z)", line)
@@ -106,7 +106,7 @@ async def _commit(user: User, conversation: Conversation, line: str) -> Words | 
         is_done = await committing.run(message, not option[1] if option else None)
     if is_done and (left := await waiting(user, "Comparing", conversation.changes)):
         user.tell(f"You reverted the agent's changes to {counted(len(left), 'file')}. Use /apply to restore them")
-    return Words(committing.prompt) if committing.prompt else None
+    return UserMessage(committing.prompt) if committing.prompt else None
 
 
 async def _branch(user: User, conversation: Conversation, name: str) -> None:
@@ -119,7 +119,7 @@ async def _branch(user: User, conversation: Conversation, name: str) -> None:
         user.tell("There are no changes, so no branch was created")
 
 
-async def _pr(user: User, conversation: Conversation, line: str) -> Words | None:
+async def _pr(user: User, conversation: Conversation, line: str) -> UserMessage | None:
     from zenmesh.conversation import feedback
     from zenmesh.conversation.publishing import publish
     from zenmesh.conversation.pulls.destination import Wishes
@@ -142,7 +142,7 @@ async def _pr(user: User, conversation: Conversation, line: str) -> Words | None
     wishes = Wishes("".join(words[:1]) or None, "".join(words[1:]) or None, draft=draft)
     with _advising("/apply"):
         prompt = await publish(user, conversation, wishes, title)
-    return Words(prompt) if prompt else None
+    return UserMessage(prompt) if prompt else None
 
 
 COMMANDS = {

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Unpack, cast
 
 from zenmesh.client.client import Client
-from zenmesh.client.session import given
-from zenmesh.client.submission import Patterns, TaskOptions, blocked_swarms, is_rewind, several, work_of
+from zenmesh.client.session import without_none
+from zenmesh.client.submission import Patterns, TaskOptions, apply_id_of, as_list, blocked_swarms, is_rewind
 from zenmesh.client.target import StrPath
 from zenmesh.client.task import ENDED, Task, optional_path, printable
 from zenmesh.codes import Code, Coded
@@ -62,7 +62,7 @@ def next_turn(
         options = options | {"repo": None}
     parent = client.task(replaced) if replaced else last
     kept = {name: most for name, most in limits_after(parent.info).items() if name in _OF_A_TURN} if parent else {}
-    options = cast(TaskOptions, kept | given(**options))
+    options = cast(TaskOptions, kept | without_none(**options))
     task = client.submit(
         type_, text=text, continues=last, keep_limits=True, settings_of=replaced, charge_to=charge_to, **options
     )
@@ -198,7 +198,7 @@ class Conversation:
 
         with suppress(ZenmeshError, OSError):  # the next turn will report any problem with the directory
             if self.task is not None and (sent := (last := self.info()["last_turn"]).get("sent_files")):
-                return switch_since(work_of(last), bytes.fromhex(sent), self._place(sent))
+                return switch_since(apply_id_of(last), bytes.fromhex(sent), self._place(sent))
         return None
 
     def changes(self, *, include: Patterns = ()) -> list[Change]:
@@ -216,7 +216,7 @@ class Conversation:
             work._session.chunks(),
             work._warn_once,
             optional_path(self._directory),
-            several(include),
+            as_list(include),
         )
         return changes(*arguments, checked=work._checked, choose=lacking)
 
@@ -233,7 +233,7 @@ class Conversation:
         self._tell_taken_away(work)
         work._warn_of_outcome()
         arguments = *work._roots(), work._session.chunks(), work._warn_once, limit, optional_path(self._directory)
-        return diff(*arguments, several(include), checked=work._checked, choose=lacking)
+        return diff(*arguments, as_list(include), checked=work._checked, choose=lacking)
 
     def apply(self, *, include: Patterns = (), conflicts: bool = False, paths: Patterns = ()) -> list[Change]:
         """Merge the agent's unapplied changes into your files, and return the list of changes.
@@ -282,7 +282,7 @@ class Conversation:
         if (work := self.last_work()) is None:
             raise UsageError("the agent has not saved any changes yet")
         self._check_ended("its changes may be incomplete")
-        if patterns := several(self.options.get("exclude")):  # they may be newer than the last turn
+        if patterns := as_list(self.options.get("exclude")):  # they may be newer than the last turn
             matcher(patterns)  # reject an invalid pattern before it is stored in the rules
             origins.add_excludes(work._roots()[0], patterns)
         return work
@@ -308,9 +308,9 @@ class Conversation:
         turns: dict[str, committing.Turn] = {}  # among turns with the same input files, the last has all changes
         for turn in self.lineage():
             if (got := turn.get("sent_files")) and (gave := turn["files"]):
-                prompt = turns[name].prompt if (name := work_of(turn)) in turns else turn["prompt"]
+                prompt = turns[name].prompt if (name := apply_id_of(turn)) in turns else turn["prompt"]
                 turns[name] = committing.Turn(bytes.fromhex(got), bytes.fromhex(gave), prompt)
-        turns.setdefault(work_of(work.info), committing.Turn(sent, result, work.info.get("summary", "")))
+        turns.setdefault(apply_id_of(work.info), committing.Turn(sent, result, work.info.get("summary", "")))
         mask = work._secrets(self._place(sent.hex())).mask
         arguments = work._session.chunks(), work._warn_once, optional_path(self._directory)
         return committing.Commits(list(turns.values()), *arguments, work._checked, mask)
@@ -341,7 +341,7 @@ class Conversation:
             raise UsageError(f"cannot rewind by {turns}: the conversation has {len(line)} turns")
         self._check_ended("the conversation cannot be rewound")
         self.task.wait_for_checkpoint()
-        kept = {(work_of(turn), turn["files"]) for turn in line[:-turns]}
+        kept = {(apply_id_of(turn), turn["files"]) for turn in line[:-turns]}
         place, applies = self._applies(line[-turns:])
         applies = [one for one in applies if (one.work, one.result.hex()) not in kept]
         if applies and not conflicts:
@@ -401,7 +401,7 @@ class Conversation:
         last, options = self.info()["last_turn"], self.options
         if (sent := last.get("sent_files")) and (origin := origins.recall(bytes.fromhex(sent))):
             excluded = origin.rules.exclude if origin.rules else origin.exclude
-            options["exclude"] = list(dict.fromkeys([*excluded, *several(options.get("exclude"))]))
+            options["exclude"] = list(dict.fromkeys([*excluded, *as_list(options.get("exclude"))]))
             options["repo" if last.get("repo") else "dir"] = self._directory or origin.directory
             if last.get("repo") and has_history(bytes.fromhex(sent), self._client._session.chunks()):
                 options["history"] = True
@@ -419,20 +419,20 @@ class Conversation:
         from zenmesh.common.manifest import read_root
         from zenmesh.files.borrower import origins
         from zenmesh.files.borrower.conversation import place_of
-        from zenmesh.files.trees.errors import explained
+        from zenmesh.files.trees.errors import as_directory_error
 
-        with explained():
+        with as_directory_error():
             checkout = read_root(self._client._session.chunks().get(root := bytes.fromhex(sent))).checkout
             return place_of(checkout, optional_path(self._directory), origins.recall(root))
 
     def _applies(self, turns: Sequence[Turn]) -> tuple[Path, list[Applied]]:
         """Return the directory and these turns' applies that can still be undone there, newest first."""
         from zenmesh.files.borrower import journal
-        from zenmesh.files.trees.errors import explained
+        from zenmesh.files.trees.errors import as_directory_error
 
-        works = [work_of(turn) for turn in turns]
+        works = [apply_id_of(turn) for turn in turns]
         sent = next(filter(None, (turn.get("sent_files") for turn in reversed(turns))), None)
-        with explained("the journal"):
+        with as_directory_error("the journal"):
             for place in [self._place(sent)] if sent else journal.places():  # a journal outlasts the node's files
                 if applies := journal.applies_of(place, works):
                     return place, applies
@@ -450,9 +450,9 @@ class Conversation:
         from zenmesh.files.borrower.git_sending import committed_between
         from zenmesh.files.git import git
         from zenmesh.files.git.commits import GitData
-        from zenmesh.files.trees.errors import explained, some
+        from zenmesh.files.trees.errors import as_directory_error, some
 
-        with suppress(ZenmeshError), explained():  # a journal outlasts the node's files
+        with suppress(ZenmeshError), as_directory_error():  # a journal outlasts the node's files
             if record := GitData(applied.sent, self._client._session.chunks()).sent():
                 committed = committed_between(place, record.head, git.commit_of(place, "HEAD"))
                 if names := some([printable(one.path) for one in undone if os.fsencode(one.path) in committed]):
@@ -465,15 +465,15 @@ class Conversation:
         The last patch omits them.
         """
         from zenmesh.common.manifest import shown
-        from zenmesh.files.borrower.pending import taken_away
+        from zenmesh.files.borrower.pending import reverted_applies
         from zenmesh.files.git.sent_tree import SentTree
-        from zenmesh.files.trees.errors import explained, some
+        from zenmesh.files.trees.errors import as_directory_error, some
 
-        with suppress(ZenmeshError), explained():  # if it matters, the caller hits the same error
+        with suppress(ZenmeshError), as_directory_error():  # if it matters, the caller hits the same error
             place, applies = self._applies(self.lineage())
             sent = SentTree(work._roots()[0], work._session.chunks())
-            for task, paths in reversed(list(taken_away(sent, place, applies))):
-                if task != work_of(work.info):
+            for task, paths in reversed(list(reverted_applies(sent, place, applies))):
+                if task != apply_id_of(work.info):
                     advice = f"run `zenmesh task apply {task[:8]}` to restore them"
                     work._warn_once(
                         f"an earlier turn's changes to {some(list(map(shown, paths)))} are missing from your files:"
@@ -486,7 +486,7 @@ class Conversation:
 
         for turn in rewound:
             origin = origins.recall(bytes.fromhex(sent)) if (sent := turn.get("sent_files")) else None
-            if origin and turn["files"] in origin.applied and (work_of(turn), turn["files"]) not in handled:
+            if origin and turn["files"] in origin.applied and (apply_id_of(turn), turn["files"]) not in handled:
                 text = f"the changes applied from task {turn['id'][:8]} cannot be undone and remain in your files"
                 self._client._session.warn(Coded(Code.OTHER_FILES, text))
 
@@ -500,6 +500,6 @@ def check_ended(conversation: Conversation, why: str) -> None:
     conversation._check_ended(why)
 
 
-def tell_taken_away(conversation: Conversation, work: Task) -> None:
+def warn_of_reverted_changes(conversation: Conversation, work: Task) -> None:
     """Emit the same warnings as `Conversation.apply`, for frontends that write the files themselves."""
     conversation._tell_taken_away(work)

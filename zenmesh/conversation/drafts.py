@@ -28,7 +28,7 @@ from zenmesh.files.git.commit_writer import plain_message
 from zenmesh.files.git.commits import has_history
 from zenmesh.files.git.inert import inert, quoted
 from zenmesh.files.git.versions import changed_between, pathspecs
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.handover.masking import Secrets
 
 DRAFT_S = 90
@@ -72,7 +72,7 @@ class Drafts:
 
     @cached_property
     def files(self) -> SentFiles:
-        with explained():
+        with as_directory_error():
             return SentFiles(self._task._roots()[0], self._task._session.chunks(), self._directory)
 
     @cached_property

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from zenmesh.client.client import Client
-from zenmesh.client.submission import work_of
+from zenmesh.client.submission import apply_id_of
 from zenmesh.common.text import clean, counted
 from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.publishing import is_uncommitted
@@ -19,7 +19,7 @@ from zenmesh.conversation.pulls.fixing import MAX_CHECKS, Fix, place_of
 from zenmesh.conversation.pulls.forges import Comment
 from zenmesh.conversation.pulls.standing import Standing
 from zenmesh.conversation.user import User, waiting
-from zenmesh.conversation.words import Words
+from zenmesh.conversation.words import UserMessage
 from zenmesh.errors import UsageError
 from zenmesh.files.git import git
 from zenmesh.files.trees.errors import some
@@ -68,9 +68,9 @@ def has_uncommitted_work(conversation: Conversation, fix: Fix) -> bool:
     return bool(work and fix.standing.to.is_start and is_uncommitted(conversation, work))
 
 
-def words_for(conversation: Conversation, fix: Fix, comments: list[Comment], merges: bool) -> Words:
+def words_for(conversation: Conversation, fix: Fix, comments: list[Comment], merges: bool) -> UserMessage:
     """Prepare the user's files, and return the message. Raises ZenmeshError."""
-    return fix.words(comments, merges, work_of(conversation.task.info) if conversation.task else None)
+    return fix.words(comments, merges, apply_id_of(conversation.task.info) if conversation.task else None)
 
 
 def rows_of(fix: Fix) -> Iterator[Row]:
@@ -112,7 +112,7 @@ async def show(user: User, conversation: Conversation) -> None:
         user.tell("/pr fix shows what they have written, and asks whether to send it")
 
 
-async def hand_over(user: User, conversation: Conversation, again: bool) -> Words | None:
+async def hand_over(user: User, conversation: Conversation, again: bool) -> UserMessage | None:
     """Show the pull request, and return the message for the agent if the user agrees. Raises ZenmeshError."""
     if conversation.id is not None:
         await waiting(user, "Asking your node", lambda: conversation._check_ended("it cannot take more work"))

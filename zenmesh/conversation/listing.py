@@ -12,8 +12,8 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from zenmesh.client.session import Session, given
-from zenmesh.client.submission import work_of
+from zenmesh.client.session import Session, without_none
+from zenmesh.client.submission import apply_id_of
 from zenmesh.client.target import StrPath
 from zenmesh.client.task import Task
 from zenmesh.errors import Rejected, UsageError, ZenmeshError
@@ -51,7 +51,7 @@ def place_fields(directory: StrPath) -> dict[str, object]:
 
 def rows(session: Session, directory: StrPath | None, page: int = _PAGE) -> Iterator[ConversationInfo]:
     """Yield the conversations as reported by the node, newest first."""
-    fields = given(origin=None if directory is None else _origin(directory), limit=page)
+    fields = without_none(origin=None if directory is None else _origin(directory), limit=page)
     while True:
         found = session.retry("conversation/list", fields)
         yield from found["conversations"]
@@ -108,7 +108,7 @@ def turn_to_continue(session: Session, name: str, directory: StrPath | None, key
 
 def show(session: Session, id_: str, **fields: object) -> dict[str, Any]:
     """Send `conversation/show`, and record the features that newer nodes report in the response."""
-    found = session.retry("conversation/show", given(conversation=id_, **fields))
+    found = session.retry("conversation/show", without_none(conversation=id_, **fields))
     session.features = found.pop("features", ())
     return found
 
@@ -136,7 +136,7 @@ def is_applied(session: Session, turn: TaskInfo) -> bool | None:
 def _branch_of(turn: TaskInfo) -> str | None:
     from zenmesh.files.borrower import origins
 
-    return origins.branch_of(work_of(turn), bytes.fromhex(turn.get("sent_files") or ""))
+    return origins.branch_of(apply_id_of(turn), bytes.fromhex(turn.get("sent_files") or ""))
 
 
 def _directory_of(root: str) -> str | None:

@@ -12,15 +12,15 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from zenmesh.client.async_client import in_thread
-from zenmesh.client.submission import MAX_ATTACHMENTS, several
+from zenmesh.client.submission import MAX_ATTACHMENTS, as_list
 from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.settings import restrictions
 from zenmesh.conversation.user import User
 from zenmesh.files.borrower import origins
-from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.git import git
 from zenmesh.files.git.rules import Rules, matcher
-from zenmesh.files.trees.errors import DirectoryError, explained
+from zenmesh.files.trees.errors import DirectoryError, as_directory_error
 from zenmesh.files.trees.paths import in_git
 from zenmesh.presets import PRESETS
 
@@ -137,7 +137,7 @@ def include_instructions(conversation: Conversation, directory: Path) -> list[st
     names = [str(folder / name) for folder in (start, *start.parents) for name in _INSTRUCTIONS]
     if not (found := [os.fsencode(name) for name in names if os.path.isfile(directory / name)]):
         return []
-    with suppress(DirectoryError), explained():  # the turn will report any problem with the directory
+    with suppress(DirectoryError), as_directory_error():  # the turn will report any problem with the directory
         ignored = git.run(directory, "check-ignore", "-z", "--stdin", stdin=b"\0".join(found), codes=(0, 1)).stdout
         for name in map(os.fsdecode, git.names(ignored)):
             if not (answer := _answer(directory / name)).exists():
@@ -145,7 +145,7 @@ def include_instructions(conversation: Conversation, directory: Path) -> list[st
             elif answer.read_bytes():
                 _include(conversation, name)
         if undecided:
-            rules = Survey(directory.resolve(), repo=True).rules.joined(_rules(conversation))
+            rules = DirectoryScan(directory.resolve(), repo=True).rules.joined(_rules(conversation))
             decided = rules.exclusion(), matcher(rules.include)
             return [name for name in undecided if not any(rule(os.fsencode(name)) for rule in decided)]
     return []
@@ -153,8 +153,8 @@ def include_instructions(conversation: Conversation, directory: Path) -> list[st
 
 def private_files(files: set[Path], directory: Path, sent: str | None, given: Rules | None = None) -> set[Path]:
     """Return the files that the repository's or the conversation's rules exclude."""
-    with explained(directory):
-        survey = Survey(Path(os.path.realpath(directory)), repo=True)
+    with as_directory_error(directory):
+        survey = DirectoryScan(Path(os.path.realpath(directory)), repo=True)
         origin = origins.recall(bytes.fromhex(sent)) if sent else None
         rules = origin.rules.joined(survey.rules) if origin and origin.rules else survey.rules
         rules = survey.completed(rules.joined(given or Rules()))
@@ -169,13 +169,13 @@ def _rules(conversation: Conversation) -> Rules:
     """Return the include and exclude rules from the user's options and settings file."""
     options, settings = conversation.options, restrictions(ignored=conversation._client._session.restrictions is None)
     return Rules(
-        (*several(options.get("exclude")), *several(settings.get("exclude"))), (*several(options.get("include")),)
+        (*as_list(options.get("exclude")), *as_list(settings.get("exclude"))), (*as_list(options.get("include")),)
     )
 
 
 def _include(conversation: Conversation, name: str) -> None:
     pattern = "/" + re.sub(r"[\\*?[]", r"\\\g<0>", name)
-    conversation.options["include"] = list(dict.fromkeys([*several(conversation.options.get("include")), pattern]))
+    conversation.options["include"] = list(dict.fromkeys([*as_list(conversation.options.get("include")), pattern]))
 
 
 def _answer(file: Path) -> Path:

@@ -93,7 +93,7 @@ def offline_members(status: Mapping[str, Any], among: Sequence[str] = ()) -> lis
     return [name for name in names if not among or name in among]
 
 
-def takes_only_words(client: Client, type_: str, to: Sequence[str] = ()) -> bool:
+def accepts_no_files(client: Client, type_: str, to: Sequence[str] = ()) -> bool:
     """Return True if all agents of this type work on their lender's project. Raises Rejected if there is none."""
     return all(offer.works_on for offer in coding_offers(client, type_, to))
 

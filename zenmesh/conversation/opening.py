@@ -15,7 +15,7 @@ from zenmesh.personal.settings_file import UserSettings
 
 
 @dataclass
-class Wishes:
+class ConversationOptions:
     """The user's options. For a new conversation, `settings` provides defaults for `type` and `options`."""
 
     directory: Path  # the directory that a new conversation sends

@@ -18,7 +18,7 @@ from zenmesh.files.borrower.pending import Pending, named
 from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git.unreadable import warnings_of
 from zenmesh.files.trees.blobs import Blob
-from zenmesh.files.trees.errors import Report, explained
+from zenmesh.files.trees.errors import Report, as_directory_error
 
 
 class Preview(NamedTuple):
@@ -34,7 +34,7 @@ class Preview(NamedTuple):
 def previewed(work: Task, directory: Path, paths: Sequence[str] = ()) -> Iterator[Preview]:
     """Preview all changes, or only `paths`. The files are readable within the block. Raises ZenmeshError."""
     (sent, result), store, tell = work._roots(), work._session.chunks(), work._warn_once
-    with Report(tell) as report, explained():
+    with Report(tell) as report, as_directory_error():
         conversation = Conversation(sent, store, directory)
         patch = Patch(sent, result, store, report, conversation, checked=work._checked)
         name_other_work(result, store, tell)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from zenmesh.client.session import Session
-from zenmesh.client.submission import several
+from zenmesh.client.submission import as_list
 from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.settings import TaskOptions
 from zenmesh.common.text import clean
@@ -74,7 +74,7 @@ class Project:
         if "services" in fields and not session.has("services"):
             raise node_too_old("[services]")
         fields = known_to_node(fields, session)
-        agents = [(one, several(options.get("to"))) for one in types or several(parent["type"] if parent else None)]
+        agents = [(one, as_list(options.get("to"))) for one in types or as_list(parent["type"] if parent else None)]
         self.fields, note.project = with_image(session, fields, directory, agents, parent), today
 
     def remember(self, task: Mapping[str, Any]) -> None:

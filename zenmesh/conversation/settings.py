@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from zenmesh.client.session import Session
-from zenmesh.client.submission import blocked_swarms, several
+from zenmesh.client.submission import as_list, blocked_swarms
 from zenmesh.common.settings import Derived, TaskOptions
 from zenmesh.errors import Rejected
 
@@ -55,19 +55,19 @@ def restrictions(*, ignored: bool = False) -> dict[str, Any]:
 
 def own_excludes(*, ignored: bool = False) -> tuple[str, ...]:
     """Return the patterns that the user excludes in every project. Raises UsageError."""
-    return tuple(several(restrictions(ignored=ignored).get("exclude")))
+    return tuple(as_list(restrictions(ignored=ignored).get("exclude")))
 
 
 def askable(*, ignored: bool = False) -> list[str] | None:
     """Return the projects that the user's local agent may query, based on `ask` and `to`. None means all."""
     values = settings.values if (settings := user_settings(ignored=ignored)) else {}
-    names = [*several(values.get("ask")), *(f"{swarm}/*" for swarm in several(values.get("to")))]
+    names = [*as_list(values.get("ask")), *(f"{swarm}/*" for swarm in as_list(values.get("to")))]
     return [*names, *changeable(ignored=ignored)] if names or "ask" in values else None
 
 
 def changeable(*, ignored: bool = False) -> list[str]:
     """Return the projects in which the user's local agent may request changes without confirmation."""
-    return several(settings.values.get("request_changes")) if (settings := user_settings(ignored=ignored)) else []
+    return as_list(settings.values.get("request_changes")) if (settings := user_settings(ignored=ignored)) else []
 
 
 def restricted(
@@ -100,16 +100,16 @@ def within(rules: Mapping[str, Any], options: Mapping[str, Any], *, strict: bool
     for name, rule in rules.items():
         own = options.get(name)
         if name == "exclude":  # the last matching pattern wins, so a `!` cannot undo the user's excludes
-            bound[name] = [*(one for one in several(own) if one not in several(rule)), *several(rule)]
+            bound[name] = [*(one for one in as_list(own) if one not in as_list(rule)), *as_list(rule)]
         elif name in CAPS:
             bound[name] = rule if own is None else min(own, rule) if strict else own
         elif not own:
-            bound[name] = several(rule)
+            bound[name] = as_list(rule)
             bound["despite_block"] = ()
         elif strict:
-            bound[name] = [swarm for swarm in several(own) if swarm in several(rule)]
+            bound[name] = [swarm for swarm in as_list(own) if swarm in as_list(rule)]
             if not bound[name]:
-                allowed, named = ", ".join(several(rule)), ", ".join(several(own))
+                allowed, named = ", ".join(as_list(rule)), ", ".join(as_list(own))
                 raise Rejected(f"`to` in your settings file allows only {allowed}, not {named}")
     return bound
 

@@ -6,8 +6,8 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from zenmesh.client.session import Session, given
-from zenmesh.client.submission import TaskOptions, several
+from zenmesh.client.session import Session, without_none
+from zenmesh.client.submission import TaskOptions, as_list
 from zenmesh.conversation.settings import restricted
 from zenmesh.errors import ZenmeshError
 
@@ -26,10 +26,10 @@ def request_standby(client: Client, type_: str, options: TaskOptions, last_turn:
 def _request(session: Session, type_: str, options: TaskOptions, last_turn: TaskInfo | None) -> None:
     with suppress(ZenmeshError, OSError):
         options = restricted(session, [type_], options, last_turn, keep_limits=True)
-        fields = given(
+        fields = without_none(
             type=type_,
-            swarms=several(options.get("to")),
-            despite_block=several(options.get("despite_block")),
+            swarms=as_list(options.get("to")),
+            despite_block=as_list(options.get("despite_block")),
             budget=options.get("budget"),
             model=options.get("model"),
             effort=options.get("effort"),

@@ -11,7 +11,7 @@ from zenmesh.conversation.conversation import Conversation
 
 
 @dataclass(frozen=True, slots=True)
-class Words:
+class UserMessage:
     """A message for the agent.
 
     Generated text may quote other people, so file mentions are attached only if `is_typed` is set.

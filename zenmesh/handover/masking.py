@@ -15,10 +15,10 @@ from pathlib import Path
 
 from zenmesh.common.manifest import MIB
 from zenmesh.files.borrower.secret_files import TOKEN, looks_secret
-from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.git import git
 from zenmesh.files.git.rules import Rules, decoded
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 
 PART = 12  # substrings of a random value are also masked if they are at least this long
 _SHORT = 8  # a shorter value is masked only as a whole word
@@ -80,8 +80,8 @@ class Secrets:
 
         Raises DirectoryError.
         """
-        with explained(directory):
-            survey = Survey(directory, repo=True, note=False)
+        with as_directory_error(directory):
+            survey = DirectoryScan(directory, repo=True, note=False)
             paths = list(_secret_files(directory))
             refused = survey.rules.joined(Rules(tuple(exclude), tuple(include))).refused(paths)
         listed = survey.known.tracked | survey.known.untracked

@@ -34,7 +34,7 @@ class Message(NamedTuple):
     text: str
 
 
-class Kept(NamedTuple):
+class OmittedEntry(NamedTuple):
     """A user entry in the transcript that is not transferred."""
 
     kind: str
@@ -55,7 +55,7 @@ def is_added(text: str) -> bool:
     return bool(_ADDED.match(text)) and not _PASTE.match(text)
 
 
-def kept_of(content: object) -> list[Kept]:
+def kept_of(content: object) -> list[OmittedEntry]:
     """Return the parts of a prompt that `messages_of` and `texts_of` omit, other than zenmesh's own notes."""
     added = (text for text in texts_of(content) if is_added(text) and not text.startswith("<zenmesh-note>"))
     kinds = (
@@ -63,8 +63,8 @@ def kept_of(content: object) -> list[Kept]:
         if isinstance(content, list)
         else []
     )
-    files = [Kept(IMAGE if "image" in kind else "an attachment") for kind in kinds if kind != "text"]
-    return [*(Kept("text in the agent's own tags", text) for text in added), *files]
+    files = [OmittedEntry(IMAGE if "image" in kind else "an attachment") for kind in kinds if kind != "text"]
+    return [*(OmittedEntry("text in the agent's own tags", text) for text in added), *files]
 
 
 def texts_of(content: object) -> list[str]:

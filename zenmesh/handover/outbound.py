@@ -9,7 +9,7 @@ from pathlib import Path
 
 from zenmesh.errors import UsageError
 from zenmesh.handover.masking import Secrets, without_places
-from zenmesh.handover.messages import CUT, Kept, Message, Role, newest, note
+from zenmesh.handover.messages import CUT, Message, OmittedEntry, Role, newest, note
 from zenmesh.handover.state import Handover, program_of
 from zenmesh.handover.transcripts import Program, Reader, Transcript
 
@@ -34,7 +34,7 @@ class Outbound:
     older: int  # the number of messages that did not fit
     damaged: int  # the number of lines that could not be read
     masked: Mapping[str, int]  # how often each secret was masked, by its label
-    kept: Sequence[Kept] = ()  # user entries that are not sent, each with its masked first line
+    kept: Sequence[OmittedEntry] = ()  # user entries that are not sent, each with its masked first line
 
     def handover(self, preset: str) -> Handover:
         """Return the value for the `handover` option of `Client.submit`.
@@ -63,8 +63,11 @@ def prepare(
         if messages:
             masked = [Message(role, without_places(secrets.mask(text), directory)) for role, text in messages]
             counts = secrets.masked.copy()
-            cut = [Kept("the middle of a long message", text) for _, text in messages if CUT in text]
-            kept = [Kept(kind, secrets.mask(text.strip().partition("\n")[0])) for kind, text in (*reader.kept, *cut)]
+            cut = [OmittedEntry("the middle of a long message", text) for _, text in messages if CUT in text]
+            kept = [
+                OmittedEntry(kind, secrets.mask(text.strip().partition("\n")[0]))
+                for kind, text in (*reader.kept, *cut)
+            ]
             return Outbound(program, transcript, masked, older, reader.damaged, counts, kept)
     if id_:
         raise UsageError(f"{program.title} conversation {id_} has no messages")

@@ -13,7 +13,7 @@ from uuid import uuid4
 
 from zenmesh.common.manifest import FILES, KIB, MIB, Entry, Kind, order
 from zenmesh.errors import UsageError
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.paths import parents
 from zenmesh.files.trees.store import Chunks, Contents, entries_of
@@ -55,7 +55,7 @@ def pack(preset: str, messages: Sequence[tuple[str, str]], store: Chunks) -> byt
 
 def unpack(preset: str, root: bytes, store: Chunks, reader: Reader) -> list[Message]:
     """Return the messages in the lender-created agent home `root`. Raises UsageError or DirectoryError."""
-    with tempfile.TemporaryDirectory() as scratch, explained("the lender's history"):
+    with tempfile.TemporaryDirectory() as scratch, as_directory_error("the lender's history"):
         program, contents = program_of(preset, Path(scratch, _folder(preset))), Contents(store)
         id_ = _session_in(root, store)
         for entry in _transcripts_in(root, store, f"{_folder(preset)}/".encode(), id_.encode()):

@@ -16,7 +16,7 @@ import zstandard
 
 from zenmesh.common.manifest import MIB
 from zenmesh.errors import UsageError
-from zenmesh.handover.messages import Kept, Message
+from zenmesh.handover.messages import Message, OmittedEntry
 from zenmesh.presets import PRESETS
 
 MAX_LINE = 64 * MIB  # longer records contain images or tool output
@@ -36,7 +36,7 @@ class Reader:
 
     def __init__(self, watch: Callable[[str], None] = lambda line: None) -> None:
         self.damaged = 0  # the number of lines that were skipped
-        self.kept: list[Kept] = []  # user entries that were not converted to messages
+        self.kept: list[OmittedEntry] = []  # user entries that were not converted to messages
         self._watch = watch
 
     def records(self, path: Path) -> Iterator[Record]:

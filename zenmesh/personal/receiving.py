@@ -9,18 +9,18 @@ from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
 from zenmesh.common.manifest import FILES, Kind
-from zenmesh.files.trees.errors import Report, Tell, explained, left_out
+from zenmesh.files.trees.errors import Report, Tell, as_directory_error, left_out
 from zenmesh.files.trees.store import Caps, Chunks, Contents, entries_of
 from zenmesh.personal import front_matter
 from zenmesh.personal.places import INSTRUCTIONS
-from zenmesh.personal.rules import MAX_BYTES, MAX_DEPTH, MAX_FILES, SKILL, LeftOut, admit
+from zenmesh.personal.rules import MAX_BYTES, MAX_DEPTH, MAX_FILES, SKILL, FileSkipped, admit
 from zenmesh.presets.preset import Places
 
 
 def write(root: bytes, store: Chunks, directory: Path, places: Places, tell: Tell) -> None:
     """Write the files in `root` that the rules allow into a new directory. Raises DirectoryError."""
     instructions = []
-    with Report(tell) as report, explained("the personal files"):
+    with Report(tell) as report, as_directory_error("the personal files"):
         directory.mkdir()
         admitted = list(_admitted(root, store, report))
         skills = {path.parts[1] for path, _, _ in admitted if path.parts[0] == "skills"}
@@ -49,8 +49,8 @@ def _admitted(root: bytes, store: Chunks, report: Report) -> Iterator[tuple[Pure
             if entry.kind in FILES:
                 yield path, admit(path, b"".join(contents.of(entry))).data, entry.kind is Kind.PROGRAM
             elif entry.kind is not Kind.DIRECTORY:
-                raise LeftOut("is a symlink")
-        except LeftOut as why:
+                raise FileSkipped("is a symlink")
+        except FileSkipped as why:
             report(entry.path, left_out(f"(a personal file) {why}"))
 
 

@@ -37,7 +37,7 @@ _CREDENTIALS = re.compile(
 _DESCRIPTION = 200  # maximum length of a first line that is used as the description
 
 
-class LeftOut(Exception):
+class FileSkipped(Exception):
     """A file must not be sent. The message is a sentence fragment that follows the file's name."""
 
 
@@ -55,7 +55,7 @@ def admit(path: PurePosixPath, data: bytes) -> Admitted:
     is_parsed = kind != "skills" or path.name.casefold() == SKILL.casefold()
     data = text_of(data).encode() if is_parsed else data
     if looks_secret(path.name.encode(), len(data), lambda: data) or _holds_token(data):
-        raise LeftOut("appears to contain a key or token")
+        raise FileSkipped("appears to contain a key or token")
     if not is_parsed:
         return Admitted(data)
     fields, body = front_matter.split(data.decode())
@@ -77,16 +77,16 @@ def check_place(path: PurePosixPath) -> None:
     """Raise LeftOut unless this path is allowed in the personal directory."""
     kind, *names = path.parts
     if any(name.startswith(".") for name in names):
-        raise LeftOut("is hidden")
+        raise FileSkipped("is hidden")
     if len(names) > MAX_DEPTH or not str(path).isprintable():
-        raise LeftOut("is nested too deeply or has an unprintable name")
+        raise FileSkipped("is nested too deeply or has an unprintable name")
     if kind == "skills" and len(names) > 1:
         if _CREDENTIALS.fullmatch(path.name):
-            raise LeftOut("is named like a credentials file")
+            raise FileSkipped("is named like a credentials file")
         if _SETTINGS.fullmatch(path.name) or names[1].casefold() == "hooks":
-            raise LeftOut("is named like a settings or hooks file")
+            raise FileSkipped("is named like a settings or hooks file")
     elif kind not in KINDS or kind == "skills" or path.suffix != ".md" or (len(names) > 1 and kind != "commands"):
-        raise LeftOut("is not an instruction file, skill, sub-agent or command")
+        raise FileSkipped("is not an instruction file, skill, sub-agent or command")
 
 
 def text_of(data: bytes) -> str:
@@ -94,7 +94,7 @@ def text_of(data: bytes) -> str:
     try:
         text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
     except UnicodeError:
-        raise LeftOut("is not valid UTF-8") from None
+        raise FileSkipped("is not valid UTF-8") from None
     return re.sub(r"\r\n?", "\n", text)
 
 

@@ -16,7 +16,7 @@ from zenmesh.errors import UsageError
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.store import Chunks
 from zenmesh.personal import front_matter
-from zenmesh.personal.rules import KINDS, MAX_BYTES, MAX_FILES, SKILL, LeftOut, admit, check_place, text_of
+from zenmesh.personal.rules import KINDS, MAX_BYTES, MAX_FILES, SKILL, FileSkipped, admit, check_place, text_of
 from zenmesh.presets import PRESETS
 from zenmesh.presets.preset import OwnFiles
 
@@ -121,8 +121,8 @@ class Personal:
             if (first := self.files.get(place)) is not None:
                 if first.data == data:
                     return False
-                raise LeftOut(f"has the same name as {shown(first.source)}")
-        except LeftOut as why:
+                raise FileSkipped(f"has the same name as {shown(first.source)}")
+        except FileSkipped as why:
             self._remark(source, f"{why}: skipped")
             return False
         self.files[place], self._size = File(source, data, is_program), self._size + len(data)
@@ -185,14 +185,14 @@ def _read(path: Path) -> tuple[bytes, bool]:
     real = Path(os.path.realpath(path))
     # Symlinks into a dotfiles repository are common. Any other symlink could disguise a secret with a harmless name.
     if path.is_symlink() and (real.suffix != ".md" or real.name.startswith(".")):
-        raise LeftOut("is a symlink that does not point to a Markdown file")
+        raise FileSkipped("is a symlink that does not point to a Markdown file")
     try:
         if not real.is_file():
-            raise LeftOut("is not a regular file")
+            raise FileSkipped("is not a regular file")
         with real.open("rb") as file:
             return file.read(MAX_BYTES + 1), bool(os.fstat(file.fileno()).st_mode & 0o100)
     except OSError as error:
-        raise LeftOut(f"cannot be read ({error.strerror})") from None
+        raise FileSkipped(f"cannot be read ({error.strerror})") from None
 
 
 def _toml_bodies(kind: str) -> list[str]:
@@ -205,9 +205,9 @@ def _from_toml(data: bytes, bodies: Sequence[str]) -> bytes:
     try:
         table = tomllib.loads(text_of(data))
     except (ValueError, RecursionError) as error:
-        raise LeftOut(f"is not valid TOML ({error})") from None
+        raise FileSkipped(f"is not valid TOML ({error})") from None
     body = next((key for key in bodies if key in table), bodies[0])
     if not isinstance(text := table.pop(body, None), str):
-        raise LeftOut(f"has no {body} key")
+        raise FileSkipped(f"has no {body} key")
     fields = {key: value if isinstance(value, str) else "" for key, value in table.items() if key.isidentifier()}
     return front_matter.join(fields, text.replace("{{args}}", "$ARGUMENTS")).encode()

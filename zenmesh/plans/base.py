@@ -21,12 +21,12 @@ from zenmesh.common.manifest import shown
 from zenmesh.errors import Rejected, UsageError
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.git_sending import differing_paths
-from zenmesh.files.borrower.withdrawn import withdrawn_from
+from zenmesh.files.borrower.withdrawn import newly_excluded_files
 from zenmesh.files.git import git
 from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.commits import Sent
 from zenmesh.files.git.rules import Rules
-from zenmesh.files.trees.errors import DirectoryError, explained, some
+from zenmesh.files.trees.errors import DirectoryError, as_directory_error, some
 from zenmesh.files.trees.store import root_of
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ class Bases:
         if not may_adopt:
             return False
         try:
-            with explained():
+            with as_directory_error():
                 chunks = self._session.chunks()
                 was, here = (root_of(root, chunks).checkout for root in (old, new))
                 head = (BaseTree(old, chunks).record or Sent()).head
@@ -115,14 +115,14 @@ class Bases:
         """Decide whether to send the root `last` instead of `now`, and tell the user how they differ."""
         old, new, warn = bytes.fromhex(last), bytes.fromhex(now), self._session.warn
         try:
-            with explained():
+            with as_directory_error():
                 trees = BaseTree(old, self._session.chunks()), BaseTree(new, self._session.chunks())
                 chosen = _choice_of(old, trees[0]), _choice_of(new, trees[1])
                 if names := [name for name in chosen[0] if chosen[0][name] != chosen[1][name]]:
                     warn(f"you have changed {' and '.join(names)} for {repo}, so its steps will run again")
                     return False  # never send files under rules that the user has replaced
                 decide = self._decide if self._decide is not None and self._has_done_step(last) else None
-                if (self._keep or decide) and (withdrawn := withdrawn_from(old, self._session.chunks())):
+                if (self._keep or decide) and (withdrawn := newly_excluded_files(old, self._session.chunks())):
                     warn(f"your ignore rules now exclude {withdrawn}, so the steps for {repo} will run again")
                     return False
                 changes = " and ".join(self._changes(repo, old, new, *trees))

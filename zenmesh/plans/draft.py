@@ -8,7 +8,7 @@ import tomllib
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from zenmesh.client.submission import several
+from zenmesh.client.submission import as_list
 from zenmesh.client.task import printable
 from zenmesh.common.checker import CHECKER
 from zenmesh.errors import OperationFailed, UsageError
@@ -95,7 +95,7 @@ def _check(path: Path, text: str, agents: Agents) -> None:
     for key in tomllib.loads(text).keys() - {"steps", "max_usd"}:
         file.fault((key,), f"{key} is not allowed")
     for step in file.steps:
-        for type_ in set(several(step.fields.get("type"))).difference(types):
+        for type_ in set(as_list(step.fields.get("type"))).difference(types):
             file.fault(
                 ("steps", step.name, "type"), f"no agent of type {type_!r} is available{suggestion(type_, types)}"
             )

@@ -10,7 +10,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
-from zenmesh.client.session import Session, given
+from zenmesh.client.session import Session, without_none
 from zenmesh.client.task import Task, left_out_in
 from zenmesh.codes import prefixed
 from zenmesh.common.waiting import Deadline
@@ -131,7 +131,7 @@ def run(
     rules = restrictions(ignored=session.restrictions is None)
     steps = with_merges(with_restrictions(file, with_types(file, agents, last_run), agents, rules))
     _check_branches(file, steps)
-    fields = given(
+    fields = without_none(
         name=file.name,
         steps=step_fields(session, steps, bases),
         max_usd=file.max_usd,

@@ -11,11 +11,11 @@ from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 from typing import Any
 
-from zenmesh.client.submission import several
+from zenmesh.client.submission import as_list
 from zenmesh.client.task import printable
 from zenmesh.common.settings import Setting, offered_by
 from zenmesh.errors import UsageError
-from zenmesh.project.command_text import slip_in
+from zenmesh.project.command_text import find_stray_character
 from zenmesh.project.project_file import parse_toml, read_toml_text
 
 MAX_BYTES = 900 * 1024  # all steps are sent in one request
@@ -132,7 +132,7 @@ class PlanFile:
                 self.fault((*place, key), f"unknown field {key!r}{suggestion(key, rules, 'valid fields are')}")
             elif not rules[key][1](value):
                 self.fault((*place, key), f"{key} must be {rules[key][0]}")
-            elif rules[key] is _COMMAND and (slip := slip_in(value)):
+            elif rules[key] is _COMMAND and (slip := find_stray_character(value)):
                 self.fault((*place, key), f"{key} {slip}")
             else:
                 good[key] = [value] if rules[key] is _LIST and isinstance(value, str) else value
@@ -153,7 +153,7 @@ class PlanFile:
         for key in ("type", "swarm", "repo") if "project" in table else ():
             if key in table:
                 self.fault((*place, key), f"{key} cannot be used with project")
-        if (types := len(several(fields.get("type")))) > fields.get("best_of", 1):
+        if (types := len(as_list(fields.get("type")))) > fields.get("best_of", 1):
             self.fault((*place, "type"), f"{types} types require at least {types} attempts: add best_of = {types}")
         repo = _real(self.path.parent, fields["repo"]) if "repo" in fields else None
         if repo is not None and not os.path.isdir(repo):

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from zenmesh.client.projects import find_project, projects_in
 from zenmesh.client.session import Session
-from zenmesh.client.submission import TaskOptions, file_fields, several, type_fields
+from zenmesh.client.submission import TaskOptions, as_list, file_fields, type_fields
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.policy import allowed_text
 from zenmesh.common.settings import SETTINGS, Derived, inherit, offered_by
@@ -26,9 +26,8 @@ if TYPE_CHECKING:
     from zenmesh.results import Agents, PlanStepInfo
 
 MAX_COMMAND = 4096  # the node's limit, in characters
-RESOLVE = (
-    "Resolve the merge conflicts in this repository, and fix anything that the merge broke. Keep every task's work."
-)
+# This prompt is part of the identity of a merge step. If it changed, a resumed plan would repeat its merges.
+RESOLVE = "Resolve the merge conflicts in this repository, and mend what the merge broke. Keep every task's work."
 _SETTINGS = {setting.spelling("plan"): setting.name for setting in offered_by("plan")}  # keyed by field name
 _CONVERTED = ("repo", "exclude", "include", "history", "swarm", "needs")  # the rest is passed on unchanged
 
@@ -83,7 +82,7 @@ def _merge_fields(like: Step) -> dict[str, Any]:
     parent = {_SETTINGS[key]: value for key, value in like.fields.items() if key in _SETTINGS}
     inherited = inherit(Derived.MERGE, parent, {}, {})
     fields = {SETTINGS[name].spelling("plan"): value for name, value in inherited.items()}
-    return fields | {"text": RESOLVE, "type": several(like.fields.get("type"))[:1]}
+    return fields | {"text": RESOLVE, "type": as_list(like.fields.get("type"))[:1]}
 
 
 def _all_commands(merge: Merge, key: str, project: Mapping[str, object]) -> str:
@@ -165,7 +164,7 @@ def with_restrictions(file: PlanFile, steps: Sequence[Step], agents: Agents, rul
         bound = {}
         if step.repo or not with_files.isdisjoint(step.needs):
             with_files.add(step.name)
-        if step.name in with_files or has_coding_agent(agents, several(step.fields.get("type"))):
+        if step.name in with_files or has_coding_agent(agents, as_list(step.fields.get("type"))):
             try:
                 bound = within(rules, {name: step.fields.get(key) for name, key in keys.items()}, strict=True)
             except Rejected as refusal:
@@ -177,7 +176,7 @@ def with_restrictions(file: PlanFile, steps: Sequence[Step], agents: Agents, rul
 
 def works_on(step: Step, types: Sequence[str], agents: Agents) -> bool:
     """Return True if this step has matching agents, and all of them work on their lenders' projects."""
-    types, swarms = several(step.fields.get("type")) or types, step.fields.get("swarm")
+    types, swarms = as_list(step.fields.get("type")) or types, step.fields.get("swarm")
     rows = [one for one in (*agents["offers"], *agents["agents"]) if one["type"] in types]
     return {bool(one.get("works_on")) for one in rows if not swarms or one["swarm"] in swarms} == {True}
 
@@ -209,7 +208,7 @@ def _send(session: Session, repo: Path, steps: Sequence[Step], bases: Bases | No
     files: TaskOptions = {"repo": repo, "history": first.get("history", False)}
     files |= {"exclude": first.get("exclude", ()), "include": first.get("include", ())}
     own_checks = all("check" in step.fields or isinstance(step, Merge) for step in steps)
-    agents = [(one, step.fields.get("swarm", ())) for step in steps for one in several(step.fields.get("type"))]
+    agents = [(one, step.fields.get("swarm", ())) for step in steps for one in as_list(step.fields.get("type"))]
     fields = known_to_node(project_fields(repo, session.warn, own_checks), session)
     fields = with_image(session, fields, repo, agents) | place_fields(repo)
     fields |= file_fields(session, files, None, session.chunks)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from zenmesh.presets.preset import Ability, Dialect, Environment, OwnFiles, Places, Preset, ProjectFiles, Terms
+from zenmesh.presets.preset import Ability, Dialect, Environment, OwnFiles, Places, PoolSettings, Preset, ProjectFiles
 
 _TOOLS = {
     "Read": ("read_file", "read_many_files", "list_directory"),
@@ -18,7 +18,7 @@ _TOOLS = {
 }
 
 
-def _choose(terms: Terms) -> Environment:
+def _choose(terms: PoolSettings) -> Environment:
     return {
         "GEMINI_MODEL": "$model",  # if it is empty, Gemini CLI chooses a model
         "GEMINI_API_HEADERS_TIMEOUT_MS": str(terms.silence_ms),  # this also applies to the body

@@ -6,7 +6,17 @@ import json
 import re
 from collections.abc import Sequence
 
-from zenmesh.presets.preset import Ability, Dialect, Environment, Json, OwnFiles, Places, Preset, ProjectFiles, Terms
+from zenmesh.presets.preset import (
+    Ability,
+    Dialect,
+    Environment,
+    Json,
+    OwnFiles,
+    Places,
+    PoolSettings,
+    Preset,
+    ProjectFiles,
+)
 
 _PROVIDERS = {  # for each API: opencode's provider name, npm library and URL path
     "chat": ("zenmesh", "@ai-sdk/openai-compatible", "/v1"),
@@ -30,7 +40,7 @@ _PERMISSIONS = {  # the permission that covers each tool
 }
 
 
-def _choose(terms: Terms) -> Environment:
+def _choose(terms: PoolSettings) -> Environment:
     api = terms.model_api
     if api == "openai" and not (terms.at_vendor or re.match(_REASONS_AT_OPENAI, terms.models[0])):
         api = "chat"

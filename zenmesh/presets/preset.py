@@ -27,7 +27,7 @@ class Ability(StrEnum):
     DOCUMENTS = "documents"
 
 
-class Terms(NamedTuple):
+class PoolSettings(NamedTuple):
     """The pool and gateway settings that must be passed to an agent."""
 
     models: Sequence[str]  # the default comes first; if empty, the agent chooses
@@ -165,7 +165,7 @@ class Preset:
 
     # the model
     apis: Collection[str]  # the supported APIs, default first
-    choose: Callable[[Terms], Environment] = lambda terms: {}  # the variables that depend on the pool
+    choose: Callable[[PoolSettings], Environment] = lambda terms: {}  # the variables that depend on the pool
     needs_model: bool = False  # it has no default model
     takes_window: bool = False  # `choose` passes it the context window size
     aliases: Collection[str] = ()  # patterns for its own model aliases, which the vendor's server does not recognize

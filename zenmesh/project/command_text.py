@@ -16,7 +16,7 @@ _TEXT = re.compile(r"""\\.|'[^']*'|"(?:\\.|[^"\\])*"|(?<!\S)#[^\n]*""", re.DOTAL
 _TYPOGRAPHIC = re.compile(r"[\u2018-\u201f\u00ab\u00bb\uff02\uff07]|(?<!\S)[\u2010-\u2015\u2212]")
 
 
-def slip_in(command: str) -> str:
+def find_stray_character(command: str) -> str:
     """Describe the problem with a command as a sentence fragment that follows its name, or return "" if it is
     valid.
     """
@@ -39,7 +39,7 @@ def slip_in(command: str) -> str:
 def check_commands(fields: Mapping[str, object], place: str = "") -> None:
     """Raise UsageError if the setup or check in `fields` has a stray character. `place` prefixes the message."""
     for name in ("setup", "check"):
-        if isinstance(command := fields.get(name), str) and (slip := slip_in(command)):
+        if isinstance(command := fields.get(name), str) and (slip := find_stray_character(command)):
             raise UsageError(f"{place}{name} {slip}")
 
 

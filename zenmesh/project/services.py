@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Mapping
 
 from zenmesh.errors import UsageError
-from zenmesh.project.command_text import slip_in
+from zenmesh.project.command_text import find_stray_character
 
 MAX_SERVICES = 8
 MAX_READY_S = 3600
@@ -53,6 +53,6 @@ def _service(name: str, settings: object, place: str) -> dict[str, object]:
         expected, is_valid = _KEYS[key]
         if not is_valid(settings.get(key)):
             raise UsageError(f"{place}services.{name}.{key} must be {expected}")
-        if key in _REQUIRED and (slip := slip_in(settings[key])):
+        if key in _REQUIRED and (slip := find_stray_character(settings[key])):
             raise UsageError(f"{place}services.{name}.{key} {slip}")
     return {"name": name, **settings}

@@ -13,7 +13,7 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import ClassVar
 
-from mesh.runtime.interfaces import way_to
+from mesh.runtime.interfaces import source_address_for
 
 LEASE_S = 3600  # how long the port remains open after `kill -9`
 _UP_WITH_GATEWAY = 0x3  # RTF_UP | RTF_GATEWAY
@@ -71,7 +71,7 @@ def default_route() -> Route | None:
         gateway = linux_gateway(Path("/proc/net/route").read_text()) if sys.platform == "linux" else _bsd_gateway()
     except (OSError, ValueError, subprocess.SubprocessError):
         return None
-    local = gateway and way_to(gateway)
+    local = gateway and source_address_for(gateway)
     return Route(gateway, local) if gateway and local else None
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from frontends.cli.asking import Result, hand_over
+from frontends.cli.asking import Result, print_result
 from frontends.cli.chaos.files import command, write_new
 from frontends.cli.chaos.scenarios import BROKEN, CanaryOption, ForOption, as_dict, seconds_of_faults, sentence
 from frontends.cli.chaos.screen import meter
@@ -84,7 +84,7 @@ def fuzz(
         "govern": govern,
         "failures": failures,
     }
-    hand_over(result, as_json, _show_fuzz)
+    print_result(result, as_json, _show_fuzz)
     return BROKEN if failures else 0
 
 
@@ -164,7 +164,7 @@ def canaries(jobs: JobsOption = 2, as_json: JsonOption = False) -> int:
                 "checker": None if catch is None else catch.violation.checker,
             }
             show(len(rows), f"{len(rows)} of {len(CANARIES)} injected bugs")
-    hand_over({"canaries": [rows[name] for name in CANARIES]}, as_json, _show_canaries)
+    print_result({"canaries": [rows[name] for name in CANARIES]}, as_json, _show_canaries)
     return 0 if all(row["caught"] for row in rows.values()) else BROKEN
 
 

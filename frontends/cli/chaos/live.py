@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from frontends.cli.asking import Result, hand_over
+from frontends.cli.asking import Result, print_result
 from frontends.cli.chaos.files import command, read, write_new
 from frontends.cli.chaos.scenarios import BROKEN, SwarmsOption, TraceOption
 from frontends.cli.chaos.screen import meter
@@ -79,7 +79,7 @@ def live(
     if trace is not None:
         _write_page(trace, scenario, verdict, again)
     result = {**_result(scenario, verdict), "page": None if trace is None else str(trace), "file": saved}
-    hand_over(result, as_json, _show)
+    print_result(result, as_json, _show)
     return BROKEN if result["violations"] else 0
 
 

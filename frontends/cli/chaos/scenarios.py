@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from frontends.cli.asking import Result, hand_over
+from frontends.cli.asking import Result, print_result
 from frontends.cli.chaos.files import command, read, write_new
 from frontends.cli.chaos.screen import meter
 from frontends.cli.chaos.summary_text import summary_facts
@@ -51,7 +51,7 @@ def list_(as_json: JsonOption = False) -> None:
     from chaos.scenarios.named import NAMED
 
     rows = [{"name": name, "swarms": entry.swarms, "what": entry.what} for name, entry in NAMED.items()]
-    hand_over({"scenarios": rows}, as_json, _show_list)
+    print_result({"scenarios": rows}, as_json, _show_list)
 
 
 def _show_list(result: Result) -> None:
@@ -94,7 +94,7 @@ def run(
         raise UsageError(f"--save {save}: directory {save.parent} does not exist")
     result = _run(scenario, again(scenario), trace, as_json)
     result["file"] = None if save is None else str(write_new(save, scenario))
-    hand_over(result, as_json, _show_run)
+    print_result(result, as_json, _show_run)
     return BROKEN if result["violations"] else 0
 
 
@@ -110,7 +110,7 @@ def replay(
         scenario = replace(scenario, canary=canary, digest=None)
     result = _run(scenario, command("replay", file) + planted, trace, as_json)
     result |= {"file": str(file), "recorded_digest": scenario.digest}
-    hand_over(result, as_json, _show_run)
+    print_result(result, as_json, _show_run)
     return BROKEN if result["violations"] else 0
 
 
@@ -254,7 +254,7 @@ def minimize(
         "trace_digest": minimizer.best.digest,
         "command": command("replay", path),
     }
-    hand_over(result, as_json, _show_minimize)
+    print_result(result, as_json, _show_minimize)
     return 0
 
 

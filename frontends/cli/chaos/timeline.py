@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over
+from frontends.cli.asking import Result, print_result
 from frontends.cli.console import facts
 from frontends.cli.options import JsonOption, between
 from wire.errors import UsageError
@@ -35,7 +35,7 @@ def timeline(
     traced, offsets = read_traces(files, round(1000 * between("--last", last, "1s", "24h")))
     out.write_text(own_page(traced), "utf-8")
     nodes = [{"name": name, "records": len(lines), "clock_ahead_ms": offsets[name]} for name, lines in traced.items()]
-    hand_over({"nodes": nodes, "page": str(out)}, as_json, _show)
+    print_result({"nodes": nodes, "page": str(out)}, as_json, _show)
 
 
 def _show(result: Result) -> None:

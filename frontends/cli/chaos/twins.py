@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from frontends.cli.asking import Result, hand_over
+from frontends.cli.asking import Result, print_result
 from frontends.cli.chaos.scenarios import BROKEN, CanaryOption
 from frontends.cli.chaos.screen import meter
 from frontends.cli.console import facts, table
@@ -68,7 +68,7 @@ def twins(
         "states": sum(one.states for one in found),
         "doubled": [_as_dict(one) for one in found],
     }
-    hand_over(result, as_json, _show)
+    print_result(result, as_json, _show)
     return BROKEN if any(one.violation for one in found) else 0
 
 

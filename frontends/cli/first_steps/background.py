@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from bootstrap.home.format import check_format, holder_of, locate
 from bootstrap.system import background
-from frontends.cli.asking import Result, client_of, hand_over, warn
+from frontends.cli.asking import Result, client_of, print_result, warn
 from frontends.cli.console import say
 from frontends.cli.maintenance.service import START_S, save_options, service_of
 from frontends.cli.options import HomeOption, JsonOption
@@ -30,7 +30,7 @@ def down(home: HomeOption = None, as_json: JsonOption = False) -> None:
     check_format(path := locate(home).resolve())
     stopped = background.stop(path)
     told = "Stopped your node. Run `zenmesh up` to start it again." if stopped else "Your node is not running."
-    hand_over({"home": str(path), "stopped": stopped}, as_json, lambda _: say(told))
+    print_result({"home": str(path), "stopped": stopped}, as_json, lambda _: say(told))
 
 
 def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -> Result:
@@ -57,7 +57,7 @@ def up_in_background(home: Home, options: Mapping[str, object], as_json: bool) -
 def show_running(home: Home, status: Result, told: str, as_json: bool) -> None:
     """Print the result of `up` when the node runs in another process, so that there is no start screen."""
     result = {name: status[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
-    hand_over({"home": str(home.path), **result}, as_json, lambda _: say(told))
+    print_result({"home": str(home.path), **result}, as_json, lambda _: say(told))
 
 
 def _start(home: Home) -> Result:

@@ -21,14 +21,14 @@ from frontends.cli.work import task_options as shared
 from frontends.cli.work.user_settings import NoSettingsOption, offer_personal
 from zenmesh import Client, TaskOptions, UsageError, ZenmeshError
 from zenmesh.client.projects import at_project
-from zenmesh.client.submission import several
+from zenmesh.client.submission import as_list
 from zenmesh.client.target import is_home
 from zenmesh.conversation.settings import user_settings, with_defaults
 from zenmesh.presets import MOVABLE, listed
 
 if TYPE_CHECKING:
     from zenmesh import Conversation
-    from zenmesh.conversation.opening import Wishes
+    from zenmesh.conversation.opening import ConversationOptions
 
 PIPE_S = 3.0  # how long to wait for piped input if the command line also has a prompt
 
@@ -83,7 +83,7 @@ def chat(
     project: shared.ProjectOption = None,
 ) -> int:
     """Chat with a coding agent about this repository."""
-    from zenmesh.conversation.opening import Wishes
+    from zenmesh.conversation.opening import ConversationOptions
 
     if last and resume:
         raise UsageError("--continue cannot be used with --resume")
@@ -114,10 +114,10 @@ def chat(
     connect = partial(node_of, home, credentials, restricted=not no_settings)
     settings = user_settings(warn, ignored=no_settings)
     if project is not None:
-        type_, options = at_project(connect().project(project), several(type_), options)
+        type_, options = at_project(connect().project(project), as_list(type_), options)
     types, completed = with_defaults(settings, [type_] if type_ else [], options, None)
     only_words = options.get("read_only") or (
-        bool(types) and _takes_only_words(home, credentials, types[0], several(completed.get("to")))
+        bool(types) and _takes_only_words(home, credentials, types[0], as_list(completed.get("to")))
     )
     directory = directory_of(repo, needed=not (last or resume or only_words))
     is_interactive = sys.stdin.isatty() and sys.stdout.isatty() and not (print_ or as_json)
@@ -138,7 +138,9 @@ def chat(
     options["checks"] = "always" if check and not is_interactive else "changes"  # a script relies on the exit code
     if to:  # --to overrides the blocks that exist now, but not later ones
         options["despite_block"] = connect().status().get("blocked", [])
-    wishes = Wishes(directory, type_, options, plan, files, only_words, settings, start_in=_start_in(directory))
+    wishes = ConversationOptions(
+        directory, type_, options, plan, files, only_words, settings, start_in=_start_in(directory)
+    )
     text = " ".join(words)
     if from_ is not None:
         from frontends.cli.first_steps import handover
@@ -175,10 +177,10 @@ def _check_terminal(*, apply: bool) -> None:
 
 
 def _takes_only_words(home: str | None, credentials: str | None, type_: str, to: Sequence[str]) -> bool:
-    from zenmesh.conversation.offers import takes_only_words
+    from zenmesh.conversation.offers import accepts_no_files
 
     with suppress(ZenmeshError):  # the chat reports the error later
-        return takes_only_words(node_of(home, credentials), type_, to)
+        return accepts_no_files(node_of(home, credentials), type_, to)
     return False
 
 
@@ -209,7 +211,7 @@ def _start_in(directory: Path) -> str:
     return ""
 
 
-def _show_files(node: Client, wishes: Wishes, id_: str | None) -> None:
+def _show_files(node: Client, wishes: ConversationOptions, id_: str | None) -> None:
     """List the files that the next turn would send."""
     from frontends.cli.work.task_changes import show_preview
 
@@ -232,7 +234,7 @@ def _with_piped(text: str) -> str:
     return f"{text}\n\n{sys.stdin.buffer.read().decode(errors='replace')}".rstrip()
 
 
-def _send(node: Client, wishes: Wishes, id_: str | None, typed: str) -> str:
+def _send(node: Client, wishes: ConversationOptions, id_: str | None, typed: str) -> str:
     """Send `typed` and any piped input as a turn, and return its ID. With no text, return the last turn's ID."""
     if typed.split() in (["/pr"], ["/pr", "fix"]):
         raise UsageError("/pr works only in an interactive chat: use `zenmesh pr show` or `zenmesh pr fix` instead")
@@ -250,17 +252,17 @@ def _send(node: Client, wishes: Wishes, id_: str | None, typed: str) -> str:
     return task.id
 
 
-def begin(node: Client, wishes: Wishes) -> Conversation:
+def begin(node: Client, wishes: ConversationOptions) -> Conversation:
     """Start a conversation with the only matching coding agent, without prompting the user."""
     from zenmesh.conversation.offers import coding_offers
 
-    types = sorted({offer.type for offer in coding_offers(node, wishes.type, several(wishes.options.get("to")))})
+    types = sorted({offer.type for offer in coding_offers(node, wishes.type, as_list(wishes.options.get("to")))})
     if len(types) > 1:
         raise UsageError(f"several coding agents are available: specify --type with one of {', '.join(types)}")
     return wishes.new(node, types[0])
 
 
-def _warn_of_unsent_files(conversation: Conversation, wishes: Wishes, typed: str) -> None:
+def _warn_of_unsent_files(conversation: Conversation, wishes: ConversationOptions, typed: str) -> None:
     """Without prompting, apply the user's earlier answers and warn about files that a chat would offer to send."""
     from zenmesh.conversation.mentions import include_instructions, missing_files
 

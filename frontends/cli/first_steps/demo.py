@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, print_json
+from frontends.cli.asking import Result, print_json, print_result
 from frontends.cli.options import JsonOption
 
 
@@ -25,7 +25,7 @@ def demo(
     from frontends.demo.story import run_demo, run_web_demo
 
     def ready(result: Result) -> None:
-        hand_over(result, as_json, _show_links)
+        print_result(result, as_json, _show_links)
         sys.stdout.flush()
 
     if web:

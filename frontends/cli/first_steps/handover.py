@@ -11,20 +11,20 @@ from frontends.cli.console import say, show_text
 from frontends.text.times import ago
 from wire.text import counted, shortened
 from zenmesh import Client, Rejected, UsageError
-from zenmesh.client.submission import several
+from zenmesh.client.submission import as_list
 from zenmesh.conversation.offers import Offer, coding_offers
-from zenmesh.conversation.opening import Wishes
+from zenmesh.conversation.opening import ConversationOptions
 from zenmesh.handover.messages import Role
 from zenmesh.handover.outbound import Outbound, first_prompt, prepare
 from zenmesh.presets import MOVABLE, PRESETS, listed
 
 
-def prepared(source: str, wishes: Wishes) -> Outbound:
+def prepared(source: str, wishes: ConversationOptions) -> Outbound:
     """Read the conversation that `--from` specifies as AGENT or AGENT:ID."""
     preset, colon, id_ = source.partition(":")
     if colon and not id_:  # an unset shell variable must not cause a different conversation to be sent
         raise UsageError(f"--from {source}: the ID is missing. Use `--from {preset}` for the latest conversation")
-    exclude, include = several(wishes.options.get("exclude")), several(wishes.options.get("include"))
+    exclude, include = as_list(wishes.options.get("exclude")), as_list(wishes.options.get("include"))
     return prepare(preset, wishes.directory, id_, exclude, include)
 
 
@@ -35,7 +35,7 @@ def show_all(outbound: Outbound) -> None:
         say(line)
 
 
-def agreed(node: Client, outbound: Outbound, wishes: Wishes, *, asks: bool) -> bool:
+def agreed(node: Client, outbound: Outbound, wishes: ConversationOptions, *, asks: bool) -> bool:
     """Show what will be sent and to whom, and add it to `wishes`. Return False if the user declines."""
     offers = _offers(node, outbound, wishes)
     swarms = sorted({offer.swarm for offer in offers})
@@ -51,9 +51,9 @@ def agreed(node: Client, outbound: Outbound, wishes: Wishes, *, asks: bool) -> b
     return True
 
 
-def _offers(node: Client, outbound: Outbound, wishes: Wishes) -> list[Offer]:
+def _offers(node: Client, outbound: Outbound, wishes: ConversationOptions) -> list[Offer]:
     """Return offers that share one type and preset, preferring the local program's own preset."""
-    offered = coding_offers(node, wishes.type, several(wishes.options.get("to")))
+    offered = coding_offers(node, wishes.type, as_list(wishes.options.get("to")))
     for preset in (outbound.program.preset, *MOVABLE):
         offers = [offer for offer in offered if offer.preset == preset and not offer.works_on]
         if len(types := sorted({offer.type for offer in offers})) > 1:

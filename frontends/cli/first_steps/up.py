@@ -23,14 +23,14 @@ from frontends.cli.first_steps.background import show_running, up_in_background
 from frontends.cli.maintenance import service
 from frontends.cli.node import nodes, pairing
 from frontends.cli.node.federations import member_address
-from frontends.cli.node.fleet import ExpectOption, SecretOption, line_of
+from frontends.cli.node.fleet import ExpectOption, SecretOption, parse_fleet_options
 from frontends.cli.node.relay import keep_relays, typed_relays
 from frontends.cli.node.status_text import other_version
 from frontends.cli.options import HomeOption, JsonOption, MapPortOption
 from mesh.protocol.commands import Join
 from wire.errors import NotRunning, Rejected, UsageError
 from wire.ids import peer_id_of
-from zenmesh.client.session import given
+from zenmesh.client.session import without_none
 
 if TYPE_CHECKING:
     from bootstrap.client.lan_discover import Found
@@ -120,7 +120,11 @@ def up(
 
     if join is not None and secret_file is not None:
         raise UsageError("--join cannot be used with --secret-file")
-    line = None if join is not None else line_of(locate(home), secret_file, expect, federation, bootstrap or ())
+    line = (
+        None
+        if join is not None
+        else parse_fleet_options(locate(home), secret_file, expect, federation, bootstrap or ())
+    )
     if line is None and (join is not None or bootstrap) and federation is not None:
         option = "--bootstrap" if join is None else "--join"
         raise UsageError(
@@ -297,12 +301,12 @@ def _look(home: Home, listen: list[str] | None, mdns: bool | None) -> list[Found
 def _join(home: Home, ticket: Ticket, member: str | None, as_json: bool) -> None:
     """Join with the ticket. If the swarm is able to leave its current federation, ask the user to confirm that."""
     from bootstrap.identity.founding import genesis_of
-    from frontends.cli.node.switching import offer_switch, standing_of, switch_refusal
+    from frontends.cli.node.switching import membership_status, offer_switch, switch_refusal
 
     genesis = genesis_of(home)
     if genesis is not None and genesis.federation_id == ticket.federation:
         return
-    leaving = standing_of(home)
+    leaving = membership_status(home)
     if leaving is None:
         _ask(home, Join(ticket=ticket.text, peer=member))
     elif not (_can_ask(as_json) and offer_switch(home, leaving, ticket, say)):
@@ -330,12 +334,12 @@ def _join_at(home: Home, members: list[str], as_json: bool) -> None:
 
 def _switch_or_dial(home: Home, federation: str, member: str, as_json: bool) -> None:
     """Offer to switch federations if the swarm is able to leave its current one."""
-    from frontends.cli.node.switching import offer_switch, standing_of
+    from frontends.cli.node.switching import membership_status, offer_switch
 
     leaving = None
     if _can_ask(as_json):
         with suppress(Rejected):  # it has teammates
-            leaving = standing_of(home)
+            leaving = membership_status(home)
     if leaving is not None and offer_switch(home, leaving, member, say):
         return
     warn(
@@ -346,13 +350,13 @@ def _switch_or_dial(home: Home, federation: str, member: str, as_json: bool) -> 
 
 
 def _ask(home: Home, join: Join) -> None:
-    from bootstrap.identity.founding import keep_join
+    from bootstrap.identity.founding import save_pending_join
 
-    fields = given(ticket=join.ticket, peer=join.peer, federation=join.federation, ask=list(join.ask) or None)
+    fields = without_none(ticket=join.ticket, peer=join.peer, federation=join.federation, ask=list(join.ask) or None)
     try:
         client_of(home).call("join", fields)
     except NotRunning:
-        keep_join(home, join, _now_ms())
+        save_pending_join(home, join, _now_ms())
 
 
 def _check_same(home: Home, option: str, named: str | None, actual: str) -> None:

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, home_of
+from frontends.cli.asking import Result, home_of, print_result
 from frontends.cli.console import on_terminal, say
 from frontends.cli.options import HomeOption, JsonOption, between
 
@@ -37,7 +37,7 @@ def web(
     token_s = int(between("--token-lifetime", token_lifetime, "2s", "1h"))
 
     def started(link: str, api: str) -> None:
-        hand_over({"link": link, "api": api}, as_json, _show)
+        print_result({"link": link, "api": api}, as_json, _show)
         sys.stdout.flush()
 
     def link_used(next_link: str) -> None:

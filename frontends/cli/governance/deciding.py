@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from frontends.cli.asking import Result, hand_over, node_of
+from frontends.cli.asking import Result, node_of, print_result
 from frontends.cli.console import facts, say
 from frontends.cli.governance.decision_text import CUSTOM, decision_facts, is_swarm_id, names_in, names_of_swarms
 from frontends.cli.options import between
@@ -30,7 +30,7 @@ APPROVED = "APPROVED"
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class SubmittedProposal:
     """A submitted proposal that has been committed to the chain."""
 
     client: Client
@@ -47,7 +47,7 @@ class Asked:
         details: Mapping[str, object],
         deadline_s: int,
         credentials: str | None = None,
-    ) -> Asked:
+    ) -> SubmittedProposal:
         """Submit a proposal. Raises ZenmeshError."""
         client = node_of(home, credentials)
         fields = {"subject": subject, "action": action, "details": details, "deadline_s": deadline_s}
@@ -73,9 +73,9 @@ def approve(
     client = node_of(home, credentials)
     rows = (row for row in client.proposals() if (row["action"], row["details"]) == (action, details))
     if row := next((row for row in rows if row.get("left_s")), None):
-        asked = Asked(client, row["proposal"], row["height"], int(row["left_s"]))
+        asked = SubmittedProposal(client, row["proposal"], row["height"], int(row["left_s"]))
     else:
-        asked = Asked.of(home, POLICY, action, details, DEADLINE_FOR_PEOPLE_S, credentials)
+        asked = SubmittedProposal.of(home, POLICY, action, details, DEADLINE_FOR_PEOPLE_S, credentials)
     client.vote(asked.proposal, "approve", keep=True)
     result = asked.opened()
     with suppress(NoQuorum):  # it needs more votes
@@ -88,18 +88,18 @@ def approve(
     )
 
 
-def decide_alone(asked: Asked, as_json: bool, done: str) -> int:
+def decide_alone(asked: SubmittedProposal, as_json: bool, done: str) -> int:
     """Approve a proposal as the only voter. Print `done` if it took effect, and the decision otherwise."""
     with suppress(UsageError):  # it is no longer open, because the voting policy has decided it
         asked.client.vote(asked.proposal, "approve")
     result = asked.client.call("decisions", {"proposal": asked.proposal, "wait_s": _COUNTED_S})
     if result["status"] != APPROVED or result["void"]:
         return _tell(asked, result, as_json, "")
-    hand_over(result, as_json, lambda _: say(done))
+    print_result(result, as_json, lambda _: say(done))
     return 0
 
 
-def await_decision(asked: Asked) -> dict[str, Any]:
+def await_decision(asked: SubmittedProposal) -> dict[str, Any]:
     """Wait until the proposal is decided, and return the decision with its proof.
 
     Raises NoQuorum if the proposal could not be closed by its deadline, and NotRunning if the node has stopped. In
@@ -125,20 +125,20 @@ def await_decision(asked: Asked) -> dict[str, Any]:
             raise NoQuorum(f"proposal {asked.proposal} has not been decided: {why}; {look}", 5.0)
 
 
-def tell_decision(asked: Asked, wait: bool, as_json: bool) -> int:
+def print_decision(asked: SubmittedProposal, wait: bool, as_json: bool) -> int:
     """Print the current or final outcome. Return 0 if the proposal is open, or was approved and took effect."""
     result = await_decision(asked) if wait else asked.opened()
     advice = f"Proposing does not cast your vote. To approve it, run `zenmesh vote {asked.proposal[:8]} approve`"
     return _tell(asked, result, as_json, advice)
 
 
-def _tell(asked: Asked, result: Result, as_json: bool, advice: str) -> int:
-    hand_over(result, as_json, lambda result: _show(asked, result, advice))
+def _tell(asked: SubmittedProposal, result: Result, as_json: bool, advice: str) -> int:
+    print_result(result, as_json, lambda result: _show(asked, result, advice))
     done = result["status"] in (OPEN, APPROVED) and not result.get("void")
     return 0 if done else int(FailureKind.REJECTED)
 
 
-def _show(asked: Asked, result: Result, advice: str) -> None:
+def _show(asked: SubmittedProposal, result: Result, advice: str) -> None:
     if result["status"] == OPEN:
         say(f"proposed {result['proposal']}: run `zenmesh proposals` to see its votes")
         print(f"Voting is open for {duration_text(asked.deadline_s)}. {advice}", file=sys.stderr)

@@ -8,9 +8,9 @@ from typing import Annotated, Literal
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, node_of, typed_text, warn, write_new
-from frontends.cli.console import agrees, can_ask, facts, on_terminal, say, table
-from frontends.cli.governance.deciding import Asked, approve, deadline_of, details_of, tell_decision
+from frontends.cli.asking import Result, node_of, print_result, typed_text, warn, write_new
+from frontends.cli.console import can_ask, confirm, facts, on_terminal, say, table
+from frontends.cli.governance.deciding import SubmittedProposal, approve, deadline_of, details_of, print_decision
 from frontends.cli.governance.decision_text import (
     Names,
     ballot_text,
@@ -23,7 +23,7 @@ from frontends.cli.governance.members import GONE
 from frontends.cli.options import CredentialsOption, DeadlineOption, JsonOption, NodeOption, WaitOption
 from frontends.text.times import duration_text
 from wire.errors import Rejected, UsageError
-from zenmesh.client.session import given
+from zenmesh.client.session import without_none
 from zenmesh.common.version import node_too_old
 
 ACTIONS = (
@@ -71,14 +71,16 @@ def propose(
     """Submit a proposal for the federation to vote on."""
     deadline_s = deadline_of(deadline, wait)
     text = typed_text(details)
-    asked = Asked.of(home, subject, action, details_of(home, text, credentials, subject), deadline_s, credentials)
-    return tell_decision(asked, wait, as_json)
+    asked = SubmittedProposal.of(
+        home, subject, action, details_of(home, text, credentials, subject), deadline_s, credentials
+    )
+    return print_decision(asked, wait, as_json)
 
 
 def proposals(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
     """List open proposals and their votes."""
     client = node_of(home, credentials)
-    hand_over(client.call("proposals"), as_json, lambda result: _show_proposals(result, names_in(client)))
+    print_result(client.call("proposals"), as_json, lambda result: _show_proposals(result, names_in(client)))
 
 
 def _show_proposals(result: Result, names: Names) -> None:
@@ -118,8 +120,8 @@ def vote(
     ] = False,
 ) -> None:
     """Vote on an open proposal on behalf of this swarm. A vote cannot be changed."""
-    fields = given(proposal=_id(proposal), choice=choice, reason=reason, keep=keep or None)
-    hand_over(node_of(home, credentials).call("vote", fields), as_json, _show_vote)
+    fields = without_none(proposal=_id(proposal), choice=choice, reason=reason, keep=keep or None)
+    print_result(node_of(home, credentials).call("vote", fields), as_json, _show_vote)
 
 
 def _show_vote(result: Result) -> None:
@@ -145,7 +147,7 @@ def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: C
     consensus = status.get("consensus")
     if consensus and (rules := consensus["protocol_version"]) >= RULES:  # the earlier voters were a quorum
         told = f"The federation already uses the latest protocol rules (version {rules})."
-        hand_over({"protocol_version": rules}, as_json, lambda _: say(told))
+        print_result({"protocol_version": rules}, as_json, lambda _: say(told))
         return 0
     if behind := [row for row in node.call("members")["members"] if row["state"] not in GONE and is_behind(row)]:
         names = ", ".join(sorted(f"{row['swarm']} ({row['version'] or 'version unknown'})" for row in behind))
@@ -153,7 +155,7 @@ def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: C
             f"the new rules require zenmesh {needed} or newer, and older nodes will stop until upgraded. Not known"
             f" to be upgraded: {names}"
         )
-        if can_ask() and not as_json and not agrees("A vote cannot be changed. Vote for the new rules now?"):
+        if can_ask() and not as_json and not confirm("A vote cannot be changed. Vote for the new rules now?"):
             raise Rejected("no vote was cast")
     return approve(home, credentials, "set_protocol_version", {"version": RULES}, as_json)
 
@@ -191,20 +193,20 @@ def decisions(
     client = node_of(home, credentials)
     if follow:
         for decision in client.follow_decisions(since):
-            hand_over(decision, as_json, lambda result: _show_followed(result, names_in(client)))
+            print_result(decision, as_json, lambda result: _show_followed(result, names_in(client)))
             sys.stdout.flush()
         return
     if proposal is None:
         found: Result = {"since": since, **client.call("decisions", {"since": since})}
-        hand_over(found, as_json, lambda result: _show_decisions(result, names_in(client)))
+        print_result(found, as_json, lambda result: _show_decisions(result, names_in(client)))
         return
     found = client.call("decisions", {"proposal": _id(proposal)})
     if output is not None:
-        from bootstrap.client.verify import portable, spelled
+        from bootstrap.client.verify import portable, serialize_decision
 
-        write_new(output, spelled(portable(found)))
+        write_new(output, serialize_decision(portable(found)))
         found = {name: value for name, value in found.items() if name != "proof"} | {"file": str(output)}
-    hand_over(found, as_json, lambda result: _show_decision(result, names_in(client)))
+    print_result(found, as_json, lambda result: _show_decision(result, names_in(client)))
 
 
 def _show_decisions(result: Result, names: Names) -> None:
@@ -269,7 +271,7 @@ def verify(
         "signers": list(verified.signers),
         "blocks": len(document["proof"]),
     }
-    hand_over(result, as_json, lambda result: _show_verified(result, verified.names))
+    print_result(result, as_json, lambda result: _show_verified(result, verified.names))
 
 
 def _show_verified(result: Result, names: Names) -> None:

@@ -7,16 +7,16 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, ask, hand_over, node_of
-from frontends.cli.console import agrees, can_ask, facts, on_terminal, say, table
+from frontends.cli.asking import Result, ask, node_of, print_result
+from frontends.cli.console import can_ask, confirm, facts, on_terminal, say, table
 from frontends.cli.governance.deciding import (
     POLICY,
-    Asked,
+    SubmittedProposal,
     approve,
     deadline_of,
     decide_alone,
+    print_decision,
     swarm_id,
-    tell_decision,
 )
 from frontends.cli.governance.decision_text import shown_id
 from frontends.cli.node.health_text import health_text, quorum_facts
@@ -38,7 +38,7 @@ BELONGS = ("LEARNER", "ACTIVE", "SUSPENDED", "QUARANTINED", "TAKING_OVER", "EXPI
 RETURNS = ("SUSPENDED", "QUARANTINED", "EXPELLED")
 
 Swarm = Annotated[str, typer.Argument(metavar="SWARM", help="The swarm's name or ID.")]
-AtOnce = Annotated[
+YesOption = Annotated[
     bool,
     typer.Option(
         "--yes",
@@ -74,7 +74,7 @@ def members(
         else:
             _show_members(result)
 
-    hand_over(node.call("members"), as_json, show)
+    print_result(node.call("members"), as_json, show)
 
 
 def _has_laptops(status: Result) -> bool:
@@ -174,7 +174,7 @@ def expel(
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
-    yes: AtOnce = False,
+    yes: YesOption = False,
 ) -> int:
     """Propose to expel a member.
 
@@ -193,7 +193,7 @@ def reinstate(
     home: NodeOption = None,
     as_json: JsonOption = False,
     credentials: CredentialsOption = None,
-    yes: AtOnce = False,
+    yes: YesOption = False,
 ) -> int:
     """Propose to reinstate a member. This applies to suspended, quarantined and expelled members."""
     return _ask(home, "reinstate", swarm, reason, RETURNS, deadline, wait, as_json, None, credentials, yes)
@@ -221,10 +221,12 @@ def _ask(
     name = next((row["swarm"] for row in rows if row["swarm_id"] == whom), swarm)
     if at_once and action == "expel" and not yes:
         _confirm_loss_of_reviews(node, name)
-    asked = Asked.of(home, POLICY, action, {"swarm": whom, "reason": reason, **(more or {})}, deadline_s, credentials)
+    asked = SubmittedProposal.of(
+        home, POLICY, action, {"swarm": whom, "reason": reason, **(more or {})}, deadline_s, credentials
+    )
     if at_once:
         return decide_alone(asked, as_json, _done_text(action, name, with_invited=bool(more)))
-    return tell_decision(asked, wait, as_json)
+    return print_decision(asked, wait, as_json)
 
 
 def _decides_alone(node: Client, rows: list[Result], whom: str) -> bool:
@@ -248,7 +250,7 @@ def _confirm_loss_of_reviews(node: Client, name: str) -> None:
             f"This will delete {counted(count, 'change')} from {name} that you have not reviewed: see `zenmesh"
             " review`"
         )
-        if not agrees(f"Expel {name} now?"):
+        if not confirm(f"Expel {name} now?"):
             raise Rejected("nobody was expelled")
 
 
@@ -270,7 +272,7 @@ def demote(
             raise Rejected(f"{swarm} is already a non-voting member")
         whom = swarm_id(ask(home, "members")["members"], swarm, *BELONGS)
         return approve(home, None, "set_weight", {"swarm": whom, "weight": 0}, as_json)
-    hand_over(ask(home, "resign"), as_json, _show_resigned)
+    print_result(ask(home, "resign"), as_json, _show_resigned)
     return 0
 
 
@@ -292,7 +294,7 @@ def leave(
     status = ask(home, "status")
     if can_ask() and not yes and not as_json and status["lifecycle"] != "INIT":
         _confirm_leaving(status)
-    hand_over(ask(home, "leave"), as_json, _show_leave)
+    print_result(ask(home, "leave"), as_json, _show_leave)
     if not as_json and (count := status.get("reviews")):
         say(f"You can still accept or reject {counted(count, 'change')} in your projects: `zenmesh review`")
 
@@ -305,7 +307,7 @@ def _confirm_leaving(status: Result) -> None:
         " review."
     )
     say("Their tasks on your agents will also stop. To go offline temporarily, just stop the node instead.")
-    if not agrees("Leave permanently?"):
+    if not confirm("Leave permanently?"):
         raise Rejected(f"{status['swarm']} did not leave")
 
 

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, ask, hand_over, typed_ticket, warn
+from frontends.cli.asking import Result, ask, print_result, typed_ticket, warn
 from frontends.cli.console import on_terminal, say, table
 from frontends.cli.governance.decision_text import shown_id
 from frontends.cli.options import HomeOption, JsonOption
@@ -16,7 +16,7 @@ from frontends.text.times import ago, duration_text
 
 def list_(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """List this node's tickets that can still be used."""
-    hand_over(ask(home, "ticket/list"), as_json, _show_list)
+    print_result(ask(home, "ticket/list"), as_json, _show_list)
 
 
 def _show_list(result: Result) -> None:
@@ -47,7 +47,7 @@ def revoke(
 ) -> None:
     """Revoke an unused ticket. Other tickets remain valid."""
     text = typed_ticket(ticket).strip().rstrip("…")
-    hand_over(ask(home, "ticket/revoke", {"ticket": text}), as_json, _show_revoked)
+    print_result(ask(home, "ticket/revoke", {"ticket": text}), as_json, _show_revoked)
 
 
 def _show_revoked(result: Result) -> None:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, TypedDict
 
 import typer
 
-from frontends.cli.asking import Result, ask, hand_over, home_of, warn
+from frontends.cli.asking import Result, ask, home_of, print_result, warn
 from frontends.cli.console import say
 from frontends.cli.options import HomeOption, JsonOption
 from wire.errors import UsageError
@@ -36,12 +36,12 @@ def block(swarm: SwarmArgument, home: HomeOption = None, as_json: JsonOption = F
 
     This does not require a vote, and also applies to agent types that you lend later. The swarm remains a member.
     """
-    hand_over(_change(home, swarm, blocks=True), as_json, _show_blocked)
+    print_result(_change(home, swarm, blocks=True), as_json, _show_blocked)
 
 
 def unblock(swarm: SwarmArgument, home: HomeOption = None, as_json: JsonOption = False) -> None:
     """Allow a blocked swarm to borrow your agents again."""
-    hand_over(_change(home, swarm, blocks=False), as_json, _show_unblocked)
+    print_result(_change(home, swarm, blocks=False), as_json, _show_unblocked)
 
 
 def _change(option: str | None, swarm: str, *, blocks: bool) -> Blocked:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from frontends.cli import console
-from frontends.cli.asking import Result, hand_over, home_of, warn
+from frontends.cli.asking import Result, home_of, print_result, warn
 from frontends.cli.options import HomeOption, JsonOption, between
 from wire.errors import UsageError
 from wire.text import counted
@@ -259,7 +259,7 @@ def lend(
         _install(home, preset)
     if stop:
         removed = remove_pool(home_of(home), type_)
-        hand_over(removed, as_json, _show_removed)
+        print_result(removed, as_json, _show_removed)
     else:
         pool, lent = change_pool(
             home_of(home),
@@ -272,7 +272,7 @@ def lend(
         )
         problem = _try_hard_work(home_of(home), pool, lent) if try_ else ""
         if not (problem and as_json):
-            hand_over(lent, as_json, lambda result: _show_pool(pool, result))
+            print_result(lent, as_json, lambda result: _show_pool(pool, result))
         if problem:
             raise UsageError(f"{pool.type} is now lent, but with its model for hard tasks, {problem}")
         if try_ is None and not as_json and pool.model_api and _TRIED & given.keys():
@@ -286,7 +286,7 @@ def reload(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """
     from frontends.cli.lending.lend_change import reload_pools
 
-    hand_over(reload_pools(home), as_json, _show_reloaded)
+    print_result(reload_pools(home), as_json, _show_reloaded)
 
 
 def _install(home: str | None, preset: str | None) -> None:

@@ -159,7 +159,7 @@ def change_pool(
     lost = losing(old, pool, members)
     warnings += [
         *access_warnings(type_, lost, pool, members),
-        *(_strangers(home, pool) if running else ()),
+        *(_unknown_borrower_warnings(home, pool) if running else ()),
     ]
     if pool.model_headers:  # a proxy header may contain a second key
         table["model_headers"] = [f"{header.partition(':')[0]}: ***" for header in pool.model_headers]
@@ -320,7 +320,7 @@ def save_and_reload(home: Home, file: ConfigFile) -> bool:
     return True
 
 
-def _strangers(home: Home, pool: Pool) -> list[str]:
+def _unknown_borrower_warnings(home: Home, pool: Pool) -> list[str]:
     """Warn about borrower names that match no member. A typo would lend to nobody, or to whoever takes that name."""
     status = ask(str(home.path), "status")
     of_all_pools = (warning for warning in warnings_in(status) if warning.code == Code.POOL_NAMES_NOBODY)

@@ -17,7 +17,7 @@ from wire.errors import UsageError
 from zenmesh.common.manifest import Kind, shown
 from zenmesh.conversation.settings import own_excludes
 from zenmesh.files import DirectoryError
-from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.git.rules import Rules
 from zenmesh.files.project.commit_packing import file_of, rows_of
 from zenmesh.files.project.own_repository import OwnRepository
@@ -110,6 +110,6 @@ def name_warnings(pool: Pool, pools: Iterable[Pool]) -> list[str]:
 def _excluded_on_disk(top: Path, paths: list[bytes]) -> str:
     """List the paths that the working tree's ignore files exclude. A pool obeys only those on its base branch."""
     with suppress(DirectoryError, OSError):  # a bare repository has no working tree
-        is_excluded = Survey(top.resolve(), repo=True, note=False).rules.exclusion()
+        is_excluded = DirectoryScan(top.resolve(), repo=True, note=False).rules.exclusion()
         return some([shown(path) for path in paths if is_excluded(path)])
     return ""

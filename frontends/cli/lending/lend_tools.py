@@ -8,7 +8,7 @@ from pathlib import Path
 
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
-from frontends.cli.console import agrees, can_ask
+from frontends.cli.console import can_ask, confirm
 from frontends.cli.lending.lend_trial import MISSING, run_in_sandbox
 from mesh.agents.sandbox.sandbox import wants_closed
 from mesh.agents.sandbox.tools import is_environment, needs_of, rustup_home
@@ -44,7 +44,7 @@ def environment_warnings(pool: Pool, earlier: Sequence[str]) -> Iterator[str]:
         opened = f"--tool exposes {place}: all {pool.type} tasks can read every package in it"
         if not can_ask():
             yield opened
-        elif not agrees(f"{opened}. Continue?"):
+        elif not confirm(f"{opened}. Continue?"):
             raise UsageError(
                 "nothing was changed. Use `uv tool install NAME` to install the tool in its own environment"
             )

@@ -16,7 +16,7 @@ from mesh.agents.sandbox.sandbox import wants_closed
 from mesh.protocol.agent_io import Mode, Pool
 from wire.errors import UsageError
 
-PATIENCE_S = {Mode.ONCE: 3.0, Mode.LINES: 15.0, Mode.ACP: 90.0}
+TRIAL_TIMEOUT_S = {Mode.ONCE: 3.0, Mode.LINES: 15.0, Mode.ACP: 90.0}
 MAX_OUTPUT = 64 * 1024
 _READY = re.compile(r'"op"\s*:\s*"ready"')
 MISSING = re.compile(
@@ -27,7 +27,7 @@ MISSING = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Ran:
+class TrialRun:
     """The exit status and output of a test run."""
 
     status: int | None  # None if the program was still running at the timeout
@@ -45,7 +45,7 @@ def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
     """Start a closed pool's agent once, and return warnings. Raises UsageError or ConfigError if it is unusable."""
     if not wants_closed(pool):  # an open agent can access the user's files, so a test run could modify them
         return []
-    ran = run_in_sandbox(home, config, pool, (), PATIENCE_S[pool.mode])
+    ran = run_in_sandbox(home, config, pool, (), TRIAL_TIMEOUT_S[pool.mode])
     if pool.mode is Mode.ACP:
         answer = json.loads(ran.output.splitlines()[-1]) if ran.output else {}
         if answer.get("op") != "result":
@@ -53,7 +53,8 @@ def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
     elif pool.mode is Mode.LINES and not _READY.search(ran.output):
         if ran.status is None:
             return [
-                f"the agent was not ready after {PATIENCE_S[pool.mode]:.0f} s: check its state with `zenmesh agents`"
+                f"the agent was not ready after {TRIAL_TIMEOUT_S[pool.mode]:.0f} s: check its state with `zenmesh"
+                " agents`"
             ]
         raise _failed(f'it exited before writing {{"op": "ready"}} ({ran.complaint})')
     elif pool.mode is Mode.ONCE and _READY.search(ran.output):
@@ -69,7 +70,7 @@ def _failed(why: str) -> UsageError:
     return UsageError(f"the program does not work in its sandbox: {why}. If it needs more files, add --read PATH")
 
 
-def run_in_sandbox(home: Home, config: Config, pool: Pool, instead: tuple[str, ...], patience_s: float) -> Ran:
+def run_in_sandbox(home: Home, config: Config, pool: Pool, instead: tuple[str, ...], patience_s: float) -> TrialRun:
     """Run the pool's agent in its sandbox, or the command `instead` if given, for at most `patience_s` seconds."""
     orders = b'{"op": "check"}\n' if pool.mode is Mode.ACP and not instead else b""
     status = None
@@ -86,4 +87,4 @@ def run_in_sandbox(home: Home, config: Config, pool: Pool, instead: tuple[str, .
                 ).returncode
             output.seek(0)
             errors.seek(0)
-            return Ran(status, *(file.read(MAX_OUTPUT).decode(errors="replace") for file in (output, errors)))
+            return TrialRun(status, *(file.read(MAX_OUTPUT).decode(errors="replace") for file in (output, errors)))

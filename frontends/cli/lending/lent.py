@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, node_of, warn
+from frontends.cli.asking import Result, node_of, print_result, warn
 from frontends.cli.console import facts, say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.text.costs import cost_text, usd_cell
@@ -40,7 +40,7 @@ def list_(
 ) -> None:
     """List the tasks that ran on your agents, and their cost."""
     fields = {"swarm": swarm, "type": type_, "limit": limit, "before": before}
-    hand_over(node_of(home, credentials).call("lent/list", fields), as_json, _show_list)
+    print_result(node_of(home, credentials).call("lent/list", fields), as_json, _show_list)
 
 
 def show(
@@ -55,7 +55,7 @@ def show(
         result = node.call("lent/list", {"task": task})
     if not result["runs"]:
         raise UsageError(f"this node has no record of task {task}: see `zenmesh lent list`")
-    hand_over(result, as_json, _show_runs)
+    print_result(result, as_json, _show_runs)
 
 
 def stop(
@@ -70,7 +70,9 @@ def stop(
 ) -> None:
     """Cancel a task that is running on your agents. The borrower is notified."""
     stopped = node_of(home, credentials).call("lent/stop", {"task": task, "reason": reason, "swarm": swarm})
-    hand_over(stopped, as_json, lambda run: say(f"cancelling task {run['task'][:8]} and notifying {run['borrower']}"))
+    print_result(
+        stopped, as_json, lambda run: say(f"cancelling task {run['task'][:8]} and notifying {run['borrower']}")
+    )
 
 
 def _show_list(result: Result) -> None:

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, node_of
+from frontends.cli.asking import Result, node_of, print_result
 from frontends.cli.console import clean, facts, say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from wire.errors import FailureKind, UsageError
@@ -32,13 +32,13 @@ def migrate(
 ) -> int:
     """Move an agent's task or last conversation to another swarm."""
     result = node_of(home, credentials).migrate(agent, to=to, wait=wait)
-    hand_over(result, as_json, _show_started)
+    print_result(result, as_json, _show_started)
     return 0 if result["state"] in ("MOVING", "DONE") else int(FailureKind.REJECTED)
 
 
 def list_(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
     """List migrations from this node."""
-    hand_over(node_of(home, credentials).call("migrations"), as_json, _show_list)
+    print_result(node_of(home, credentials).call("migrations"), as_json, _show_list)
 
 
 def show(
@@ -51,7 +51,7 @@ def show(
     rows = node_of(home, credentials).call("migrations", {"move": migration})["migrations"]
     if len(rows) != 1:
         raise UsageError(f"{len(rows) or 'no'} migrations match the ID {migration}: see `zenmesh migration list`")
-    hand_over(rows[0], as_json, _show_one)
+    print_result(rows[0], as_json, _show_one)
 
 
 def cancel(
@@ -61,7 +61,7 @@ def cancel(
     credentials: CredentialsOption = None,
 ) -> None:
     """Cancel a migration and keep the agent on this node. This is possible until the cutover."""
-    hand_over(node_of(home, credentials).call("migration/cancel", {"move": migration}), as_json, _show_one)
+    print_result(node_of(home, credentials).call("migration/cancel", {"move": migration}), as_json, _show_one)
 
 
 def reclaim(
@@ -76,7 +76,7 @@ def reclaim(
     """Restart the task of an agent that moved to a lost node. The migrated agent is abandoned."""
     if not stopped:
         raise UsageError("this node cannot tell whether the agent has stopped: pass --stopped to confirm that it has")
-    hand_over(node_of(home, credentials).call("migration/reclaim", {"move": migration}), as_json, _show_one)
+    print_result(node_of(home, credentials).call("migration/reclaim", {"move": migration}), as_json, _show_one)
 
 
 def drain(
@@ -100,7 +100,7 @@ def drain(
                 _tell_waiting(line)
         time.sleep(LOOK_S)
         result = node.call("drain/status")
-    hand_over(result, as_json, _show_drained)
+    print_result(result, as_json, _show_drained)
 
 
 def _show_started(row: Result) -> None:

@@ -20,7 +20,7 @@ import trio
 from bootstrap.daemon.pools import pools_of, sandbox_of
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
-from bootstrap.system.service_variables import FILE, other_in_service
+from bootstrap.system.service_variables import FILE, variables_differing_in_service
 from mesh.agents.context import LOGGER
 from mesh.agents.gateway.apis import smallest_request
 from mesh.agents.gateway.control import key_problem
@@ -109,7 +109,7 @@ def try_model(home: Home, config: Config, type_: str, *, as_hard_work: bool = Tr
             return Tried(problem="the pool does not specify a model to test", remedy="specify one with --model")
         pool = replace(pool, mode=Mode.ONCE, command=_one_request(pool), runs_code=False)
     tried = _try(pool, sandbox, model_for_hard_work(pool) if as_hard_work else "")
-    return replace(tried, other_variables=tuple(other_in_service(home.path, pool.key_env)))
+    return replace(tried, other_variables=tuple(variables_differing_in_service(home.path, pool.key_env)))
 
 
 def try_agent(home: Home, config: Config, type_: str) -> str:

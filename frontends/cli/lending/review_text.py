@@ -86,7 +86,7 @@ def show_commit(number: int, message: str) -> None:
     say("")
 
 
-def last_words(row: Result, is_cut: bool) -> Iterator[str]:
+def footer_lines(row: Result, is_cut: bool) -> Iterator[str]:
     """Yield the lines that follow the diff."""
     if is_cut and row["diff"]:
         yield "the diff is truncated"

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, home_of, node_of, print_json, typed_text, warn
+from frontends.cli.asking import Result, home_of, node_of, print_json, print_result, typed_text, warn
 from frontends.cli.console import say
 from frontends.cli.lending import review_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import pull_requests as pulls
 from frontends.cli.work.task_changes import show_patch
 from zenmesh import Client, UsageError
-from zenmesh.client.session import given, session_of
+from zenmesh.client.session import session_of, without_none
 from zenmesh.client.target import is_home
 from zenmesh.codes import Code
 from zenmesh.common.coded_rows import warning_fields, warnings_in
@@ -39,7 +39,7 @@ def list_(
     as_json: JsonOption = False,
 ) -> None:
     """List the changes that are awaiting your review. This is the default subcommand of `zenmesh review`."""
-    hand_over(node_of(home, credentials).call("review/list", {"all": all_}), as_json, review_text.show_reviews)
+    print_result(node_of(home, credentials).call("review/list", {"all": all_}), as_json, review_text.show_reviews)
 
 
 def show(
@@ -83,7 +83,7 @@ def show(
         if diff:
             show_patch(diff, exact=False)
         sys.stdout.flush()
-        for line in review_text.last_words(row, is_cut):
+        for line in review_text.footer_lines(row, is_cut):
             warn(line)
 
 
@@ -105,10 +105,10 @@ def accept(
     """Accept a change and create a branch for it. Your files and other branches are not modified."""
     if branch == "":
         raise UsageError("--branch must not be empty")
-    fields = given(review=review, branch=branch, comment=comment and typed_text(comment))
+    fields = without_none(review=review, branch=branch, comment=comment and typed_text(comment))
     node = node_of(home, credentials)
     if not (publisher := pulls.Publisher.of(pr, branch, pr_base, pr_allow, pr_draft)):
-        hand_over(node.call("review/accept", fields), as_json, _show_accepted)
+        print_result(node.call("review/accept", fields), as_json, _show_accepted)
         return
     if credentials or not is_home(home):
         raise UsageError("--pr pushes from the project's repository, so it must be run on the node's machine")
@@ -125,7 +125,7 @@ def accept(
             raise
         # An older node keeps the commit messages, and the push prompts about them.
         row = node.call("review/accept", fields)
-    hand_over({**row, "pull_request": publisher.review(row, base)}, as_json, _show_accepted)
+    print_result({**row, "pull_request": publisher.review(row, base)}, as_json, _show_accepted)
     if pool and not (pool.follow or as_json):
         say(
             f"{pool.type} will see this change once you pull the merge, or automatically after `zenmesh lend"
@@ -142,9 +142,9 @@ def reject(
 ) -> None:
     """Reject a change. Tasks that depend on it will not start."""
     row = node_of(home, credentials).call(
-        "review/reject", given(review=review, comment=comment and typed_text(comment))
+        "review/reject", without_none(review=review, comment=comment and typed_text(comment))
     )
-    hand_over(row, as_json, lambda row: say(f"rejected review {row['id'][:8]} from {row['swarm']}"))
+    print_result(row, as_json, lambda row: say(f"rejected review {row['id'][:8]} from {row['swarm']}"))
 
 
 def send_back(
@@ -158,7 +158,7 @@ def send_back(
     if not (comment and comment.strip()):
         raise UsageError('a comment is required: describe what to change with --comment "TEXT"')
     row = node_of(home, credentials).call("review/send-back", {"review": review, "comment": typed_text(comment)})
-    hand_over(row, as_json, _show_sent_back)
+    print_result(row, as_json, _show_sent_back)
 
 
 def _oldest_waiting(node: Client) -> str:

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, home_of
+from frontends.cli.asking import Result, home_of, print_result
 from frontends.cli.console import say
 from frontends.cli.options import HomeOption, JsonOption
 
@@ -40,7 +40,7 @@ def update(
     if agent is None and prices is None:
         agent = prices = LATEST
     result = update_all(home_of(home), type_, agent, prices)
-    hand_over(result, as_json, _show)
+    print_result(result, as_json, _show)
     return int(any(row["problem"] for row in result["updates"]))
 
 

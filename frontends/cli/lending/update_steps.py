@@ -118,7 +118,7 @@ def _update_agent(home: Home, pool: Pool, wanted: str) -> Update:
                 "npm has no newer version" if wanted == LATEST else "that version is already installed"
             )
             return row
-        with agents.on_trial(new := replace(preset, version=version), warn):
+        with agents.provisional_install(new := replace(preset, version=version), warn):
             _switch(home, pool, new, old)
         row["version"] = version
         row["notes"].append("it passed a test turn with the scripted model")

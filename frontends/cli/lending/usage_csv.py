@@ -22,12 +22,12 @@ def print_csv(result: Result) -> None:
     writer.writerow(["month", "side", *_NAMES, *_TOKENS, *_PARTS, "usd"])
     for side in ("lent", "borrowed"):
         for row in result[side]["rows"]:
-            cost, names = row["cost"], (as_text(row[name] or "") for name in _NAMES)
+            cost, names = row["cost"], (escape_csv_formula(row[name] or "") for name in _NAMES)
             usd = "" if cost["usd"] is None else f"{cost['usd']:.6f}"
             writer.writerow([result["month"], side, *names, *map(row.get, _TOKENS), *map(cost.get, _PARTS), usd])
 
 
-def as_text(name: str) -> str:
+def escape_csv_formula(name: str) -> str:
     """Prefix an apostrophe to text that does not start with a letter, or a spreadsheet may read a formula or
     number.
     """

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, node_of
+from frontends.cli.asking import Result, node_of, print_result
 from frontends.cli.console import facts, say, table
 from frontends.cli.maintenance.certificates import RootOption, own_row, reissue
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
@@ -96,7 +96,7 @@ def _awaits_copy(copy: Result | None) -> bool:
 def _report(row: Result, copies: Result, as_json: bool) -> None:
     rows = [{**one, "copy": copies[one["peer_id"]]} if one["peer_id"] in copies else one for one in row["backups"]]
     result = {"swarm": row["swarm"], "term": row["term"], "queen": row["peer_id"], "backups": rows}
-    hand_over(result, as_json, _show)
+    print_result(result, as_json, _show)
 
 
 def _show(result: Result) -> None:

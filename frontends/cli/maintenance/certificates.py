@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from frontends.cli.asking import Result, ask, hand_over, home_of, node_of
+from frontends.cli.asking import Result, ask, home_of, node_of, print_result
 from frontends.cli.console import say
 from frontends.cli.options import HomeOption, JsonOption, between
 from wire.errors import UsageError
@@ -43,7 +43,7 @@ def renew(
     until_ms = clock.wall_ms() + int(between("--expires", expires, "1m", "365d") * 1000)
     row = reissue(home, root_key, lambda row, _: backups_of(row), until_ms)
     result = {name: row[name] for name in ("swarm", "term", "state", "expires_ms", "height")}
-    hand_over(result, as_json, lambda result: _show(result, until_ms))
+    print_result(result, as_json, lambda result: _show(result, until_ms))
 
 
 def reissue(

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over
+from frontends.cli.asking import Result, print_result
 from frontends.cli.console import say
 from frontends.cli.options import HomeOption, JsonOption
 from wire.errors import FailureKind
@@ -21,7 +21,7 @@ def doctor(home: HomeOption = None, as_json: JsonOption = False, models: _Models
     from frontends.cli.maintenance.doctor_checks import examine
 
     checks = [check.as_dict() for check in examine(Home.locate(home).expanduser().resolve(), models=models)]
-    hand_over({"checks": checks}, as_json, _show)
+    print_result({"checks": checks}, as_json, _show)
     failed = any(check["state"] == "failed" for check in checks)
     return int(FailureKind.FAILED) if failed else 0
 

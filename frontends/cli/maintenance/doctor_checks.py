@@ -26,7 +26,7 @@ from bootstrap.daemon.secret_watch import SecretFile
 from bootstrap.home.format import home_option
 from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import ROOT, has_key
-from bootstrap.home.ownership import make_private, out_of_reach
+from bootstrap.home.ownership import inaccessible_files, make_private
 from bootstrap.identity.identity import Outsider, load_membership
 from frontends.cli.asking import client_of
 from frontends.cli.lending.model_trial import try_model
@@ -182,7 +182,7 @@ def _secret(subject: _Subject) -> Iterator[Check]:
 
 
 def _files(subject: _Subject) -> Iterator[Check]:
-    path = next(out_of_reach(subject.home.path), None)
+    path = next(inaccessible_files(subject.home.path), None)
     if path is not None:
         user = f"the node's user (UID {os.geteuid()})"
         yield Check(

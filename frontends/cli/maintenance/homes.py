@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from bootstrap.home.format import home_option
-from frontends.cli.asking import Result, hand_over, home_of, typed_ticket, warn
+from frontends.cli.asking import Result, home_of, print_result, typed_ticket, warn
 from frontends.cli.console import facts, say
 from frontends.cli.maintenance.certificates import RootOption
 from frontends.cli.options import HomeOption, JsonOption
@@ -67,7 +67,7 @@ def init(
             "peer_id": request.peer,
             "request": str(spare.backup_file),
         }
-        hand_over(backup, as_json, _show_backup)
+        print_result(backup, as_json, _show_backup)
         return
     made = found_home(Home.locate(home), swarm, project, profile, listen or [])
     result = {
@@ -79,7 +79,7 @@ def init(
         "peer_id": peer_id_of(read_key(made.keys, NODE).public),
         "root_key": str(made.keys / ROOT.file),
     }
-    hand_over(result, as_json, _show_init)
+    print_result(result, as_json, _show_init)
 
 
 def _kept_profile(home: Home, profile: str, listen: list[str] | None) -> str:
@@ -134,7 +134,7 @@ def recover(
     found = home_of(home)
     term = begin_new_term(found, root_key, clock.wall_ms(), alone=alone)
     result = {"home": str(found.path), **asdict(term)}
-    hand_over(result, as_json, _show_recover if term.term else lambda _: _show_adopted(found))
+    print_result(result, as_json, _show_recover if term.term else lambda _: _show_adopted(found))
 
 
 def _show_adopted(home: Home) -> None:
@@ -190,7 +190,7 @@ def export(
     found = home_of(home)
     names = export_home(found, file, with_root_key=with_root_key)
     result = {"home": str(found.path), "file": str(file), "files": len(names), "with_root_key": with_root_key}
-    hand_over(result, as_json, _show_export)
+    print_result(result, as_json, _show_export)
 
 
 def _show_export(result: Result) -> None:
@@ -215,7 +215,7 @@ def restore(
     if (restored / ARCHIVED_CONFIG).exists():
         warn(f"kept the existing config.toml. The one from the archive was saved as {restored / ARCHIVED_CONFIG}")
     result = {"home": str(restored), "file": str(file), "restored": True}
-    hand_over(result, as_json, _show_restore)
+    print_result(result, as_json, _show_restore)
 
 
 def _show_restore(result: Result) -> None:
@@ -246,4 +246,4 @@ def version(as_json: JsonOption = False) -> None:
         "protocols": [channel.value for channel in Channel if channel.value.startswith("/")],
     }
     built = f", commit {result['commit']}" if result["commit"] else ""
-    hand_over(result, as_json, lambda result: print(f"zenmesh {VERSION} (Python {result['python']}){built}"))
+    print_result(result, as_json, lambda result: print(f"zenmesh {VERSION} (Python {result['python']}){built}"))

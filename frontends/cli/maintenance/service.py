@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from frontends.cli.asking import Result, client_of, hand_over, home_of, warn
+from frontends.cli.asking import Result, client_of, home_of, print_result, warn
 from frontends.cli.console import facts, say, show_text
 from frontends.cli.options import HomeOption, JsonOption
-from frontends.text.controls import harmless
+from frontends.text.controls import replace_control_chars
 from wire.errors import Busy, NotRunning, Rejected, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
@@ -46,12 +46,12 @@ def install(home: HomeOption = None, as_json: JsonOption = False) -> None:
     found = home_of(home)
     service = service_of(found.path)
     _start(service, found)
-    hand_over(_described(service), as_json, _show_started)
+    print_result(_described(service), as_json, _show_started)
 
 
 def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """Show whether the service is installed and running."""
-    hand_over(_described(service_of(_located(home))), as_json, _show_status)
+    print_result(_described(service_of(_located(home))), as_json, _show_status)
 
 
 def logs(
@@ -72,13 +72,13 @@ def logs(
     if not last:
         warn(_UNREADABLE)
     if not follow:
-        hand_over({"lines": last if lines else []}, as_json, lambda result: show_text("\n".join(result["lines"])))
+        print_result({"lines": last if lines else []}, as_json, lambda result: show_text("\n".join(result["lines"])))
         return
     command = service.log_command(lines, follow=True)
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, errors="replace") as reader:
         try:
             for line in reader.stdout or ():
-                print(harmless(line.rstrip("\n")), flush=True)
+                print(replace_control_chars(line.rstrip("\n")), flush=True)
         finally:
             reader.terminate()
 
@@ -94,7 +94,7 @@ def uninstall(home: HomeOption = None, as_json: JsonOption = False) -> None:
         if removed
         else "No service is installed."
     )
-    hand_over({"home": str(service.home), "removed": removed}, as_json, lambda _: say(told))
+    print_result({"home": str(service.home), "removed": removed}, as_json, lambda _: say(told))
 
 
 def service_of(home: Path) -> Service:
@@ -122,7 +122,7 @@ def up_as_service(home: Home, options: Mapping[str, object], as_json: bool) -> N
     if node["lifecycle"] != READY:
         warn("the node is not ready yet, but will keep trying: see `zenmesh status` and `zenmesh doctor`")
     result = {name: node[name] for name in ("pid", "swarm", "peer_id", "addresses", "lifecycle")}
-    hand_over({"home": str(home.path), **result}, as_json, lambda _: _show_started(_described(service)))
+    print_result({"home": str(home.path), **result}, as_json, lambda _: _show_started(_described(service)))
 
 
 def _located(option: str | None) -> Path:

@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, ask, hand_over, home_of
+from frontends.cli.asking import Result, ask, home_of, print_result
 from frontends.cli.console import facts, say
 from frontends.cli.maintenance.certificates import RootOption
 from frontends.cli.options import HomeOption, JsonOption
@@ -26,7 +26,7 @@ def request(output: Output = None, home: HomeOption = None, as_json: JsonOption 
     drafted = ask(home, "takeover/request")
     path = output or Path("takeover.request")
     write_request(path, request_of(drafted))
-    hand_over(
+    print_result(
         {**{name: value for name, value in drafted.items() if name != "block"}, "file": str(path)}, as_json, _show
     )
 
@@ -74,7 +74,7 @@ def sign(
         "swarm": name,
         "file": str(path),
     }
-    hand_over(result, as_json, _show_signed)
+    print_result(result, as_json, _show_signed)
 
 
 def _show_signed(result: Result) -> None:
@@ -115,7 +115,7 @@ def submit(
     found = read_signatures(signed)
     rows = [(one.swarm + one.signature).hex() for one in found]
     done = ask(home, "takeover/submit", {"block": found[0].request.raw.hex(), "signatures": rows})
-    hand_over(done, as_json, _show_done)
+    print_result(done, as_json, _show_done)
 
 
 def _show_done(result: Result) -> None:

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from frontends.cli.asking import Result, ask, client_of, hand_over, home_of, node_of, typed_ticket, warn, write_new
+from frontends.cli.asking import Result, ask, client_of, home_of, node_of, print_result, typed_ticket, warn, write_new
 from frontends.cli.console import can_ask, facts, say, table, yes_or_no
 from frontends.cli.maintenance.certificates import RootOption
 from frontends.cli.node.fleet import SecretOption, ticket_from
 from frontends.cli.options import CredentialsOption, HomeOption, JsonOption, NodeOption, between
 from mesh.protocol.commands import Join
 from wire.errors import NotMember, NotRunning, Rejected, UsageError
-from zenmesh.client.session import given
+from zenmesh.client.session import without_none
 
 if TYPE_CHECKING:
     from bootstrap.home.home import Home
@@ -83,11 +83,11 @@ def create(
     from bootstrap.identity.founding import found_federation
     from bootstrap.identity.switching import root_for_switch
     from consensus.genesis import Params
-    from frontends.cli.node.switching import announce_switch, found_anew, standing_of
+    from frontends.cli.node.switching import announce_switch, create_and_switch, membership_status
     from mesh.runtime import clock
 
     found = home_of(home)
-    leaving = standing_of(found, abandon=abandon) if switches or abandon else None
+    leaving = membership_status(found, abandon=abandon) if switches or abandon else None
     if leaving is None:
         _refuse_root_key(root_key)
         genesis = found_federation(found, name, admission, clock.wall_ms(), invites, int(rules))
@@ -96,7 +96,9 @@ def create(
         if not leaving.is_alone:
             announce_switch(found, leaving)
         params = Params(admission=admission, profile=found.config().profile.value, max_unvouched_per_inviter=invites)
-        genesis = found_anew(found, leaving, name, params, int(rules), root, (lambda _: None) if as_json else say)
+        genesis = create_and_switch(
+            found, leaving, name, params, int(rules), root, (lambda _: None) if as_json else say
+        )
     result = {
         "home": str(found.path),
         "federation_id": genesis.federation_id.hex(),
@@ -104,7 +106,7 @@ def create(
         "admission": admission,
         "genesis": str(found.genesis_file),
     }
-    hand_over(result, as_json, lambda result: _show_create(result, is_first=leaving is None))
+    print_result(result, as_json, lambda result: _show_create(result, is_first=leaving is None))
 
 
 def _refuse_root_key(file: Path | None) -> None:
@@ -146,13 +148,13 @@ def admit(
         vote = _always_runs(status, f"{swarm}'s machine")
         if vote is False and is_member:
             raise Rejected(f"{swarm} remains a non-voting member, and otherwise works like any other member")
-    fields = given(swarm=swarm, no_vote=True if vote is False else None)
+    fields = without_none(swarm=swarm, no_vote=True if vote is False else None)
     if code is None:
         admitted = _vote_for(node, fields)
     else:
         admitted = node.call("pairing/admit", {**fields, "code": "".join(code.split())})
     texts = _GIVEN_VOTE if is_member and code is None else _ADMITTED
-    hand_over(admitted, as_json, lambda result: say(texts[result["state"]] % swarm))
+    print_result(admitted, as_json, lambda result: say(texts[result["state"]] % swarm))
     for note in () if as_json else _notes(admitted):
         warn(note)
 
@@ -232,7 +234,9 @@ def genesis(
         "genesis": text,
         "file": None if out is None else str(out),
     }
-    hand_over(result, as_json, lambda _: print(text, end="") if out is None else print(f"wrote the genesis to {out}"))
+    print_result(
+        result, as_json, lambda _: print(text, end="") if out is None else print(f"wrote the genesis to {out}")
+    )
 
 
 def invite(
@@ -250,8 +254,8 @@ def invite(
     expires_s = int(between("--expires", expires, "1s", "366d"))
     if vote is None and not as_json and can_ask():
         vote = _always_runs(ask(home, "status"), "the new machine")
-    result = ask(home, "invite", given(expires_s=expires_s, no_vote=True if vote is False else None))
-    hand_over(result, as_json, lambda result: print(result["ticket"]))
+    result = ask(home, "invite", without_none(expires_s=expires_s, no_vote=True if vote is False else None))
+    print_result(result, as_json, lambda result: print(result["ticket"]))
     if not as_json and sys.stdout.isatty():
         print(
             f"(valid for one swarm, expires in {expires}: paste this line into `zenmesh up --join -`)",
@@ -322,7 +326,13 @@ def join(
     from bootstrap.identity.switching import root_for_switch
     from consensus.tickets import parse_ticket
     from frontends.cli.node.pairing import join_at
-    from frontends.cli.node.switching import announce_switch, standing_of, switch, switch_refusal, tell_who_pays
+    from frontends.cli.node.switching import (
+        announce_switch,
+        membership_status,
+        print_who_pays,
+        switch,
+        switch_refusal,
+    )
 
     if member is not None and (ticket is not None or peer is not None or lan or federation is not None):
         raise UsageError(
@@ -335,7 +345,7 @@ def join(
             "--secret-file requires a member's multiaddr. If you do not have one, use `zenmesh up --secret-file`"
         )
     found = home_of(home)
-    leaving = standing_of(found, abandon=abandon, with_all=secret_file is not None)
+    leaving = membership_status(found, abandon=abandon, with_all=secret_file is not None)
     switches = switches or abandon
     if leaving is not None:
         if switches and address:
@@ -357,9 +367,9 @@ def join(
     else:
         switch(found, leaving, parse_ticket(operation.ticket), root, (lambda _: None) if as_json else say)
         result = _after_switch(found)
-    hand_over({"home": str(found.path), **result}, as_json, _show_join)
+    print_result({"home": str(found.path), **result}, as_json, _show_join)
     if not as_json:
-        tell_who_pays(found)
+        print_who_pays(found)
 
 
 def _pair(home: Home, member: str, root_key: Path | None) -> str:
@@ -372,14 +382,14 @@ def _pair(home: Home, member: str, root_key: Path | None) -> str:
 
 
 def _ask_to_join(home: Home, operation: Join) -> dict[str, Any]:
-    from bootstrap.identity.founding import check_join, keep_join
+    from bootstrap.identity.founding import check_join, save_pending_join
     from mesh.runtime import clock
 
     check_join(home, operation, clock.wall_ms())
     try:
         return _hand_to_node(home, operation)
     except NotRunning:
-        keep_join(home, operation, clock.wall_ms())
+        save_pending_join(home, operation, clock.wall_ms())
         return {"state": "kept", "reason": "the node will send the join request when it starts"}
 
 
@@ -429,9 +439,11 @@ def _operation(ticket: str | None, peer: str | None, lan: bool, federation: str 
 
 def _hand_to_node(home: Home, operation: Join) -> dict[str, Any]:
     """Pass the join request to the running node, and wait briefly for the response. Raises NotRunning."""
-    fields = given(ticket=operation.ticket, peer=operation.peer, federation=operation.federation, lan=operation.lan)
+    fields = without_none(
+        ticket=operation.ticket, peer=operation.peer, federation=operation.federation, lan=operation.lan
+    )
     client = client_of(home)
-    asked = client.call("join", fields | given(ask=list(operation.ask) or None))
+    asked = client.call("join", fields | without_none(ask=list(operation.ask) or None))
     return _await_join(client) or {"state": asked["state"], "reason": asked["reason"]}
 
 
@@ -482,7 +494,7 @@ def discover(
         }
         for one in found
     ]
-    hand_over({"found": rows}, as_json, _show_found)
+    print_result({"found": rows}, as_json, _show_found)
 
 
 def _show_found(result: Result) -> None:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from bootstrap.run_options import RunOptions
-from frontends.cli.asking import Result, hand_over
+from frontends.cli.asking import Result, print_result
 from frontends.cli.console import say
 from frontends.cli.options import JsonOption
 from wire.errors import UsageError
@@ -57,7 +57,7 @@ def secret(
 
     made = new_secret()
     if str(file) == "-":
-        hand_over({"file": None, "secret": made.text}, as_json, lambda _: say(made.text))
+        print_result({"file": None, "secret": made.text}, as_json, lambda _: say(made.text))
         return
     if not file.parent.is_dir():
         raise UsageError(f"directory not found: {file.parent}")
@@ -66,7 +66,7 @@ def secret(
     if file.exists() and not replace:
         raise UsageError(f"{file} already exists: use --replace to overwrite it")
     write_secret(file, made)
-    hand_over({"file": str(file), "secret": None}, as_json, _show_replaced if replace else _show_first)
+    print_result({"file": str(file), "secret": None}, as_json, _show_replaced if replace else _show_first)
 
 
 def _show_first(result: Result) -> None:
@@ -103,7 +103,7 @@ class Line:
         return dataclasses.replace(options, **self.settings())
 
 
-def line_of(
+def parse_fleet_options(
     home: Path, secret_file: Path | None, expect: int | None, federation: str | None, bootstrap: Sequence[str]
 ) -> Line | None:
     """Validate the fleet options of `up` before it creates a home. Return None if no secret is configured."""

@@ -9,7 +9,7 @@ from frontends.text.times import duration_text
 
 # The abilities that a node loses without a quorum, by their names in the published schema.
 POWERS = {"decide": "decide on proposals or change its membership"}
-GONE_FOR_GOOD = "If voters are permanently lost, run `zenmesh doctor` for recovery steps"
+LOST_VOTERS_HINT = "If voters are permanently lost, run `zenmesh doctor` for recovery steps"
 
 
 def health_text(health: dict[str, Any] | None, now_ms: float) -> str | None:

@@ -11,7 +11,7 @@ import typer
 from bootstrap.home.format import home_option
 from bootstrap.run_options import LogFormat, RunOptions
 from bootstrap.system import git_variables
-from frontends.cli.asking import Result, hand_over, home_of, node_of, warn
+from frontends.cli.asking import Result, home_of, node_of, print_result, warn
 from frontends.cli.console import facts, on_terminal, say, table
 from frontends.cli.node.health_text import health_text, quorum_facts
 from frontends.cli.node.status_text import Activity, activity_of, attention, summary, waiting_for_user
@@ -78,7 +78,7 @@ def run(
 def _join_by_address(home: Home, addresses: list[str]) -> None:
     """Act like `join --peer`. Pairing is skipped, as it would delay a node to which a script may pass a ticket."""
     from bootstrap.home.config import override
-    from bootstrap.identity.founding import keep_join
+    from bootstrap.identity.founding import save_pending_join
     from mesh.protocol.commands import Join
 
     checked = override(home.config(), bootstrap=tuple(addresses)).bootstrap
@@ -86,7 +86,7 @@ def _join_by_address(home: Home, addresses: list[str]) -> None:
         return
     for member in (one for one in checked if not one.startswith("/dnsaddr/")):
         try:
-            keep_join(home, Join(peer=member), int(time.time() * 1000), implied=True)
+            save_pending_join(home, Join(peer=member), int(time.time() * 1000), implied=True)
         except ZenmeshError as error:  # a list shared by all machines includes this node's own address
             warn(f"not sending a join request to {member}: {error}")
             continue
@@ -111,15 +111,15 @@ def status(
     result = node.call("status")
     if everyone:
         result["federation"] = node.call("federation/status", {"wait_s": _ANSWERS_S})
-        hand_over(result, as_json, show_federation)
+        print_result(result, as_json, show_federation)
     else:
         result["waiting_for_you"] = waiting_at(node)
-        hand_over(result, as_json, lambda result: show_status(result, activity_of(node), verbose))
+        print_result(result, as_json, lambda result: show_status(result, activity_of(node), verbose))
 
 
 def peers(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
     """List peer connections and their errors."""
-    hand_over(node_of(home, credentials).call("peers"), as_json, lambda result: show_peers(result["peers"]))
+    print_result(node_of(home, credentials).call("peers"), as_json, lambda result: show_peers(result["peers"]))
 
 
 def show_status(status: Result, activity: Activity | None = None, verbose: bool = False) -> None:

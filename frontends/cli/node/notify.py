@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from frontends.cli.asking import Result, client_of, hand_over, home_of
+from frontends.cli.asking import Result, client_of, home_of, print_result
 from frontends.cli.console import say
 from frontends.cli.options import HomeOption, JsonOption
 from wire.errors import NotRunning, UsageError, ZenmeshError
@@ -48,7 +48,7 @@ def notify(
         _try(found, words)
     if off or command is not None:
         _save(found, words)
-    hand_over({"command": words}, as_json, _show)
+    print_result({"command": words}, as_json, _show)
 
 
 def notify_command(name: str, typed: str) -> list[str]:

@@ -64,10 +64,10 @@ def offer(members: Sequence[Found]) -> Found | None:
 
 def other_federations(home: Home, members: Sequence[Found]) -> list[str]:
     """Return one line for each federation that these members belong to, with the command to switch to it."""
-    from bootstrap.client.lan_discover import way_to
+    from bootstrap.client.lan_discover import switch_advice
 
     by_federation = {one.federation: one for one in sorted(members, key=lambda one: one.pairs)}
-    lines = [way_to(one, home.path) for one in by_federation.values()]
+    lines = [switch_advice(one, home.path) for one in by_federation.values()]
     if len(lines) > MAX_LISTED:
         return [*lines[:MAX_LISTED], f"Run `zenmesh discover` to see {len(lines) - MAX_LISTED} more."]
     return lines

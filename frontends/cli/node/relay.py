@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from frontends.cli.asking import Result, ask, client_of, hand_over, home_of, warn
+from frontends.cli.asking import Result, ask, client_of, home_of, print_result, warn
 from frontends.cli.console import say
 from frontends.cli.options import HomeOption, JsonOption
 from wire.errors import NotRunning, UsageError
@@ -113,7 +113,7 @@ def relay(
         relays = [RelayAddress(address, server.peer_id, config.token) for address in ordered]
         files.write_addresses(relays)
         result = {"pid": os.getpid(), "peer_id": server.peer_id, "addresses": ordered, "metrics": scraped}
-        hand_over({**result, "address_file": str(files.address_file)}, as_json, lambda shown: _show(shown, relays))
+        print_result({**result, "address_file": str(files.address_file)}, as_json, lambda shown: _show(shown, relays))
         sys.stdout.flush()
 
     run_relay(config, files.seed(), metrics or None, started)
@@ -193,7 +193,7 @@ def drop_relay(
         if len(kept) < len(before):
             file.set_field("relays", kept)
             file.save()
-    hand_over(dropped, as_json, _show_drop)
+    print_result(dropped, as_json, _show_drop)
 
 
 def _show_drop(result: Result) -> None:

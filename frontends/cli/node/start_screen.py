@@ -58,7 +58,7 @@ class View(Protocol):
 
 
 @dataclass(slots=True)
-class Story:
+class StatusDiffer:
     """Compares each status with the previous one, and yields one line for each change."""
 
     _who: bool = False
@@ -157,7 +157,7 @@ def follow(look: Callable[[], Result], tell: Callable[[str], None], *, until_rea
     With `until_ready`, also wait until the node is ready or its join request is rejected. The wait has a timeout. A
     pairing code is printed to standard error, so that the user sees it regardless of `tell`.
     """
-    story, deadline = Story(), time.monotonic() + _FOLLOW_S
+    story, deadline = StatusDiffer(), time.monotonic() + _FOLLOW_S
     told_code = None
     while True:
         status = look()
@@ -185,7 +185,7 @@ class Lines:
     """The view for output that is not a terminal. It prints plain lines until the node is OPERATIONAL."""
 
     def __init__(self) -> None:
-        self._story = Story()
+        self._story = StatusDiffer()
 
     def tell(self, status: Result) -> float | None:
         for line in self._story.news(status):
@@ -202,7 +202,7 @@ class Live:
     def __init__(self, console: Console) -> None:
         from rich.progress import BarColumn, Progress, SpinnerColumn, TextColumn
 
-        self._story = Story()
+        self._story = StatusDiffer()
         self._waiting = (SpinnerColumn(), TextColumn("{task.description}", markup=False))
         self._syncing = (*self._waiting, BarColumn())
         self._progress = Progress(*self._waiting, console=console, transient=True)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from frontends.cli.asking import Result
 from frontends.cli.governance.decision_text import details_of_row
-from frontends.cli.node.health_text import GONE_FOR_GOOD, POWERS, quorum_remedy
+from frontends.cli.node.health_text import LOST_VOTERS_HINT, POWERS, quorum_remedy
 from frontends.cli.work.waiting import waiting_lines
 from frontends.text.times import duration_text
 from wire.text import counted, shortened
@@ -251,7 +251,7 @@ def _limits(status: Result) -> Iterator[str]:
             f"{quorum['reason']}. {still}Members cannot currently join or leave. To fix this, {quorum_remedy(status)}"
         )
     elif quorum and "decide" not in quorum["can"]:
-        remedy = f"{quorum_remedy(status)}. {GONE_FOR_GOOD}"
+        remedy = f"{quorum_remedy(status)}. {LOST_VOTERS_HINT}"
         yield f"the federation cannot {POWERS['decide']}: {quorum['reason']}. To fix this, {remedy}"
     if status.get("work", {}).get("draining"):
         yield "this node is draining and is not accepting new tasks: run `zenmesh drain --undo` to resume"

@@ -12,14 +12,14 @@ from bootstrap.home.home import Home
 from bootstrap.home.keyfiles import NODE, read_key
 from bootstrap.identity.founding import check_join, check_name, genesis_of
 from bootstrap.identity.switching import (
-    Standing,
+    MembershipStatus,
     carries_entries,
     finish_switch,
-    keep_switch,
     memory_file,
     next_certificate,
+    read_membership_status,
     root_for_switch,
-    stored_standing,
+    save_pending_switch,
 )
 from consensus.certificates import year_from
 from consensus.genesis import Genesis, Params, make_genesis, parse_genesis
@@ -40,7 +40,7 @@ _POLL_S = 0.1
 _GONE = ("LEFT", "EXPELLED")
 
 
-def standing_of(home: Home, *, abandon: bool = False, with_all: bool = False) -> Standing | None:
+def membership_status(home: Home, *, abandon: bool = False, with_all: bool = False) -> MembershipStatus | None:
     """Return the swarm's membership status, or None if it has no federation. Raises Rejected if it cannot leave.
 
     `with_all` means that all members are leaving, as when a fleet has accidentally created two federations. The
@@ -58,13 +58,13 @@ def standing_of(home: Home, *, abandon: bool = False, with_all: bool = False) ->
             finish_switch(home)
             if (genesis := genesis_of(home)) is None:
                 return None
-            standing = stored_standing(home, genesis, abandon=abandon)
+            standing = read_membership_status(home, genesis, abandon=abandon)
     if not abandon:
-        standing.refuse_company()
+        standing.require_no_dependents()
     return replace(standing, abandons=abandon)
 
 
-def _status_from_node(home: Home, genesis: Genesis, *, abandon: bool) -> Standing:
+def _status_from_node(home: Home, genesis: Genesis, *, abandon: bool) -> MembershipStatus:
     node = client_of(home)
     status, rows = node.status(), node.members()
     own = next((row for row in rows if row["swarm_id"] == status["swarm_id"]), None)
@@ -74,7 +74,7 @@ def _status_from_node(home: Home, genesis: Genesis, *, abandon: bool) -> Standin
             f"{genesis.name} still has a quorum that includes this swarm's vote: run `zenmesh leave`, then use"
             " --switch. To abandon it anyway, stop this node first"
         )
-    return Standing(
+    return MembershipStatus(
         genesis=genesis,
         others=[row["swarm"] for row in rows if row is not own and row["state"] not in _GONE],
         is_member=own is None or own["state"] not in _GONE,
@@ -83,7 +83,7 @@ def _status_from_node(home: Home, genesis: Genesis, *, abandon: bool) -> Standin
     )
 
 
-def switch_refusal(home: Home, leaving: Standing) -> Rejected:
+def switch_refusal(home: Home, leaving: MembershipStatus) -> Rejected:
     """Return the error for a join that would leave the current federation without the user requesting a switch."""
     return Rejected(
         f"this home already belongs to the federation {leaving.genesis.name!r}. To switch to another, run `zenmesh"
@@ -91,7 +91,7 @@ def switch_refusal(home: Home, leaving: Standing) -> Rejected:
     )
 
 
-def offer_switch(home: Home, leaving: Standing, to: Ticket | str, tell: Callable[[str], None]) -> bool:
+def offer_switch(home: Home, leaving: MembershipStatus, to: Ticket | str, tell: Callable[[str], None]) -> bool:
     """Offer to switch federations using a ticket or a member's address. Return True if the swarm switched."""
     root = root_for_switch(home, leaving, None)
     announce_switch(home, leaving)
@@ -100,11 +100,11 @@ def offer_switch(home: Home, leaving: Standing, to: Ticket | str, tell: Callable
         return False
     ticket = to if isinstance(to, Ticket) else pair_at(home, to)
     switch(home, leaving, ticket, root, tell)
-    tell_who_pays(home)
+    print_who_pays(home)
     return True
 
 
-def announce_switch(home: Home, leaving: Standing) -> None:
+def announce_switch(home: Home, leaving: MembershipStatus) -> None:
     """Warn about the consequences of switching federations."""
     name = leaving.genesis.name
     if leaving.is_alone:
@@ -128,14 +128,16 @@ def announce_switch(home: Home, leaving: Standing) -> None:
         )
 
 
-def tell_who_pays(home: Home) -> None:
+def print_who_pays(home: Home) -> None:
     """Print who pays for each of this swarm's coding agents, now that it has teammates."""
     for pool in home.config().agents:
         if pool.coding_agent:
             say(f"In this federation, {payer_text(pool.type)}.")
 
 
-def switch(home: Home, leaving: Standing, ticket: Ticket, root: SigningKey, tell: Callable[[str], None]) -> None:
+def switch(
+    home: Home, leaving: MembershipStatus, ticket: Ticket, root: SigningKey, tell: Callable[[str], None]
+) -> None:
     """Get this swarm admitted with the ticket, and only then remove it from its current federation."""
     from bootstrap.client.visits import get_admitted  # an ordinary join does not need the networking modules
 
@@ -161,9 +163,9 @@ def switch(home: Home, leaving: Standing, ticket: Ticket, root: SigningKey, tell
     _carry_out(home, leaving, ticket, certificate, tell)
 
 
-def found_anew(
+def create_and_switch(
     home: Home,
-    leaving: Standing,
+    leaving: MembershipStatus,
     name: str,
     params: Params,
     rules: int,
@@ -179,9 +181,9 @@ def found_anew(
 
 
 def _carry_out(
-    home: Home, leaving: Standing, to: Ticket | Genesis, certificate: bytes, tell: Callable[[str], None]
+    home: Home, leaving: MembershipStatus, to: Ticket | Genesis, certificate: bytes, tell: Callable[[str], None]
 ) -> None:
-    keep_switch(home, leaving, to, certificate)
+    save_pending_switch(home, leaving, to, certificate)
     try:
         _restart(home, leaving.genesis)
     except NotRunning:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, home_of
+from frontends.cli.asking import Result, home_of, print_result
 from frontends.cli.console import say, table
 from frontends.cli.options import HomeOption, JsonOption, between
 from frontends.web.scopes import Scope
@@ -41,18 +41,18 @@ def grant(
     The program connects to `zenmesh web` with the credentials file.
     """
     life = timedelta(seconds=between("--expires", expires, "1s", "3650d"))
-    hand_over({**_row(_grants(home).add(name, scope, life, out)), "file": str(out)}, as_json, _show_grant)
+    print_result({**_row(_grants(home).add(name, scope, life, out)), "file": str(out)}, as_json, _show_grant)
 
 
 def list_(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """List clients with their scope and expiry."""
-    hand_over({"grants": [_row(one) for one in _grants(home).all()]}, as_json, _show_list)
+    print_result({"grants": [_row(one) for one in _grants(home).all()]}, as_json, _show_list)
 
 
 def revoke(name: Name, home: HomeOption = None, as_json: JsonOption = False) -> None:
     """Revoke a client's access. Its certificate and tokens stop working immediately."""
     _grants(home).revoke(name)
-    hand_over({"name": name}, as_json, lambda _: say(f"Revoked access for {name}."))
+    print_result({"name": name}, as_json, lambda _: say(f"Revoked access for {name}."))
 
 
 def _grants(home: str | None) -> Grants:

@@ -13,7 +13,7 @@ import typer
 
 import zenmesh
 from frontends.cli import console
-from frontends.cli.asking import Result, hand_over, home_of, warn
+from frontends.cli.asking import Result, home_of, print_result, warn
 from frontends.cli.options import HomeOption, JsonOption
 from wire.errors import UsageError
 
@@ -91,7 +91,7 @@ def attach(
             lent=[one.type for one in config.agents if one.type in roles and one.lend_to],
             votes=vote,
         )
-        hand_over(attached, as_json, _show)
+        print_result(attached, as_json, _show)
         sys.stdout.flush()
         Bridge(hive, node, journal, shared=shared, votes=vote, say=warn).run()
 

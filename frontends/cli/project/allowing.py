@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from frontends.cli.asking import Result, home_of, warn
-from frontends.cli.console import agrees, can_ask
+from frontends.cli.console import can_ask, confirm
 from zenmesh import UsageError
 from zenmesh.client.target import is_home
 from zenmesh.common.checker import CHECKER
@@ -26,13 +26,13 @@ def allow(home: str | None, top: Path, settings: Result) -> None:
     opened = f"your local checks of {top.resolve()} may use {', '.join([*hosts, *tools])}"
     if wanted.places:
         opened += f", and read {_described(wanted.places)}"
-        if can_ask() and consent.given(file) != wanted and not agrees(f"With --allow, {opened}. Continue?"):
+        if can_ask() and consent.given(file) != wanted and not confirm(f"With --allow, {opened}. Continue?"):
             raise UsageError("nothing was allowed")
     consent.save(file, wanted)
     warn(f"{opened}. To revoke this, delete {file}")
 
 
-def tell_what_it_would_open(home: str | None, top: Path, settings: Result) -> None:
+def warn_of_exposed_paths(home: str | None, top: Path, settings: Result) -> None:
     """List the directories that `--allow` would expose from this shell, unless the user has already consented."""
     from mesh.agents.sandbox import consent
 

@@ -12,7 +12,7 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, node_of, warn, write_new
+from frontends.cli.asking import Result, node_of, print_result, warn, write_new
 from frontends.cli.console import say, show_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.project import allowing
@@ -24,7 +24,7 @@ from frontends.cli.work.task_progress import Bar, follow
 from frontends.cli.work.tasks import SILENT_S
 from wire.errors import FailureKind
 from zenmesh import Client, NotRunning, Task, UsageError
-from zenmesh.client.session import given, session_of
+from zenmesh.client.session import session_of, without_none
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.settings import TaskOptions
 from zenmesh.conversation.offers import STARTING_S, offline_members
@@ -57,7 +57,7 @@ def init(
     exists = os.path.lexists(file)
     if is_written := not (dry_run or exists):
         write_new(file, proposal.text)
-    hand_over({"file": str(file), "written": is_written, **proposal._asdict()}, as_json, _show_proposal)
+    print_result({"file": str(file), "written": is_written, **proposal._asdict()}, as_json, _show_proposal)
     if as_json:
         return
     if not proposal.files:
@@ -95,7 +95,7 @@ def check(
     services. Exits with 0 if they pass, or 6 if not.
     """
     top = _directory(directory)
-    settings = project_fields(top, lambda _: None, command is not None) | given(setup=setup, check=command)
+    settings = project_fields(top, lambda _: None, command is not None) | without_none(setup=setup, check=command)
     if not any(settings.get(name) for name in ("setup", "check", "services", "image")):
         raise UsageError(f"{top} has no setup or check command: run `zenmesh project init` to generate a {FILE}")
     if allow:
@@ -111,14 +111,14 @@ def check(
         with suppress(NotRunning):
             task.cancel()
         raise
-    hand_over(task.info, as_json, lambda _: _show_outcome(task, settings))
+    print_result(task.info, as_json, lambda _: _show_outcome(task, settings))
     if task.info["state"] == "DONE":
         return 0
     proposal = propose(top)
     unnamed = [name for name in ("hosts", "tools") if name not in settings and getattr(proposal, name)]
     check_ran = (outcome := task.info["check"]) and outcome["exit_status"] not in (None, *CANNOT_START)
     if type_ == CHECKER and not (allow or as_json or check_ran):
-        allowing.tell_what_it_would_open(home, top, settings)
+        allowing.warn_of_exposed_paths(home, top, settings)
     if unnamed and not (as_json or check_ran):
         lines = " and ".join(f"{name} = {json.dumps(getattr(proposal, name))}" for name in unnamed)
         warn(f"{FILE} does not declare what the project needs. Try adding {lines}")

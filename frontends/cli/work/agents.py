@@ -7,11 +7,11 @@ from typing import Annotated, Any
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, node_of
+from frontends.cli.asking import Result, node_of, print_result
 from frontends.cli.console import say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, between
 from frontends.cli.work.all_agents import show_all_agents, show_policy
-from frontends.cli.work.bookings import give_back, show_bookings, show_negotiation
+from frontends.cli.work.bookings import release_booking_by_prefix, show_bookings, show_negotiation
 from frontends.text.times import duration_text
 from frontends.text.turns import commit_text
 from zenmesh.codes import Code
@@ -38,14 +38,14 @@ def agents(
     result = node.call("agents")
     if everyone:
         result["federation"] = {"members": node.all_agents()}
-    hand_over(result, as_json, show_all_agents if everyone else _show_agents)
+    print_result(result, as_json, show_all_agents if everyone else _show_agents)
     if not (as_json or everyone) and (pools := result.get("without_access")):
         say(f"for more agents, {access_text([(one['swarm'], one['type']) for one in pools], node.status()['swarm'])}")
 
 
 def leases(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> None:
     """List leases and bookings, both borrowed and lent."""
-    hand_over(node_of(home, credentials).call("leases"), as_json, _show_leases)
+    print_result(node_of(home, credentials).call("leases"), as_json, _show_leases)
 
 
 def request(
@@ -81,7 +81,7 @@ def request(
     node = node_of(home, credentials)
     if at is None and within is None and not dry_run:
         held = node.lease(type_, count, duration_s=duration_s, budget=budget, to=to, context=context)
-        hand_over({"leases": held}, as_json, lambda result: _show_held(result["leases"]))
+        print_result({"leases": held}, as_json, lambda result: _show_held(result["leases"]))
         return
     answers = node.book(
         type_,
@@ -94,7 +94,7 @@ def request(
         dry_run=dry_run,
         context=context,
     )
-    hand_over(answers, as_json, lambda result: show_negotiation(result, count, duration_s))
+    print_result(answers, as_json, lambda result: show_negotiation(result, count, duration_s))
 
 
 def release(
@@ -105,8 +105,8 @@ def release(
 ) -> None:
     """Release a lease or booking early. A lender can also use this command to cancel a booking."""
     node = node_of(home, credentials)
-    if not give_back(node, lease, as_json):
-        hand_over(node.call("lease/release", {"lease": lease}), as_json, _show_released)
+    if not release_booking_by_prefix(node, lease, as_json):
+        print_result(node.call("lease/release", {"lease": lease}), as_json, _show_released)
 
 
 def _show_agents(result: Result) -> None:

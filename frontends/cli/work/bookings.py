@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from frontends.cli.asking import Result, hand_over
+from frontends.cli.asking import Result, print_result
 from frontends.cli.console import say, table
 from frontends.text.times import duration_text
 from wire.errors import UsageError
@@ -46,7 +46,7 @@ def show_bookings(bookings: Sequence[Result]) -> None:
             say(f"{row['booking'][:8]}: {row['reason']}")
 
 
-def give_back(node: zenmesh.Client, beginning: str, as_json: bool) -> bool:
+def release_booking_by_prefix(node: zenmesh.Client, beginning: str, as_json: bool) -> bool:
     """Release or cancel the booking with this ID prefix. Return False if there is none."""
     known = node.leases()
     held, given = (
@@ -59,7 +59,7 @@ def give_back(node: zenmesh.Client, beginning: str, as_json: bool) -> bool:
         raise UsageError(f"several leases or bookings match {beginning}: specify more of the ID")
     row = node.release_booking(held[0]) if held else node.cancel_booking(given[0])
     what = f"with {row['swarm']} was released" if held else f"made by {row['swarm']} was cancelled"
-    hand_over(row, as_json, lambda _: say(f"the booking {row['booking'][:8]} {what}"))
+    print_result(row, as_json, lambda _: say(f"the booking {row['booking'][:8]} {what}"))
     return True
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontends.cli.asking import Result, home_of, warn
 from wire.errors import ZenmeshError
-from zenmesh.client.session import given
+from zenmesh.client.session import without_none
 from zenmesh.client.target import is_home
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.test_files import commands_in
@@ -43,7 +43,7 @@ def warn_of_checker(home: str | None, tasks: Sequence[tuple[Path, Result]]) -> N
         has_image = False
         for repo, options in tasks:
             commands: dict[str, Any] = project_fields(repo, lambda _: None, own_check=True)
-            commands |= given(setup=options.get("setup"), check=options.get("check"))
+            commands |= without_none(setup=options.get("setup"), check=options.get("check"))
             if check := commands.get("check"):
                 on_image = bool(commands.get("image"))
                 found = lacks_of(pool, str(commands.get("setup", "")), str(check), commands.get("services", ()))

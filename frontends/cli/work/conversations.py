@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, node_of, warn
+from frontends.cli.asking import Result, node_of, print_result, warn
 from frontends.cli.console import facts, say, show_text, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work.task_text import tokens
@@ -44,7 +44,7 @@ def list_(
 ) -> None:
     """List your conversations, most recently active first."""
     found = list(islice(node_of(home, credentials).conversations(directory=repo), limit + 1))
-    hand_over({"conversations": found[:limit]}, as_json, _show_list)
+    print_result({"conversations": found[:limit]}, as_json, _show_list)
     if len(found) > limit:
         warn("increase --limit to see older conversations")
 
@@ -62,7 +62,7 @@ def show(
     as_json: JsonOption = False,
 ) -> None:
     """Show a conversation's prompts and responses."""
-    hand_over(node_of(home, credentials).conversation(conversation), as_json, _show_turns)
+    print_result(node_of(home, credentials).conversation(conversation), as_json, _show_turns)
 
 
 def export(
@@ -96,7 +96,7 @@ def export(
     This saves the messages as a new conversation in that agent, and prints the command to resume it.
     """
     exported = node_of(home, credentials).export_conversation(conversation, program=program, directory=repo)
-    hand_over(exported, as_json, _show_exported)
+    print_result(exported, as_json, _show_exported)
 
 
 def _show_exported(result: Result) -> None:
@@ -120,7 +120,7 @@ def dismiss(
     """
     node = node_of(home, credentials)
     fields = {"conversation": node.conversation(conversation)["id"]}
-    hand_over(node.call("conversation/dismiss", fields), as_json, lambda row: say(f"dismissed {row['id'][:8]}"))
+    print_result(node.call("conversation/dismiss", fields), as_json, lambda row: say(f"dismissed {row['id'][:8]}"))
 
 
 def rm(
@@ -136,7 +136,7 @@ def rm(
     Its files are deleted too, so changes that you have not applied are lost. A change that is awaiting review is
     withdrawn.
     """
-    hand_over(node_of(home, credentials).remove_conversation(conversation), as_json, show_removed)
+    print_result(node_of(home, credentials).remove_conversation(conversation), as_json, show_removed)
 
 
 def show_removed(result: Result) -> None:

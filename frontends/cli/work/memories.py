@@ -12,12 +12,12 @@ from typing import Annotated, Any, NoReturn
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, node_of, print_json, typed_text, warn
+from frontends.cli.asking import Result, node_of, print_json, print_result, typed_text, warn
 from frontends.cli.console import table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from wire.errors import UsageError
 from wire.text import clean, escape
-from zenmesh.client.session import given
+from zenmesh.client.session import without_none
 
 Key = Annotated[str, typer.Argument(metavar="KEY", help="The key.")]
 SwarmOption = Annotated[
@@ -46,7 +46,7 @@ def put(
     found = parsed(text) if value != "-" else parsed(text, "standard input", PIPED)
     operation = "shared/put" if shared else "memory/put"
     result = node_of(home, credentials).call(operation, {"key": key, "value": found, "replicated": replicated})
-    hand_over(result, as_json, _show_written)
+    print_result(result, as_json, _show_written)
 
 
 def add(
@@ -59,7 +59,7 @@ def add(
 ) -> None:
     """Add an element to a shared set."""
     fields = {"key": key, "element": _element(element), "replicated": replicated}
-    hand_over(node_of(home, credentials).call("shared/add", fields), as_json, _show_written)
+    print_result(node_of(home, credentials).call("shared/add", fields), as_json, _show_written)
 
 
 def discard(
@@ -72,7 +72,7 @@ def discard(
 ) -> None:
     """Remove an element from a shared set."""
     fields = {"key": key, "element": _element(element), "replicated": replicated}
-    hand_over(node_of(home, credentials).call("shared/discard", fields), as_json, _show_written)
+    print_result(node_of(home, credentials).call("shared/discard", fields), as_json, _show_written)
 
 
 def incr(
@@ -93,7 +93,7 @@ def incr(
     fields: dict[str, object] = {"key": key, "by": by, "replicated": replicated}
     if once is not None:
         fields["id"] = once
-    hand_over(node_of(home, credentials).call("shared/increment", fields), as_json, _show_counted)
+    print_result(node_of(home, credentials).call("shared/increment", fields), as_json, _show_counted)
 
 
 def get(
@@ -130,12 +130,12 @@ def ls(
 ) -> None:
     """List the keys of every swarm."""
     _either(shared, swarm)
-    fields = given(prefix=prefix, swarm=swarm, limit=limit, after=after)
+    fields = without_none(prefix=prefix, swarm=swarm, limit=limit, after=after)
     result = node_of(home, credentials).call("shared/list" if shared else "memory/list", fields)
     if shared:
-        hand_over(result, as_json, _show_shared)
+        print_result(result, as_json, _show_shared)
     else:
-        hand_over({**result, "keys": _by_name(result["keys"])}, as_json, _show_keys)
+        print_result({**result, "keys": _by_name(result["keys"])}, as_json, _show_keys)
     if "next" in result and not as_json:
         warn(f"to see more keys, add --after {shlex.quote(result['next'])}")
 
@@ -150,7 +150,7 @@ def rm(
 ) -> None:
     """Remove a key from this swarm's memory."""
     operation = "shared/remove" if shared else "memory/remove"
-    hand_over(
+    print_result(
         node_of(home, credentials).call(operation, {"key": key, "replicated": replicated}), as_json, _show_removed
     )
 

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 import zenmesh
-from frontends.cli.asking import Result, hand_over, node_of, print_json, typed_text, warn
-from frontends.cli.console import agrees, can_ask, clean, say, table
+from frontends.cli.asking import Result, node_of, print_json, print_result, typed_text, warn
+from frontends.cli.console import can_ask, clean, confirm, say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import pull_requests as pulls
 from frontends.cli.work.checker import warn_of_checker
@@ -29,7 +29,7 @@ from frontends.text.times import ago
 from wire.errors import FailureKind, UsageError
 from zenmesh import NotRunning, Plan
 from zenmesh.client.session import session_of
-from zenmesh.client.submission import several
+from zenmesh.client.submission import as_list
 from zenmesh.codes import Code
 from zenmesh.common.coded_rows import field_code
 from zenmesh.conversation.offers import coding_offers
@@ -91,13 +91,13 @@ def run(
     warn_of_checker(home, _checked_here(read, plan.info))
     if dry_run:
         result = {**plan.info, "most_usd": _most_usd(read, plan.info)}
-        hand_over(result, as_json, partial(_show_order, read, node.agents()))
+        print_result(result, as_json, partial(_show_order, read, node.agents()))
         return 0
     if not as_json:
         _tell_reuse(plan.info)
     if wait or pr:
         return _follow(plan, read, as_json, publisher)
-    hand_over(plan.info, as_json, partial(_show_with_advice, file=str(file)))
+    print_result(plan.info, as_json, partial(_show_with_advice, file=str(file)))
     return 0
 
 
@@ -108,20 +108,20 @@ def status(
     from zenmesh.client.new_rules import warn_of_open_steps
 
     plan = node_of(home, credentials).plan(_name_of(name))
-    hand_over(plan.info, as_json, _show_with_advice)
+    print_result(plan.info, as_json, _show_with_advice)
     warn_of_open_steps(session_of(plan), plan.info)
 
 
 def list_(home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False) -> None:
     """List your plans, newest first."""
-    hand_over({"plans": node_of(home, credentials).plans()}, as_json, _show_list)
+    print_result({"plans": node_of(home, credentials).plans()}, as_json, _show_list)
 
 
 def cancel(
     name: PlanArgument, home: NodeOption = None, credentials: CredentialsOption = None, as_json: JsonOption = False
 ) -> None:
     """Cancel a plan's unfinished steps."""
-    hand_over(node_of(home, credentials).plan(_name_of(name)).cancel(), as_json, _show_with_advice)
+    print_result(node_of(home, credentials).plan(_name_of(name)).cancel(), as_json, _show_with_advice)
 
 
 def draft(
@@ -148,13 +148,13 @@ def draft(
     if out.exists() or not out.parent.is_dir():
         raise UsageError(f"{out} already exists, or its directory is missing: specify another file with --out")
     node = node_of(home, credentials, restricted=True)
-    type_ = type_ or coding_offers(node, to=to or several(restrictions().get("to")))[0].type
+    type_ = type_ or coding_offers(node, to=to or as_list(restrictions().get("to")))[0].type
     with _one_error_per_line(as_json), Bar() as bar:
         bar.show("an agent is writing the plan", 0, None)
         text = written(node, typed_text(goal), type_, out, tuple(to or ()))
     with out.open("x", encoding="utf-8") as file:
         file.write(text)
-    hand_over({"file": str(out), "text": text}, as_json, lambda _: print(text, end=""))
+    print_result({"file": str(out), "text": text}, as_json, lambda _: print(text, end=""))
     warn(f"an agent wrote {out}. Review it, then run: zenmesh plan run {out} --dry-run")
 
 
@@ -173,7 +173,7 @@ def _one_error_per_line(as_json: bool) -> Iterator[None]:
 def _keeps_base(bar: Bar, change: str) -> bool:
     bar.hide()
     say(f"You have changed {change} since the last run.")
-    return not agrees("Rerun the completed steps on your new files? Answer no to keep their results.")
+    return not confirm("Rerun the completed steps on your new files? Answer no to keep their results.")
 
 
 def _checked_here(file: PlanFile, plan: Result) -> list[tuple[Path, Result]]:
@@ -337,7 +337,7 @@ def _show_order(file: PlanFile, agents: Agents, plan: Result) -> None:
     for step in plan["steps"]:
         stages[step["name"]] = stage = 1 + max((stages[need] for need in step["needs"]), default=0)
         own = written.get(step["name"])  # merge steps are not in the file
-        types = several(own.fields.get("type") if own else None) or [step["type"]]
+        types = as_list(own.fields.get("type") if own else None) or [step["type"]]
         if step["name"] not in plan["new"]:
             what = step["reason"] if step.get("review") == "waiting" else f"already {step['state'].lower()}"
         elif own is None:

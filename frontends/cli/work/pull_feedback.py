@@ -17,14 +17,14 @@ from frontends.cli.work import pull_requests as pulls
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.task_branches import branch_row
 from frontends.cli.work.user_settings import NoSettingsOption
-from frontends.text.controls import harmless
+from frontends.text.controls import replace_control_chars
 from wire.text import counted
 from zenmesh import Client, Task, TaskOptions, UsageError
 from zenmesh.client.target import StrPath
 
 if TYPE_CHECKING:
     from zenmesh import Conversation
-    from zenmesh.conversation.opening import Wishes
+    from zenmesh.conversation.opening import ConversationOptions
     from zenmesh.conversation.pulls.fixing import Fix
 
 IdArgument = Annotated[
@@ -175,15 +175,17 @@ class _CommittingPublisher(pulls.Publisher):
         return {"branch": branch_row(branch), "pull_request": saved}
 
 
-def _wishes(type_: str | None, options: TaskOptions, no_settings: bool) -> Wishes:
+def _wishes(type_: str | None, options: TaskOptions, no_settings: bool) -> ConversationOptions:
     from frontends.cli.first_steps.chat import directory_of
-    from zenmesh.conversation.opening import Wishes
+    from zenmesh.conversation.opening import ConversationOptions
     from zenmesh.conversation.settings import user_settings
 
-    return Wishes(directory_of(None, needed=False), type_, options, settings=user_settings(warn, ignored=no_settings))
+    return ConversationOptions(
+        directory_of(None, needed=False), type_, options, settings=user_settings(warn, ignored=no_settings)
+    )
 
 
-def _conversation(node: Client, wishes: Wishes, id_: str | None) -> Conversation:
+def _conversation(node: Client, wishes: ConversationOptions, id_: str | None) -> Conversation:
     """Return the named conversation, else the last one here, else an empty one."""
     if id_ is not None:
         return wishes.resumed(node, id_)
@@ -202,7 +204,7 @@ def _show(fix: Fix, write: Callable[[str], None]) -> None:
     for row in rows_of(fix):
         write(row.text)
         for line in row.quote.splitlines():
-            write(f"  | {harmless(line.expandtabs(4))}".rstrip())
+            write(f"  | {replace_control_chars(line.expandtabs(4))}".rstrip())
 
 
 def _as_json(fix: Fix) -> PullStanding:

@@ -14,7 +14,7 @@ import typer
 from frontends.cli.asking import Result, warn
 from frontends.cli.console import say
 from frontends.cli.work.task_branches import branch_row
-from frontends.text.controls import harmless
+from frontends.text.controls import replace_control_chars
 from zenmesh import OperationFailed, Task, UsageError, ZenmeshError
 from zenmesh.client.target import StrPath
 from zenmesh.client.task import optional_path
@@ -159,7 +159,7 @@ class Publisher:
             if not pull.url:
                 pull.description = pull.draft()
                 for line in pull.description.splitlines():
-                    print(f"  | {harmless(line)}".rstrip(), file=sys.stderr)
+                    print(f"  | {replace_control_chars(line)}".rstrip(), file=sys.stderr)
             for text in (*(f"before the push: {one.text}" for one in pull.concerns), *pull.news()):
                 warn(f"{pull.to.target.path}: {text}" if len(pulls) > 1 else text)
             if any(one.kind not in self.allowed for one in pull.concerns):

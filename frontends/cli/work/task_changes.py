@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, node_of, print_json, warn
+from frontends.cli.asking import Result, node_of, print_json, print_result, warn
 from frontends.cli.console import on_terminal, say
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import pull_requests as pulls
@@ -71,7 +71,7 @@ def _show_diff(found: Task, repo: str | None, patterns: Sequence[str], *, names:
     if found.info.get("works_on") and not names:
         _show_proposed(found, as_json)
     elif names:
-        hand_over({"id": found.id, "changes": _rows(found.changes(repo, include=patterns))}, as_json, show_changes)
+        print_result({"id": found.id, "changes": _rows(found.changes(repo, include=patterns))}, as_json, show_changes)
     elif as_json:
         patch = found.diff(repo, include=patterns).decode(errors="surrogateescape")
         print_json({"id": found.id, "changes": _rows(found.changes(repo, include=patterns)), "diff": patch})
@@ -122,15 +122,15 @@ def apply(
     elif found is None:
         raise UsageError("a task ID is required: see `zenmesh task list`")
     elif publisher:
-        hand_over({"id": found.id, **publisher.task(found, repo, source, include or ())}, as_json, _show_published)
+        print_result({"id": found.id, **publisher.task(found, repo, source, include or ())}, as_json, _show_published)
         return 0
     elif branch is not None:
         made = make_branch(found, branch, repo, source, include or ())
-        hand_over({"id": found.id, "branch": made}, as_json, show_branch)
+        print_result({"id": found.id, "branch": made}, as_json, show_branch)
         return 0
     else:
         changes = apply_changes(found, repo, include or (), conflicts)
-    hand_over({"id": found and found.id, "changes": changes}, as_json, show_changes)
+    print_result({"id": found and found.id, "changes": changes}, as_json, show_changes)
     return int(any(change["status"] == "conflict" for change in changes))
 
 

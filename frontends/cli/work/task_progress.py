@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Self
 from frontends.cli.asking import Result, warn
 from frontends.cli.console import clean, on_terminal, rich_console
 from frontends.cli.work.task_questions import ask
-from frontends.text.task_events import EventView, LastWords, Row, is_note, plain_row, styled_row
+from frontends.text.task_events import EventView, LatestResponse, Row, is_note, plain_row, styled_row
 from zenmesh import Event, Task
 from zenmesh.common.times import expected_text
 
@@ -102,7 +102,7 @@ def follow(task: Task, quiet: bool, silent_s: float, attached: bool = False) -> 
     the user is prompted to answer the agent's questions.
     """
     began, told, terminal = time.monotonic(), None, sys.stderr.isatty()
-    last_words = LastWords()
+    last_words = LatestResponse()
     view = EventView(styled=terminal, live=terminal)
 
     def changed(row: Result) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from frontends.cli.asking import Result, warn
-from frontends.text.controls import harmless
+from frontends.text.controls import replace_control_chars
 from zenmesh import Rejected, Task
 from zenmesh.common.consent import CONSENT
 
@@ -81,7 +81,7 @@ def _answer(task: Task, question: TaskEvent) -> None:
 def _read(task: Task, question: TaskEvent, prompt: str) -> str:
     """Read a non-empty line. Raises EOFError, or Rejected if the question has been closed."""
     while True:
-        print(harmless(prompt), end="", file=sys.stderr, flush=True)
+        print(replace_control_chars(prompt), end="", file=sys.stderr, flush=True)
         while not select.select([sys.stdin], [], [], LOOK_S)[0]:
             if (still := task.refresh().get("question")) is None or still["id"] != question["id"]:
                 print(file=sys.stderr)

@@ -11,7 +11,7 @@ from frontends.text.turns import review_lines
 from zenmesh import Task, UsageError
 
 
-def tell_review(task: Result) -> None:
+def print_review_status(task: Result) -> None:
     """Print the state of a task's review on standard error."""
     if lines := review_lines(task):
         warn(lines[0])

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from frontends.cli import console
-from frontends.cli.asking import hand_over, node_of, typed_text
+from frontends.cli.asking import node_of, print_result, typed_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
 from frontends.cli.work import task_options as shared
 from frontends.cli.work.task_questions import ask, chosen, has_keyboard, how_to_answer
@@ -42,7 +42,7 @@ def say(
     turn = last.say(typed_text(text), attach or ())
     if wait:
         return deliver_turns(node, turn, as_json)
-    hand_over(turn.info, as_json, lambda _: console.say(_delivery_text(node, turn, is_new=turn is not last)))
+    print_result(turn.info, as_json, lambda _: console.say(_delivery_text(node, turn, is_new=turn is not last)))
     return 0
 
 
@@ -102,7 +102,7 @@ def answer(
         turn.id[:8],
         "received your answer" if turn is last else "was submitted as the next turn, with your answer",
     )
-    hand_over(
+    print_result(
         turn.info,
         as_json,
         lambda _: console.say(f"task {short} {what}: run `zenmesh task wait {short}` for the result"),

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Annotated, Any, BinaryIO
 import typer
 
 from bootstrap import streams
-from frontends.cli.asking import Result, hand_over, node_of, print_json, typed_text, warn
-from frontends.cli.console import agrees, can_ask, on_terminal, say, show_text
+from frontends.cli.asking import Result, node_of, print_json, print_result, typed_text, warn
+from frontends.cli.console import can_ask, confirm, on_terminal, say, show_text
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, between
 from frontends.cli.work import pull_requests as pulls
 from frontends.cli.work import task_options as shared
@@ -26,7 +26,7 @@ from frontends.cli.work.task_comparison import show_comparison
 from frontends.cli.work.task_options import PRIORITIES as PRIORITIES
 from frontends.cli.work.task_progress import Bar, follow, has_live_output, show_events
 from frontends.cli.work.task_questions import how_to_answer
-from frontends.cli.work.task_reviews import check_own_files, tell_review
+from frontends.cli.work.task_reviews import check_own_files, print_review_status
 from frontends.cli.work.user_settings import NoSettingsOption
 from frontends.text.costs import cost_text
 from frontends.text.turns import answered_text
@@ -34,7 +34,7 @@ from wire.errors import FailureKind
 from wire.text import counted, dump_json
 from zenmesh import Client, NotRunning, Task, TaskOptions, UsageError
 from zenmesh.client.batch import MAX_KEY
-from zenmesh.client.session import given, session_of
+from zenmesh.client.session import session_of, without_none
 from zenmesh.client.submission import text_bytes
 from zenmesh.common.settings import Derived
 from zenmesh.conversation.listing import turn_to_continue
@@ -149,7 +149,7 @@ def submit(
     types = [name.strip() for one in type_ for name in one.split(",")] if best_of else type_[-1:]
     if len(set(type_)) > 1 and not best_of:
         warn(f"using only the last --type, {types[0]}: add --best-of N to try several")
-    if len(given(text=text, input=input_, input_file=input_file)) > 1:
+    if len(without_none(text=text, input=input_, input_file=input_file)) > 1:
         raise UsageError("specify only one of --text, --input or --input-file")
     if out is not None and not wait:
         raise UsageError(
@@ -181,7 +181,7 @@ def submit(
             warn_of_checker(home, [(Path(options["repo"]).expanduser(), options)])
         if wait:
             return _deliver(task, delivery, bar, str(sent) if sent else None)
-    hand_over(task.info, as_json, task_text.show_submitted)
+    print_result(task.info, as_json, task_text.show_submitted)
     return 0
 
 
@@ -232,7 +232,7 @@ def _deliver_review(node: Client, turn: Task, delivery: _Delivery, bar: Bar) -> 
     while not (delivery.as_json or delivery.raw):
         _deliver(turn, delivery, bar, None, hints=False)
         if (review := turn.info.get("review")) and review["state"] == "waiting":
-            tell_review(turn.review(follow=False).info)
+            print_review_status(turn.review(follow=False).info)
         if not (later := turn.info.get("next_turn")):
             break
         turn = node.task(later)
@@ -270,7 +270,7 @@ def show(
     as_json: JsonOption = False,
 ) -> None:
     """Show a task's state, attempts and result."""
-    hand_over(node_of(home, credentials).task(task).info, as_json, task_text.show_task)
+    print_result(node_of(home, credentials).task(task).info, as_json, task_text.show_task)
 
 
 def list_(
@@ -298,13 +298,15 @@ def list_(
 ) -> None:
     """List the tasks that this node submitted, newest last."""
     node = node_of(home, credentials)
-    fields = given(state=shared.state_of(state), type=type_, swarm=swarm, parent=parent, limit=limit, before=before)
-    brief = {} if as_json else given(results=False, limit=PAGE if on_terminal() else None)
+    fields = without_none(
+        state=shared.state_of(state), type=type_, swarm=swarm, parent=parent, limit=limit, before=before
+    )
+    brief = {} if as_json else without_none(results=False, limit=PAGE if on_terminal() else None)
     try:
         page = node.call("task/list", brief | fields)
     except UsageError:  # an older node accepts no fields; any other error is raised again below
         page = node.call("task/list", fields)
-    hand_over(page, as_json, lambda page: task_text.show_tasks(page, filtered=bool(fields)))
+    print_result(page, as_json, lambda page: task_text.show_tasks(page, filtered=bool(fields)))
 
 
 def check(
@@ -325,7 +327,7 @@ def check(
             f" task cancel {task.id[:8]}`"
         )
         raise
-    hand_over(task.info, as_json, show_comparison)
+    print_result(task.info, as_json, show_comparison)
     if task.info["state"] == "DONE":
         return 0
     if not as_json:
@@ -376,13 +378,13 @@ def cancel(
     """Cancel a task and its subtasks, wherever they are running."""
     if batch:
         done = node_of(home, credentials).call("task/cancel-batch", {"batch": task[:MAX_KEY]})
-        hand_over(
+        print_result(
             done, as_json, lambda one: say(f"cancelled {counted(one['cancelled'], 'task')} of batch {one['batch']}")
         )
         return
     node = node_of(home, credentials)
     row = node.call("task/cancel", {"task": _id_of(node, task)})
-    hand_over(row, as_json, lambda row: say(f"cancelled task {row['id'][:8]}"))
+    print_result(row, as_json, lambda row: say(f"cancelled task {row['id'][:8]}"))
     if row.get("checkpoint_due") and not as_json:
         warn(f"its work was kept. To continue from it, run: zenmesh task submit --continue {row['id'][:8]} --text …")
 
@@ -406,7 +408,7 @@ def rm(
     as_json: JsonOption = False,
 ) -> None:
     """Delete finished tasks locally and on their lenders. Their files are deleted too."""
-    fields = given(state=shared.state_of(state), type=type_, fetched=fetched or None)
+    fields = without_none(state=shared.state_of(state), type=type_, fetched=fetched or None)
     if older_than is not None:
         fields["older_than_s"] = round(between("--older-than", older_than, "0s", "3650d"))
     if not (tasks or fields or all_):
@@ -418,9 +420,9 @@ def rm(
         say("These conversations have changes that you have not applied:")
         for line in unapplied:
             say(f"  {line}")
-        if not agrees("These changes may be deleted too. Continue?"):
+        if not confirm("These changes may be deleted too. Continue?"):
             raise UsageError("nothing was deleted. Use `zenmesh task apply ID` to apply the changes")
-    hand_over(node.call("task/rm", fields or {"all": True}), as_json, show_removed)
+    print_result(node.call("task/rm", fields or {"all": True}), as_json, show_removed)
 
 
 def _unapplied(node: Client, filters: Result) -> list[str]:
@@ -539,7 +541,7 @@ def _show_review(task: Result, hints: bool) -> None:
             [f"task {short} is done", *_facts(task), *([] if review else ["there are no new changes to review"])]
         )
     )
-    tell_review(task)
+    print_review_status(task)
     if not hints:
         return
     if later := task.get("next_turn"):

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from frontends.cli.asking import Result, hand_over, node_of
+from frontends.cli.asking import Result, node_of, print_result
 from frontends.cli.console import say, table
 from frontends.cli.lending.usage_csv import print_csv
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
@@ -36,7 +36,7 @@ def usage(
 ) -> None:
     """Show token usage and cost, as lender and as borrower."""
     if not (monthly or as_csv) and month is None:
-        hand_over(node_of(home, credentials).call("usage", {"days": days or 30}), as_json, _show)
+        print_result(node_of(home, credentials).call("usage", {"days": days or 30}), as_json, _show)
         return
     if days is not None:
         raise UsageError("--days cannot be used with --month or --csv")
@@ -45,7 +45,7 @@ def usage(
     if month is not None and not re.fullmatch(r"this|last|[0-9]{4}-(0[1-9]|1[0-2])", month):
         raise UsageError(f"--month {month}: expected 'this', 'last', or a month such as 2026-03")
     result = node_of(home, credentials).call("usage/month", {"month": month or "this"})
-    hand_over(result, as_json, print_csv if as_csv else _show_month)
+    print_result(result, as_json, print_csv if as_csv else _show_month)
 
 
 def _show(result: Result) -> None:

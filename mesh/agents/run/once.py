@@ -153,7 +153,7 @@ class OnceAgent:
         told = ""
         while True:
             await trio.sleep(TELL_S)
-            if (note := self.context.log.now) != told:
+            if (note := self.context.log.current_line) != told:
                 told = note
                 self.context.report(RunProgress(run=order.run, permille=0, note=note))
 

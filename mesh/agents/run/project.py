@@ -88,7 +88,7 @@ class ProjectSteps:
     ) -> None:
         self.commands = order.project or Project()
         self.told: list[str] = []  # the notes sent to the borrower since the last check began
-        self.doubt = ""  # why a successful setup may be incomplete
+        self.setup_warning = ""  # why a successful setup may be incomplete
         self._order, self._context, self._files, self._live, self._step = order, context, files, live, step
         self._note, self._local = note, LocalFiles(context, files)
 
@@ -156,8 +156,10 @@ class ProjectSteps:
             return None
         if failed := await self._set_up_afresh(inputs):
             return failed
-        is_untouched = not (files.is_warm or files.goes_on or order.changes or self._has_unapplied_work())
-        if is_untouched and not self.doubt and (why := await self._save(key)):
+        is_untouched = not (
+            files.is_warm or files.continues_conversation or order.changes or self._has_unapplied_work()
+        )
+        if is_untouched and not self.setup_warning and (why := await self._save(key)):
             self._tell(f"the setup will run again for the next task: {why}")
         return None
 
@@ -299,7 +301,7 @@ class ProjectSteps:
         paths = await in_thread(self._readable, after.changes)
         about.reads = await in_thread(state_of, space.task, read - after.files.keys(), paths)
         download = setup_shims.failed_download(outcome.output)
-        self.doubt = (
+        self.setup_warning = (
             download
             and f"`{download}` failed during the setup, so the setup result may be incomplete and was not cached"
         )

@@ -35,7 +35,7 @@ from mesh.agents.run.project import ProjectSteps, failure, on_one_line
 from mesh.agents.run.run_files import RunFiles, keep_workspace
 from mesh.agents.run.saved_progress import pack_progress, restore_progress, save_progress
 from mesh.agents.run.states import NEXT, RunState, Start
-from mesh.agents.run.talk import Talk
+from mesh.agents.run.talk import BorrowerInput
 from mesh.agents.sandbox.images.lender import mismatch_in
 from mesh.agents.sandbox.images.manifests import BadImage
 from mesh.agents.sandbox.processes import Ended, Process
@@ -51,7 +51,7 @@ from zenmesh import files
 from zenmesh.common.old_sentences import NOTE_TAG
 from zenmesh.files.git.returned import tree_id
 from zenmesh.files.lender.untouched import Untouched
-from zenmesh.files.trees.errors import Unusable
+from zenmesh.files.trees.errors import UnusableChange
 from zenmesh.presets import PRESETS
 
 MEASURE_S = LOOK_S  # the minimum interval between measurements of an agent's disk usage
@@ -80,7 +80,7 @@ class Run:
         self.feedback = ""  # for a coding agent, instead of its prompt
         self.is_command = False  # its prompt is a command of a coding agent, which may need no model
         self.live = LiveOutput(order.run, place.report)
-        self.talk = Talk(order, place)
+        self.talk = BorrowerInput(order, place)
         self.socket: TaskSocket | None = None
         if order.calls and place.host.call_server is not None:
             self.socket = TaskSocket(order.run, place.host.call_server, place.report)
@@ -133,7 +133,7 @@ class Run:
     @property
     def is_untouched(self) -> bool:
         """Whether no agent has worked on its files yet, in this turn or an earlier one."""
-        return not (self.resumed or self._files.goes_on)
+        return not (self.resumed or self._files.continues_conversation)
 
     @property
     def may_stay_warm(self) -> bool:
@@ -177,7 +177,7 @@ class Run:
     def cannot_begin(self, error: Exception) -> None:
         """Set the outcome of a run that never reached the agent."""
         why = self._context.workspace.without_paths(str(error))
-        self.fail(f"failed to start the run: {why}", lost=not isinstance(error, Unusable | BadImage))
+        self.fail(f"failed to start the run: {why}", lost=not isinstance(error, UnusableChange | BadImage))
 
     def limit(self, max_tokens: int | None, quota: Quota | None = None, allowed: Limits = NO_LIMITS) -> None:
         """Replace the run's token limit, its allowance and its borrower's quota."""
@@ -420,7 +420,7 @@ class Run:
         ended = replace(ended, packed=tuple(dict.fromkeys(self._files.packed)))
         if ended.error and self._context.setup.image:
             ended = replace(ended, error=(ended.error + mismatch_in(self._context.log.tail()))[:MAX_ERROR])
-        warning = self.with_refusals("; ".join(filter(None, (self._project.doubt, ended.warning))))
+        warning = self.with_refusals("; ".join(filter(None, (self._project.setup_warning, ended.warning))))
         self._enter(RunState.ENDED)
         self._context.leave_image()
         self._context.report(
@@ -460,7 +460,7 @@ class Run:
         await self._files.receive()
         if order.repo and order.files and not await self._git.restore(order.files, order.changes):
             note = ASKED if order.read_only else REVIEWED if order.works_on else ONE_COMMIT
-            self.notes += [] if self._files.goes_on else [note]
+            self.notes += [] if self._files.continues_conversation else [note]
         if order.repo:  # its progress came as `state` and `changes`
             return Start.FRESH if order.progress is None else Start.INTERRUPTED
         return Start.INTERRUPTED if self.attempt and await self._resume_attempt() else Start.FRESH
@@ -555,12 +555,12 @@ class Run:
         A failure ends a new task, but not a later turn, where the agent may have caused it and can fix it.
         """
         commands, was_warm = self._project.commands, self._files.is_warm
-        if self.order.repo and (news := self._files.news):
+        if self.order.repo and (news := self._files.workspace_note):
             self.tell_agent(news)
         failed = await self._project.set_up()
         if self.reason:
             return
-        if failed is not None and not (self._files.goes_on and self._context.pool.mode is Mode.ACP):
+        if failed is not None and not (self._files.continues_conversation and self._context.pool.mode is Mode.ACP):
             cause = cause_of(failed.output, self.refused)
             if self._refused_packages:  # pip and uv report such a package as missing
                 cause = f", after {self._refused_packages[0]}{cause}"
@@ -570,13 +570,13 @@ class Run:
         elif failed is not None:
             self.note([f"the setup failed with exit status {failed.exit_status}; the agent will be informed"])
             self.tell_agent(failure("setup", commands.setup, failed))
-        elif self._project.doubt:
-            self.tell_agent(f"Note: {self._project.doubt}.")
+        elif self._project.setup_warning:
+            self.tell_agent(f"Note: {self._project.setup_warning}.")
         elif commands.setup and not was_warm:
             self.tell_agent(f"The project's setup has already run: `{commands.setup}`.")
         if commands.services and not was_warm:
             self.tell_agent(self._project.about_services())
-        if commands.check and not self._files.goes_on:
+        if commands.check and not self._files.continues_conversation:
             when = "After your answer" if self.order.chat.checks == "always" else "If you change files"
             self.tell_agent(f"{when}, the project's check will run and must pass: `{commands.check}`.")
 
@@ -607,7 +607,9 @@ class Run:
             self.fail(self.reason)
         elif not check.exit_status:
             self.outcome = replace(ended, check=check)
-        elif in_chat and self.talk.has_news:  # the user's message becomes the next turn, which includes these changes
+        elif (
+            in_chat and self.talk.has_undelivered_messages
+        ):  # the user's message becomes the next turn, which includes these changes
             self.note([f"the {what} was interrupted by your message, and will run after the next answer"])
             self.outcome = ended
         elif self._context.pool.mode is Mode.ACP and self._rounds < commands.check_rounds and not commands.trial:
@@ -647,7 +649,7 @@ class Run:
         return Ended(ended.status, self.reason or ended.failure)  # some programs exit with 0 when they are stopped
 
     async def _yield_to_words(self, process: Process) -> None:
-        await self._context.changes.until(lambda: self.talk.has_news)
+        await self._context.changes.until(lambda: self.talk.has_undelivered_messages)
         process.kill()
 
     # the gateway

@@ -86,7 +86,7 @@ class RunFiles:
         return files.Caps(size=most) if most else files.Caps()
 
     @property
-    def goes_on(self) -> bool:
+    def continues_conversation(self) -> bool:
         """Whether a lent agent has worked on this conversation before."""
         order = self._order
         if order.repo and order.changes is None and order.conversation == order.task:
@@ -94,12 +94,12 @@ class RunFiles:
         return order.state is not None or order.changes not in (None, order.after and order.after.changes)
 
     @property
-    def news(self) -> str:
+    def workspace_note(self) -> str:
         """A note that tells the agent how the workspace differs from how it left it; empty if it does not."""
         if self._has_other_commit:
             return OTHER_COMMIT
         if not self.is_warm:
-            return NEW_WORKSPACE if self.goes_on else ""
+            return NEW_WORKSPACE if self.continues_conversation else ""
         return "" if self.about.state in (None, self._order.state) else OTHER_WORKSPACE
 
     def key(self, *name: object) -> Key:
@@ -121,7 +121,7 @@ class RunFiles:
         """Fill the directories with the borrower's files, the earlier changes and the cached workspace."""
         order, space = self._order, self._space
         await self._context.host.warm.recall(self._workspace)
-        if order.files is not None or self.goes_on:
+        if order.files is not None or self.continues_conversation:
             await in_thread(self.check_room, order.files, order.state, order.changes)
             await self._receive_sent()
         if order.state is not None and self._has_workspace and not self._context.pool.runs_commands:

@@ -13,7 +13,16 @@ import msgspec
 
 from mesh.agents.context import AgentContext
 from mesh.agents.threads import in_thread
-from mesh.protocol.agent_io import Ability, Reply, RunTask, TellRun, Words, abilities_of, efforts_of, models_of
+from mesh.protocol.agent_io import (
+    Ability,
+    Reply,
+    RunTask,
+    SteeringMessage,
+    TellRun,
+    abilities_of,
+    efforts_of,
+    models_of,
+)
 from wire.errors import ZenmeshError
 from zenmesh import files
 from zenmesh.personal import receiving
@@ -26,7 +35,7 @@ MAX_ATTACHED = 256 << 20  # bytes, in one run
 _DIRECTORY = "attached"  # beside the sockets, where the agent cannot write
 
 
-class Talk:
+class BorrowerInput:
     """Collects the borrower's input for one run, and forwards it to the agent."""
 
     def __init__(self, order: RunTask, context: AgentContext) -> None:
@@ -40,7 +49,9 @@ class Talk:
         self._attended = order.attended
         self._words = {words.id: words for words in order.words}
         self._replied: set[str] = set()
-        self._due: deque[Words | Reply | bool] = deque()  # updates that the current process has not received yet
+        self._due: deque[SteeringMessage | Reply | bool] = (
+            deque()
+        )  # updates that the current process has not received yet
         self._sizes: dict[bytes, int] = {}  # of the attachments
 
     @property
@@ -59,7 +70,7 @@ class Talk:
         return ""
 
     @property
-    def has_news(self) -> bool:
+    def has_undelivered_messages(self) -> bool:
         """Whether the borrower has sent a message that the agent has not received."""
         return any(id_ not in self.heard for id_ in self._words)
 
@@ -105,7 +116,7 @@ class Talk:
             if is_over():
                 return
             match self._due.popleft():
-                case Words() as words:
+                case SteeringMessage() as words:
                     say(words=await self._with_files(words))
                 case Reply() as reply:
                     say(reply=msgspec.structs.asdict(reply))
@@ -132,7 +143,7 @@ class Talk:
         links = {place: target for place, target in links_of(places).items() if not place.startswith("/")}
         return {"personal": (root or b"").hex(), "links": links}
 
-    async def _with_files(self, words: Words) -> dict[str, object]:
+    async def _with_files(self, words: SteeringMessage) -> dict[str, object]:
         return msgspec.structs.asdict(words) | {"attachments": await self._unpacked(words.attachments)}
 
     async def _unpacked(self, roots: Iterable[bytes]) -> list[str]:

@@ -1,4 +1,4 @@
-"""The files of a pool with `knows` and `follow`: the commit that was fetched last, in place of the working tree."""
+"""Provides the files of a pool with `knows` and `follow`: the last fetched commit instead of the working tree."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from mesh.protocol.agent_io import Pool
 from mesh.storage.chunks import ChunkStore
 from zenmesh import files
 from zenmesh.conversation.settings import own_excludes
-from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.git.rules import Rules
 from zenmesh.files.project.commit_packing import CommitPacker
 from zenmesh.files.project.own_repository import OwnRepository
 
 
 class FollowedFiles:
-    """Keeps the followed commit in `directory`. No file in or below `hidden` gets there."""
+    """Keeps the followed commit in `directory`, excluding any file in or below `hidden`."""
 
     def __init__(self, pool: Pool, store: ChunkStore, hidden: tuple[Path, ...], directory: Path) -> None:
         self._pool, self._store, self._directory = pool, store, directory
@@ -27,7 +27,7 @@ class FollowedFiles:
         self._commit = ""  # the one in `directory`
 
     def update_copy(self, copy: Path) -> str:
-        """Give `copy` the files that the owner's rules let leave, and return their commit. This blocks."""
+        """Update `copy` with the files that the owner's rules allow sharing, and return their commit. This blocks."""
         repository, source = OwnRepository(self._top), self._directory
         tip = repository.tip(self._pool.start_ref(self._pool.base or repository.default_branch()))
         if tip != self._commit:
@@ -44,8 +44,8 @@ class FollowedFiles:
 
 
 def _own_exclusion(top: Path) -> Callable[[bytes], bool]:
-    """Return a test for the paths that the owner's settings, or the rules of her working tree, keep at home."""
+    """Return a predicate for the paths that the owner's settings or working tree rules exclude from sharing."""
     rules = Rules(own_excludes())
     if os.path.lexists(top / ".git"):  # else it is a bare repository
-        rules = Survey(top.resolve(), repo=True, note=False).rules.joined(rules)
+        rules = DirectoryScan(top.resolve(), repo=True, note=False).rules.joined(rules)
     return rules.exclusion()

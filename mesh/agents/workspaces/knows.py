@@ -37,9 +37,9 @@ def update_copy(source: Path, copy: Path, hidden: Iterable[Path] = ()) -> None:
 
 
 def copy_files(source: Path, found: Mapping[str, os.stat_result], copy: Path) -> None:
-    """Give `copy` exactly the files and links of `found`. It changes in place, because sandboxes have it mounted.
+    """Sync `copy` to exactly the files and symlinks in `found`, in place, because sandboxes have it mounted.
 
-    A changed file is replaced in one step, since another agent may be reading.
+    A changed file is replaced atomically, since another agent may be reading it.
     """
     with _UPDATING:
         missing = {name: seen for name, seen in found.items() if not stat.S_ISDIR(seen.st_mode)}
@@ -68,17 +68,17 @@ def copy_files(source: Path, found: Mapping[str, os.stat_result], copy: Path) ->
 
 
 def _allowed(top: Path) -> list[bytes]:
-    """Return the paths that the owner's rules allow to leave. Raises DirectoryError and UsageError."""
+    """Return the paths that the owner's rules allow sharing. Raises DirectoryError and UsageError."""
     from zenmesh.conversation.settings import own_excludes
-    from zenmesh.files.borrower.survey import Survey  # most nodes never need it
+    from zenmesh.files.borrower.survey import DirectoryScan  # most nodes never need it
     from zenmesh.files.git.rules import Rules
-    from zenmesh.files.trees.errors import explained
+    from zenmesh.files.trees.errors import as_directory_error
 
-    with explained(top):
-        survey = Survey(top, repo=True, note=False)
+    with as_directory_error(top):
+        survey = DirectoryScan(top, repo=True, note=False)
         paths = survey.known.tracked | survey.known.untracked
         refused = survey.completed(survey.rules.joined(Rules(own_excludes()))).refused(paths, survey.git)
-    LOGGER.debug("the rules keep %d files out of the copy of %s", len(refused), top)
+    LOGGER.debug("ignore rules exclude %d files from the copy of %s", len(refused), top)
     return sorted(paths - refused.keys())
 
 

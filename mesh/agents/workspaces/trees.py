@@ -23,7 +23,7 @@ from zenmesh.common.manifest import Entry, read_root
 from zenmesh.files.lender.inventory import Inventory, await_tick, notes_mapped_writes, prune, size_on_disk
 from zenmesh.files.lender.lending import Baseline, receive_repository
 from zenmesh.files.lender.repository import PackJob, Packs, UsedTree, write_packs_in
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.files.trees.store import Chunks
 
 LARGE = 8_000  # entries
@@ -43,7 +43,7 @@ def write(
     Return its baseline and its size. The size is None unless `inventory` was written and the tree can be kept.
     A `kept` tree that has had no `check` gets it first.
     """
-    with explained(directory):
+    with as_directory_error(directory):
         entries = sum(listing.entries for listing in read_root(store.get(root)).listings)
     work = partial(_write, root, store, directory, kept, inventory, was_filtered)
     if entries < LARGE and not (kept and _is_large(kept)):
@@ -56,8 +56,11 @@ def write(
 
 
 def still_to_come(root: bytes, chunks: ArrivingChunks) -> tuple[bytes, int] | None:
-    """Return the origin and size of a large repository, unless most of it is here. Raises ZenmeshError."""
-    with explained():
+    """Return the origin and size of a large repository, unless most of it has already arrived.
+
+    Raises ZenmeshError.
+    """
+    with as_directory_error():
         top = read_root(chunks.get(root))
         is_to_come = top.entries >= LARGE and chunks.lacks_most(top)
         return (

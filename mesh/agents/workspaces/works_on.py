@@ -34,20 +34,20 @@ from zenmesh.common.manifest import shown
 from zenmesh.common.structs import prepare
 from zenmesh.common.test_files import touched_tests
 from zenmesh.files import Tell
-from zenmesh.files.git.diffing import cut_warning, missing_from
+from zenmesh.files.git.diffing import missing_from, truncation_warning
 from zenmesh.files.project.commit_packing import CommitPacker, packed_file
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.proposal import Proposal
 from zenmesh.files.project.starting import AcceptedChange, lacking, merged
-from zenmesh.files.trees.errors import Unusable, some
+from zenmesh.files.trees.errors import UnusableChange, some
 from zenmesh.images.choosing import choose
 from zenmesh.images.names import allows, lack_of
 from zenmesh.project.project_file import FILE, settings_in
 
 LOGGER = logging.getLogger("zenmesh.agents")
 
-MAX_WITHHELD = 2000  # characters that name the withheld paths
-MAX_MISSING = 8  # files that the borrower's warning about a cut diff names
+MAX_WITHHELD = 2000  # the maximum length of the list of withheld paths, in characters
+MAX_MISSING = 8  # the most files listed in the borrower's warning about a truncated diff
 
 
 class OwnProject:
@@ -70,17 +70,17 @@ class OwnProject:
                     packed = await in_thread(self._pack, order)
                 base = packed.root
             project = project_in(await in_thread(packed_file, base, self._store, FILE), LOGGER.debug)
-        except Unusable as error:
+        except UnusableChange as error:
             self.problem = f"a task of type {self._pool.type} cannot start: {error}"
             raise
         except (OSError, ZenmeshError) as error:
-            self.problem = f"agents of type {self._pool.type} cannot get a copy of your project: {error}"
+            self.problem = f"agents of type {self._pool.type} failed to copy your project: {error}"
             LOGGER.error("%s", self.problem)
-            raise ZenmeshError("the lender's project cannot be copied: the lender's log says why") from error
+            raise ZenmeshError("failed to copy the lender's project; see the lender's log for details") from error
         self.problem = ""
         if order.files is None:
             on_packed(packed)
-        if order.read_only:  # an answer needs no set-up, and has nothing to check
+        if order.read_only:  # a read-only task needs no setup, and has nothing to check
             return replace(order, files=base, repo=True, project=Project())
         image = packed.start.image if order.files is None else (order.project or Project()).image
         return replace(order, files=base, repo=True, project=replace(project, image=image))
@@ -105,9 +105,9 @@ class OwnProject:
         try:
             image = choose(None if setting is None else str(setting), read, partial(allows, pool.images), LOGGER.info)
         except UsageError as error:
-            raise Unusable(f"the image of the lender's project cannot be used: {error}") from None
+            raise UnusableChange(f"the image of the lender's project cannot be used: {error}") from None
         if why := lack_of(pool.images, image or "", pool.type):
-            raise Unusable(f"the agent {why}")
+            raise UnusableChange(f"the agent {why}")
         return image or ""
 
 
@@ -120,7 +120,7 @@ def project_in(text: bytes, warn: Tell) -> Project:
         settings["services"] = list(map(msgspec.structs.astuple, services))
         return msgspec.convert(list((defaults | settings).values()), Project)
     except msgspec.ValidationError:
-        raise UsageError(f"{FILE} has a command or a list that is too long") from None
+        raise UsageError(f"{FILE} contains a command or list that is too long") from None
 
 
 def change_of(
@@ -135,17 +135,17 @@ def change_of(
 
     `ran` is its check, and the sentences of `unpacked` name the agent's files that `result` lacks.
     """
-    assert order.files is not None, "the order is completed"
+    assert order.files is not None, "the order must include its files"
     notes, check = list(unpacked), (order.project or Project()).check
     proposal = Proposal(order.files, result, store, notes.append, None if ran is None else ran.passed_on)
     if not (paths := proposal.paths()):
-        for note in notes[len(unpacked) :]:  # no review will have them
+        for note in notes[len(unpacked) :]:  # these notes will not appear in any review
             tell(note)
         return None
     diff, (added, removed) = proposal.diff(MAX_DIFF + 1), proposal.lines()
     tests = [path for path in touched_tests(paths, check) if path != FILE]
     new = {path for path in tests if only_adds_tests(path, proposal.edits[os.fsencode(path)], check)}
-    tests.sort(key=new.__contains__)  # so that new tests push no changed one out of the list
+    tests.sort(key=new.__contains__)  # so that new tests do not push changed ones out of the list
     start = diff[:MAX_DIFF].decode(errors="replace").encode()[:MAX_DIFF].decode(errors="ignore")
     cut = len(diff.decode(errors="replace").encode()) > MAX_DIFF
     return Change(
@@ -161,7 +161,9 @@ def change_of(
         commits=len(proposal.commits),
         notes=tuple(str(note) for note in (*proposal.unreadable(), *notes) if code_in(note) != Code.UNCHECKED),
         unchecked=next((str(note) for note in notes if code_in(note) == Code.UNCHECKED), ""),
-        missing=str(cut_warning(missing_from(start.encode(), map(os.fsencode, paths)), MAX_MISSING)) if cut else "",
+        missing=str(truncation_warning(missing_from(start.encode(), map(os.fsencode, paths)), MAX_MISSING))
+        if cut
+        else "",
     )
 
 

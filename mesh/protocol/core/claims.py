@@ -15,7 +15,7 @@ from wire.ids import SwarmId
 from wire.time import Instant
 
 
-def are_many(context: Context, swarms: Collection[SwarmId]) -> bool:
+def includes_honest_member(context: Context, swarms: Collection[SwarmId]) -> bool:
     """Return True if `swarms` must include an honest one. Our own swarm is honest unless its queen equivocated."""
     voters = context.chain.state.membership.validators(context.chain.epoch)
     return (context.me.swarm in swarms and not _quarantined(context)) or voters.is_weak(swarms)
@@ -33,7 +33,7 @@ def height_of_many(context: Context) -> int:
         if link.height <= context.chain.height:
             break
         said += [] if link.swarm is None else [link.swarm]
-        if are_many(context, said):
+        if includes_honest_member(context, said):
             return link.height
     return context.chain.height
 

@@ -171,7 +171,7 @@ class Context:
         self._refresh()
         return self._successors
 
-    def heir_of(self, peer: PeerId) -> PeerId:
+    def successor_of(self, peer: PeerId) -> PeerId:
         """Return the node that owns what `peer` has borrowed: its swarm's queen if it was replaced, else itself."""
         return self.successors().get(peer, peer)
 
@@ -179,7 +179,7 @@ class Context:
         """Return the member swarm that owns the work of `peer`, even if `peer` is a former queen that cannot
         connect.
         """
-        return self.swarm_of(self.heir_of(peer))
+        return self.swarm_of(self.successor_of(peer))
 
     def speaks_for(self, peer: PeerId) -> tuple[PeerId, ...]:
         """Return the nodes whose borrowed work `peer` owns, itself first. A replaced queen owns none."""

@@ -111,13 +111,13 @@ class ToBorrowers(Wrapped):
     """Sends a lender's messages to borrowers, redirecting those for a replaced queen to its successor."""
 
     def send(self, peer: PeerId, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> bool:
-        return super().send(self._context.heir_of(peer), kind, body, now, out)
+        return super().send(self._context.successor_of(peer), kind, body, now, out)
 
     def knows(self, peer: PeerId, feature: Feature) -> bool:
-        return super().knows(self._context.heir_of(peer), feature)
+        return super().knows(self._context.successor_of(peer), feature)
 
     def reaches(self, peer: PeerId) -> bool:
-        return super().reaches(self._context.heir_of(peer))
+        return super().reaches(self._context.successor_of(peer))
 
 
 def _by_peer(handle: Handle, kind: MessageType) -> Callable[[Link, Any, Instant, Outbox], None]:

@@ -24,7 +24,7 @@ from mesh.protocol.core.context import Context
 from wire.ids import SwarmId
 from wire.time import Instant
 
-FEW = 3  # the average number of nodes for which `among_few` is True
+FEW = 3  # the average number of nodes for which `is_randomly_selected` is True
 MUTE = "not currently voting"
 REMEDY = "start their nodes or fix the network connection (see `zenmesh peers`)"
 REMEDY_FOR_ONE = "start its node or fix the network connection (see `zenmesh peers`)"
@@ -278,6 +278,6 @@ def is_large_mesh(context: Context) -> bool:
     return is_large(context) and context.population() <= context.config.full_mesh
 
 
-def among_few(context: Context) -> bool:
+def is_randomly_selected(context: Context) -> bool:
     """Randomly decide whether this node does a job that needs only a few nodes. Always True in a small federation."""
     return not is_large(context) or context.rng.randbelow(context.population()) < FEW

@@ -57,7 +57,7 @@ OnCommand = Callable[[int, Any, Instant, Outbox], None]
 OnNotice = Callable[[Any, Instant, Outbox], None]
 
 
-def at_once(answer: Callable[[Any, Instant, Outbox], Outcome]) -> OnCommand:
+def reply_immediately(answer: Callable[[Any, Instant, Outbox], Outcome]) -> OnCommand:
     """Wrap `answer` as a command handler that replies immediately."""
     return lambda request_id, operation, now, out: out.reply(request_id, answer(operation, now, out))
 

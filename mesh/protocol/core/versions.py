@@ -23,7 +23,7 @@ def outdated(context: Context) -> str:
     return unknown_rules(context.chain.standing.protocol_version, context.config.rules)
 
 
-def beyond_us(context: Context, body: ProposalBody) -> str:
+def unsupported_version_reason(context: Context, body: ProposalBody) -> str:
     """Return why this queen cannot approve a proposal for a newer rules version; empty if it can."""
     details = read_details(body.subject, body.action, body.details)
     version, known = details.version if isinstance(details, SetProtocolVersion) else 0, context.config.rules

@@ -28,7 +28,7 @@ from msgspec import Meta
 from mesh.protocol.commands import ServiceOperation, Success, operation
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import AgentsChanged, HeartbeatReceived, Refuted, SigningChanged
-from mesh.protocol.core.reachability import is_randomly_selected, is_large, is_large_mesh
+from mesh.protocol.core.reachability import is_large, is_large_mesh, is_randomly_selected
 from mesh.protocol.core.service import Gossip, OnCommand, OnNotice, Service
 from mesh.protocol.discovery.capabilities import OwnCapabilities, is_news, known_load
 from mesh.protocol.effects import Publish

@@ -18,7 +18,7 @@ from functools import partial
 
 from consensus.admission import JoinRequest
 from consensus.blocks import MAX_BLOCK, Block
-from consensus.history import Record
+from consensus.history import HistoryRecord
 from crdt.ops import Author
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import (
@@ -276,9 +276,9 @@ class Handshake(Service):
     def send_blocks(self, link: Link, from_height: int, out: Outbox) -> int:
         """Send as many blocks as fit into one message, and return their size in bytes."""
         blocks = self._context.chain.blocks(from_height, CHAIN_BYTES)
-        return self._send_records(link, [Record(block, certificate) for block, certificate in blocks], out)
+        return self._send_records(link, [HistoryRecord(block, certificate) for block, certificate in blocks], out)
 
-    def _send_records(self, link: Link, records: list[Record], out: Outbox) -> int:
+    def _send_records(self, link: Link, records: list[HistoryRecord], out: Outbox) -> int:
         blocks = tuple(BlockRecord(*record) for record in records)
         news = ChainBlocks(height=self._context.chain.height, blocks=blocks)
         out.send(link.peer, Channel.MESH, MessageType.CHAIN_BLOCKS, news)

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from consensus.blocks import MAX_BLOCK, Block
 from consensus.chain import Chain
 from consensus.governance.state import unknown_rules
-from consensus.history import Record
+from consensus.history import HistoryRecord
 from mesh.protocol.core.context import Context
 from mesh.protocol.effects import Halt, RecordKind
 from mesh.protocol.messages import BlockRecord, ChainBlocks, ChainRequest, StateSyncMode
@@ -45,7 +45,7 @@ class Ahead:
             if self.chain.append(record.block, record.certificate, record.state):
                 self.taken.append(record)
                 grew = True
-            if self.chain.standing.beyond_us:
+            if self.chain.standing.unsupported_rules_reason:
                 break
         return grew
 
@@ -121,7 +121,7 @@ class StateSync:
 
     # server
 
-    def course(self, request: ChainRequest) -> list[Record]:
+    def course(self, request: ChainRequest) -> list[HistoryRecord]:
         """Return the records that advance the requester to a checkpoint; none if plain blocks are enough."""
         chain, held_height = self._context.chain, request.from_height - 1
         far = chain.height - held_height >= self._context.config.leap_from or request.from_height < chain.first

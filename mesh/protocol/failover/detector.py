@@ -41,7 +41,7 @@ from consensus.validators import Validator, ValidatorSet
 from crdt.ops import Author
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import HeartbeatReceived, PingMissed, Refuted
-from mesh.protocol.core.reachability import among_few, is_large_mesh
+from mesh.protocol.core.reachability import is_large_mesh, is_randomly_selected
 from mesh.protocol.core.service import Gossip, OnNotice, Service
 from mesh.protocol.effects import Publish, RecordKind
 from mesh.protocol.failover.collectors import collector_of, first_told
@@ -417,7 +417,7 @@ class Detector(Service):
         """
         context = self._context
         link = context.links.of_swarm(accuser)
-        if link is not None and among_few(context):
+        if link is not None and is_randomly_selected(context):
             out.send(link.peer, Channel.MESH, MessageType.HEARTBEAT, self._refutations[swarm].heartbeat)
 
 

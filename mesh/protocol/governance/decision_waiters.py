@@ -18,7 +18,7 @@ from mesh.protocol.commands import (
     not_now,
 )
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnCommand, Service, at_once
+from mesh.protocol.core.service import OnCommand, Service, reply_immediately
 from mesh.protocol.governance import decisions
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant, seconds
@@ -42,7 +42,7 @@ class DecisionWaiters(Service):
         self._waiters: dict[int, _Waiter] = {}  # by request
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {GetProposals: at_once(self._proposals), GetDecisions: self._decisions}
+        return {GetProposals: reply_immediately(self._proposals), GetDecisions: self._decisions}
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         standing = self._context.chain.standing

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from consensus.governance.actions import left_out
+from consensus.governance.actions import excluded_voter
 from consensus.governance.proposals import BallotBody, Proposal, ProposalId
 from consensus.governance.state import OpenProposal
 from consensus.governance.state import Outcome as Decision
@@ -72,7 +72,7 @@ def question(context: Context, proposal: Proposal) -> dict[str, object]:
 
 def yet_to_vote(context: Context, entry: OpenProposal) -> list[str]:
     """Return the names of the voters that have not voted on an open proposal."""
-    done = {*entry.ballots, left_out(entry.proposal.body)}
+    done = {*entry.ballots, excluded_voter(entry.proposal.body)}
     return sorted(
         context.name_of(one.swarm) for one in context.chain.validators().validators if one.swarm not in done
     )
@@ -80,7 +80,7 @@ def yet_to_vote(context: Context, entry: OpenProposal) -> list[str]:
 
 def _open_row(context: Context, entry: OpenProposal, now: Instant) -> results.OpenProposal:
     chain, facts = context.chain, proofs.proposal_facts(entry.proposal)
-    tally = count(entry.ballots, chain.validators(), left_out(entry.proposal.body))
+    tally = count(entry.ballots, chain.validators(), excluded_voter(entry.proposal.body))
     return {
         "proposer": proofs.name_of(chain, entry.proposal.proposer),
         "proposal": facts["proposal"],

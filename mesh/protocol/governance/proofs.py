@@ -18,7 +18,7 @@ from consensus.governance.actions import plain_details
 from consensus.governance.proposals import BallotBody, Choice, Proposal, ProposalId
 from consensus.governance.state import Outcome
 from consensus.governance.tally import Tally
-from consensus.history import Record
+from consensus.history import HistoryRecord
 from mesh.protocol.governance.ballots import cast_on
 from wire.ids import SwarmId
 from zenmesh import results
@@ -49,7 +49,9 @@ class OutcomeFacts(TypedDict):
     certificate: str | None
 
 
-def document(chain: Chain, proposal: ProposalId, proof: Sequence[Record] | None = None) -> results.ProvenDecision:
+def document(
+    chain: Chain, proposal: ProposalId, proof: Sequence[HistoryRecord] | None = None
+) -> results.ProvenDecision:
     """Return the decision on `proposal` with `proof`, by default a short one. `chain` must retain the outcome."""
     outcome = chain.standing.outcomes[proposal]
     ballots, opened = cast_on(chain, proposal, outcome.height)
@@ -69,7 +71,7 @@ def document(chain: Chain, proposal: ProposalId, proof: Sequence[Record] | None 
     }
 
 
-def _entry(record: Record) -> results.ProofStep:
+def _entry(record: HistoryRecord) -> results.ProofStep:
     """Format a block and its certificate, with the preceding state if earlier blocks are left out."""
     entry = results.ProofStep(block=record.block.hex(), certificate=record.certificate.hex())
     if record.state is not None:
@@ -77,7 +79,7 @@ def _entry(record: Record) -> results.ProofStep:
     return entry
 
 
-def replay(genesis: bytes, proof: Iterable[Record]) -> Chain:
+def replay(genesis: bytes, proof: Iterable[HistoryRecord]) -> Chain:
     """Build a chain from these records, validating each. Raises RemoteError."""
     chain = Chain.from_genesis(genesis)
     for record in proof:

@@ -22,8 +22,8 @@ from consensus.governance.actions import (
     SetWeight,
     check_details,
     encode_details,
+    excluded_voter,
     full_name,
-    left_out,
     read_details,
 )
 from consensus.governance.proposals import (
@@ -50,8 +50,8 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import VotesWait, VotingChanged
 from mesh.protocol.core.reachability import quorum_loss, reach, remain_a_quorum
 from mesh.protocol.core.roll_call import after_roll_call
-from mesh.protocol.core.service import OnCommand, OnNotice, Service, at_once
-from mesh.protocol.core.versions import beyond_us, needs_rules, old_rules, too_old_for
+from mesh.protocol.core.service import OnCommand, OnNotice, Service, reply_immediately
+from mesh.protocol.core.versions import needs_rules, old_rules, too_old_for, unsupported_version_reason
 from mesh.protocol.effects import Conclude, Deliberate, RecordKind
 from mesh.protocol.governance import decisions
 from mesh.protocol.governance.decision_waiters import DecisionWaiters
@@ -232,7 +232,7 @@ class Voting(Service):
         return body.proposal
 
     def _on_vote(self, request_id: int, command: Vote, now: Instant, out: Outbox) -> None:
-        handle = at_once(self.vote)
+        handle = reply_immediately(self.vote)
         (handle if command.keep else after_roll_call(self._context, handle))(request_id, command, now, out)
 
     def vote(self, command: Vote, now: Instant, out: Outbox) -> Outcome:
@@ -260,11 +260,13 @@ class Voting(Service):
             reason = f"this swarm has already voted {said.name} on this proposal, and votes cannot be changed"
         if proposal.body.deadline_ms <= self._context.chain_ms(now):
             reason = "the proposal's deadline has passed"
-        if left_out(proposal.body) == self._context.me.swarm:
+        if excluded_voter(proposal.body) == self._context.me.swarm:
             reason = "a swarm cannot vote on its own expulsion"
         try:
             if not reason and choice is Choice.APPROVE:
-                reason = beyond_us(self._context, proposal.body) or self._ends_quorum(proposal.body, now)
+                reason = unsupported_version_reason(self._context, proposal.body) or self._ends_quorum(
+                    proposal.body, now
+                )
             if not reason and said is None:
                 self._cast(proposal, choice, command.reason, now, out)
             elif not reason:
@@ -434,7 +436,12 @@ class Voting(Service):
         """Return the state of this queen's vote on a proposal, as shown in `status`."""
         context = self._context
         entry = context.chain.standing.open.get(proposal)
-        if entry is None or not context.queen or self._no_vote() or left_out(entry.proposal.body) == context.me.swarm:
+        if (
+            entry is None
+            or not context.queen
+            or self._no_vote()
+            or excluded_voter(entry.proposal.body) == context.me.swarm
+        ):
             return "none"
         if context.me.swarm in entry.ballots:
             return "counted"
@@ -476,7 +483,7 @@ class Voting(Service):
         if choice is None:
             choice, reason = self._answered(proposal), "the same answer as on an equal proposal"
         try:
-            if choice is Choice.APPROVE and beyond_us(self._context, proposal.body):
+            if choice is Choice.APPROVE and unsupported_version_reason(self._context, proposal.body):
                 choice = None
             if self._own_choice(proposal.id) is not None:
                 self._repeat(proposal.id, now, out)

@@ -21,7 +21,7 @@ from consensus.validators import ValidatorSet
 from mesh.protocol.commands import DraftTakeover, Failure, FailureKind, Outcome, Success, TakeOver, not_now
 from mesh.protocol.core.claims import ahead
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnCommand, Service, at_once
+from mesh.protocol.core.service import OnCommand, Service, reply_immediately
 from mesh.protocol.legacy.creator_rule import append
 from mesh.protocol.legacy.handover import Handover
 from mesh.protocol.outbox import Outbox
@@ -43,7 +43,7 @@ class Takeover(Service):
         self._read_only_reason = read_only_reason
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {DraftTakeover: at_once(self.draft), TakeOver: at_once(self.submit)}
+        return {DraftTakeover: reply_immediately(self.draft), TakeOver: reply_immediately(self.submit)}
 
     def draft(self, operation: DraftTakeover, now: Instant, out: Outbox) -> Outcome:
         """Draft the block for the root keys to sign, with a summary of its effect."""

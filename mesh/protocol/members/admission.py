@@ -17,7 +17,7 @@ from consensus.tickets import Anchor, make_ticket
 from mesh.protocol.commands import Admit, Failure, FailureKind, Invite, Join, Outcome, Success, not_now
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import reach
-from mesh.protocol.core.service import Inbound, OnCommand, Service, at_once
+from mesh.protocol.core.service import Inbound, OnCommand, Service, reply_immediately
 from mesh.protocol.discovery.relays import Relays
 from mesh.protocol.governance.voting import Secrets
 from mesh.protocol.members.authority import Authority
@@ -63,7 +63,11 @@ class Admission(Service):
         }
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {Invite: at_once(self.invite), Admit: at_once(self._admit), Join: at_once(self._join)}
+        return {
+            Invite: reply_immediately(self.invite),
+            Admit: reply_immediately(self._admit),
+            Join: reply_immediately(self._join),
+        }
 
     def status(self, now: Instant) -> Mapping[str, object]:
         chain = self._context.chain

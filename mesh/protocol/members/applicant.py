@@ -15,7 +15,7 @@ from mesh.protocol.members.taken_names import for_home
 from mesh.protocol.peers.addresses import KnownAddresses
 from mesh.protocol.peers.reach import REMEDIES, Reach, widest
 from mesh.protocol.peers.relay_io import RelayState, by_relay
-from mesh.protocol.peers.relaying import through
+from mesh.protocol.peers.relaying import relayed_address
 from wire.ids import FederationId, PeerId, SwarmId
 from wire.time import SECOND, Instant
 from zenmesh import results
@@ -154,7 +154,7 @@ def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...], *, 
     tried = {address: target.tried[address] for target in named for address in target.addresses}
     addresses = list(tried)
     for state in by_relay(relays):
-        causes = [target.tried.get(through(state.relay.peer), "") for target in named]
+        causes = [target.tried.get(relayed_address(state.relay.peer), "") for target in named]
         cause = state.error or next(filter(None, causes), "")
         if not cause:
             return ""

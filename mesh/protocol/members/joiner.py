@@ -50,7 +50,7 @@ from mesh.protocol.peers.addresses import KnownAddresses, Trust
 from mesh.protocol.peers.relay_address import RelayAddress, parse_relays
 from mesh.protocol.peers.relay_credentials import Credentials
 from mesh.protocol.peers.relay_io import RelaysChanged, RelaysConfigured, RelayState, UseRelays
-from mesh.protocol.peers.relaying import carrier_of, through
+from mesh.protocol.peers.relaying import carrier_of, relayed_address
 from mesh.protocol.trace import TraceKind
 from wire import cbor
 from wire.errors import DecodeError, RemoteError, UsageError
@@ -218,7 +218,7 @@ class Joiner:
             out.add(Instruct(order=UseRelays(relays=used, credentials=credentials)))
 
     def _relay_routes(self) -> tuple[str, ...]:
-        return tuple(through(state.relay.peer) for state in self._relays if state.connected)
+        return tuple(relayed_address(state.relay.peer) for state in self._relays if state.connected)
 
     def _relays_changed(self, states: tuple[RelayState, ...], out: Outbox) -> None:
         """Immediately dial the targets through each newly connected relay, since private addresses can be slow to

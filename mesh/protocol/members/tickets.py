@@ -14,7 +14,7 @@ from consensus.tickets import PREFIX, Grant, parse_ticket, peek_grant
 from mesh.protocol.commands import Failure, FailureKind, ListTickets, Outcome, RevokeTicket, Success, not_now
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.revocations import has_revoked, revocation
-from mesh.protocol.core.service import OnCommand, Service, at_once
+from mesh.protocol.core.service import OnCommand, Service, reply_immediately
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Natural
@@ -55,7 +55,7 @@ class Tickets(Service):
         self._issued: dict[bytes, Issued] = {}  # the oldest first
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {ListTickets: at_once(self._list), RevokeTicket: self._revoke}
+        return {ListTickets: reply_immediately(self._list), RevokeTicket: self._revoke}
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
         if kind is RecordKind.TICKET:

@@ -15,7 +15,7 @@ from consensus.bft import replica as consensus_replica
 from consensus.bft.safety import SafetyRules
 from consensus.chain import Chain
 from consensus.governance.state import unknown_rules
-from consensus.history import Record
+from consensus.history import HistoryRecord
 from consensus.tickets import Anchor
 from crdt import batch
 from crdt.ops import Author
@@ -219,9 +219,9 @@ def _resumed(chain: Chain, saved: bytes | None, bodies: Sequence[bytes]) -> int:
         return 0  # the checkpoint does not match these blocks, so replay all of them
 
 
-def _record(body: bytes) -> Record:
+def _record(body: bytes) -> HistoryRecord:
     read = cbor.decode_as(body, BlockRecord)
-    return Record(read.block, read.certificate, read.state)
+    return HistoryRecord(read.block, read.certificate, read.state)
 
 
 def load_logs(replica: Replica, recovered: Recovered) -> tuple[int, list[bytes]]:

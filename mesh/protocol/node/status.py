@@ -8,7 +8,7 @@ from typing import Any, cast
 from consensus.membership import Member
 from mesh.protocol.commands import GetMembers, GetPeers, GetStatus, Success
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnCommand, Service, at_once
+from mesh.protocol.core.service import OnCommand, Service, reply_immediately
 from mesh.protocol.discovery.announcing import Announcing
 from mesh.protocol.failover.health import HealthBook, HealthOf
 from mesh.protocol.messages import Capabilities
@@ -48,9 +48,13 @@ class Status(Service):
     def commands(self) -> Mapping[type, OnCommand]:
         context = self._context
         return {
-            GetStatus: at_once(lambda command, now, out: Success(result=self._whole(now))),
-            GetPeers: at_once(lambda command, now, out: Success(result=results.Peers(peers=peers(context, now)))),
-            GetMembers: at_once(lambda command, now, out: Success(result=membership(context, self.health.of, now))),
+            GetStatus: reply_immediately(lambda command, now, out: Success(result=self._whole(now))),
+            GetPeers: reply_immediately(
+                lambda command, now, out: Success(result=results.Peers(peers=peers(context, now)))
+            ),
+            GetMembers: reply_immediately(
+                lambda command, now, out: Success(result=membership(context, self.health.of, now))
+            ),
         }
 
     def work(self) -> dict[str, int]:

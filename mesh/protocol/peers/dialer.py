@@ -26,7 +26,7 @@ from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import Dial, SaveFile
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.addresses import KnownAddresses, Trust
-from mesh.protocol.peers.relaying import MOST_ASKED, carrier_of, through
+from mesh.protocol.peers.relaying import MOST_ASKED, carrier_of, relayed_address
 from wire import cbor
 from wire.errors import DecodeError
 from wire.ids import PeerId, sha256
@@ -177,7 +177,7 @@ class Dialer:
 
     def know_relays(self, relays: Mapping[PeerId, str], now: Instant, out: Outbox) -> None:
         """Set the connected relays, and immediately dial every missing member through each new one."""
-        routes = tuple(through(relay) for relay in relays if relay not in self._relays)
+        routes = tuple(relayed_address(relay) for relay in relays if relay not in self._relays)
         self._relays = relays
         for peer in list(self._missing):
             if routes:
@@ -303,7 +303,7 @@ class Dialer:
         first = contact.failures * MOST_ASKED % max(1, len(near))
         relays = sorted(self._relays, key=lambda one: sha256(f"{one}{peer}".encode()))
         turns = sorted(relays + (near[first:] + near[:first])[:MOST_ASKED], key=lambda one: one == contact.carrier)
-        return tuple(through(one) for one in turns)
+        return tuple(relayed_address(one) for one in turns)
 
     def _contact(self, peer: PeerId) -> Contact:
         contact = self._book.get(peer)

@@ -241,7 +241,7 @@ class Links:
         """Count the linked queens of other swarms. Backups do not count."""
         return len(self._queens) - (me in self._queens)
 
-    def stands(self, peer: PeerId) -> bool:
+    def is_established(self, peer: PeerId) -> bool:
         return peer in self._established
 
     def of_swarm(self, swarm: SwarmId) -> Link | None:

@@ -27,7 +27,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from consensus.certificates import parse_member_cert
-from consensus.history import Record
+from consensus.history import HistoryRecord
 from consensus.light_client import LightClient
 from consensus.tickets import check_join, open_grant, peek_grant
 from mesh.protocol.peers.relay_address import TOKEN, admits
@@ -157,7 +157,7 @@ class Places:
             if client is None and request.genesis is not None and sha256(request.genesis) == request.federation:
                 client = LightClient.from_genesis(request.genesis, self._verify)
             for end in request.epoch_ends:
-                client = client and client.after(Record(end.block, end.certificate, end.state), self._verify)
+                client = client and client.after(HistoryRecord(end.block, end.certificate, end.state), self._verify)
         except RemoteError:
             self._stats["proofs_refused"] += 1
         if client is None or client is before:

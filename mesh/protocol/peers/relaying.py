@@ -27,7 +27,7 @@ NOT_NEAR = str(frozen("relay", Code.RELAY_NOT_LINKED))  # the answer has no code
 _BEFORE, _BEHIND = "/p2p/", "/p2p-circuit"
 
 
-def through(carrier: PeerId) -> str:
+def relayed_address(carrier: PeerId) -> str:
     return f"{_BEFORE}{carrier}{_BEHIND}"
 
 

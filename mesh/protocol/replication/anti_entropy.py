@@ -336,7 +336,7 @@ class AntiEntropy(Service):
     def in_step(self) -> bool:
         """Return True if this node is admitted, its log is confirmed, and it synced with a member or is alone."""
         context = self._context
-        compared = any(map(context.links.stands, self._finished)) or context.population() == 1
+        compared = any(map(context.links.is_established, self._finished)) or context.population() == 1
         return compared and self._own_log.confirmed and context.admitted()
 
     def progress(self) -> tuple[int, int]:

@@ -28,7 +28,7 @@ from mesh.protocol.commands import (
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.names import ambiguity, swarm_named
 from mesh.protocol.core.nesting import check_nesting
-from mesh.protocol.core.service import OnCommand, Service, at_once
+from mesh.protocol.core.service import OnCommand, Service, reply_immediately
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.replication.writer import Write, Writer
@@ -51,8 +51,8 @@ class Memory(Service):
         return {
             MemoryPut: self._write,
             MemoryRemove: self._write,
-            MemoryGet: at_once(lambda operation, now, out: get(operation, self._context)),
-            MemoryList: at_once(lambda operation, now, out: list_keys(operation, self._context)),
+            MemoryGet: reply_immediately(lambda operation, now, out: get(operation, self._context)),
+            MemoryList: reply_immediately(lambda operation, now, out: list_keys(operation, self._context)),
         }
 
     def _write(self, request_id: int, operation: MemoryPut | MemoryRemove, now: Instant, out: Outbox) -> None:

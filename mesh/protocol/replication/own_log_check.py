@@ -41,7 +41,7 @@ from msgspec import Struct
 from crdt.ops import Author
 from crdt.owner_log import Flag
 from crdt.replica import ReceiptStatus
-from mesh.protocol.core.claims import are_many
+from mesh.protocol.core.claims import includes_honest_member
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.notices import Banned, LinkClosed
 from mesh.protocol.core.service import OnNotice, Service
@@ -285,7 +285,7 @@ class OwnLogCheck(Service):
         """Drop a small minority's claims about our log if they are not proven in time."""
         ends = {swarm: row for swarm, row in self._answers.items() if row is not None and self._lacks(row)}
         claiming = {*self._claims, *ends}
-        if not claiming or are_many(self._context, claiming):
+        if not claiming or includes_honest_member(self._context, claiming):
             self._lapses = None
             return
         held = sum(self._held(author.term) for author in self._context.replica.logs if self._mine(author.swarm))

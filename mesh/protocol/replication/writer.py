@@ -244,7 +244,7 @@ class Writer(Service):
         if log is None or not log.crowded or now < self._next_tidy:
             return
         room, size = config.flush_ops - len(writes), config.flush_bytes - sum(_weight(write.op) for write in writes)
-        for op in self._context.replica.shared.waste(author, self._context.latest_stamp(now)):
+        for op in self._context.replica.shared.obsolete_entry_ops(author, self._context.latest_stamp(now)):
             room, size = room - 1, size - _weight(op)
             if room < 0 or size < 0:
                 return

@@ -28,7 +28,18 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from mesh.protocol.agent_io import MAX_DIFF, Ability, After, Chat, Check, Command, Project, Reply, Words, changes_of
+from mesh.protocol.agent_io import (
+    MAX_DIFF,
+    Ability,
+    After,
+    Chat,
+    Check,
+    Command,
+    Project,
+    Reply,
+    SteeringMessage,
+    changes_of,
+)
 from mesh.protocol.agent_options import AgentOptions, MemoryPrefix
 from mesh.protocol.features import Feature
 from mesh.protocol.messages import Bytes16, Bytes32, Name, Natural
@@ -67,7 +78,7 @@ MAX_BOOKINGS = 16  # per swarm and lender
 BOOKING_AHEAD_MS = 30 * 24 * 3600 * 1000  # a booking starts within this time
 BOOKING_SLACK_MS = 2000  # a window may start this much later or end this much earlier, since messages take time
 UNUSED_MS = 10 * 60 * 1000  # a booking that is still unused this long after its start expires
-ONLY_WORDS = "works on its lender's own project and accepts only text: no files, attachments, setup or check"
+TEXT_ONLY = "works on its lender's own project and accepts only text: no files, attachments, setup or check"
 
 Seconds = Annotated[int, Meta(ge=1, le=366 * 24 * 3600)]
 Value = Annotated[bytes, Meta(max_length=MAX_VALUE)]
@@ -321,8 +332,10 @@ class Remark(Struct, frozen=True, array_like=True):
     reply: Reply | None = None
 
     @property
-    def words(self) -> Words:
-        return Words(self.id, self.text, self.attachments, None if self.reply is None else bool(self.reply.approve))
+    def words(self) -> SteeringMessage:
+        return SteeringMessage(
+            self.id, self.text, self.attachments, None if self.reply is None else bool(self.reply.approve)
+        )
 
 
 class Choices(Struct, frozen=True, array_like=True):

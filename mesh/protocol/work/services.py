@@ -13,7 +13,7 @@ from mesh.protocol.work.backups.borrowed import BorrowedWork
 from mesh.protocol.work.backups.copier import Copier, MayBeReplaced
 from mesh.protocol.work.backups.copy import Copy
 from mesh.protocol.work.backups.extras import Extras
-from mesh.protocol.work.backups.handover import Handover
+from mesh.protocol.work.backups.handover import TaskTransfer
 from mesh.protocol.work.backups.holding import ToLenders
 from mesh.protocol.work.backups.receiver import Receiver
 from mesh.protocol.work.backups.takeovers import Takeovers
@@ -110,7 +110,7 @@ def work_services(
     work = BorrowedWork(copied, _find(TaskStore, borrower))
     copy = Copy(work.store, files)
     takeovers = Takeovers(context, direct, (*lender, *reviews), work, _find(Tasks, borrower), copy)
-    extras, handover = Extras(context, work.store, _find(Tasks, borrower)), Handover(context, work.store, files)
+    extras, handover = Extras(context, work.store, _find(Tasks, borrower)), TaskTransfer(context, work.store, files)
     receiver = Receiver(context, copy, work.store, files, _find(Removals, borrower), extras, handover)
     deletions.has_erased = receiver.has_erased
     deletions.remove_too = _find(Removals, borrower).remove_too

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from mesh.protocol.commands import Outcome, Success
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import OnCommand, Service, at_once
+from mesh.protocol.core.service import OnCommand, Service, reply_immediately
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.task_events import escaped
 from mesh.protocol.work.borrower.offers import ReceivedOffers
@@ -36,7 +36,7 @@ class WorkStatus(Service):
         self._projects = projects
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {GetAgents: at_once(self._agents), GetLeases: at_once(self._leases)}
+        return {GetAgents: reply_immediately(self._agents), GetLeases: reply_immediately(self._leases)}
 
     def _agents(self, operation: GetAgents, now: Instant, out: Outbox) -> Outcome:
         offers: list[results.Offer] = [

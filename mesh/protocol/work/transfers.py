@@ -288,7 +288,7 @@ class Transfers(Service):
     def _ask(self, peer: PeerId, now: Instant, out: Outbox) -> None:
         """Request as many chunks as the path from `peer` can carry, shared evenly among its directories."""
         source = self._sources.get(peer)
-        if source is None or not self._context.links.stands(peer):
+        if source is None or not self._context.links.is_established(peer):
             return
         fetches = [one for one in self._fetches.values() if one.sources[0] == peer and one.wanted and not one.refused]
         asked: dict[bytes, list[bytes]] = {}
@@ -428,7 +428,7 @@ class Transfers(Service):
             return
         asked = max(fetch.asked.values(), default=now)
         silent = now >= max(asked, fetch.progress) + self._sources[fetch.sources[0]].silence()
-        if silent or fetch.refused or not self._context.links.stands(fetch.sources[0]):
+        if silent or fetch.refused or not self._context.links.is_established(fetch.sources[0]):
             self._requeue(fetch)
             fetch.refused = False
             fetch.sources.append(fetch.sources.pop(0))
@@ -437,7 +437,7 @@ class Transfers(Service):
 
     def _why_not(self, fetch: _Fetch) -> str:
         peer, seconds_ = fetch.sources[0], PATIENCE // seconds(1)
-        if not self._context.links.stands(peer):
+        if not self._context.links.is_established(peer):
             return f"{self._context.name_of_peer(peer)} could not be reached for {seconds_} s"
         if fetch.refused:
             return f"{self._context.name_of_peer(peer)} no longer offers the directory"

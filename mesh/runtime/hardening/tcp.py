@@ -2,8 +2,9 @@
 
 py-libp2p keeps one task and one inbound slot per accepted connection until the process ends; here both end with the
 connection. Unfinished handshakes are bounded, so that nobody uses up the file descriptors that the store needs. One
-source (`place_of`) gets at most three quarters of the slots. Keep-alive and a user timeout end connections to hosts
-that vanished silently. Ports are bound exclusively: the library's SO_REUSEPORT would let two nodes share one.
+source (`source_network_of`) gets at most three quarters of the slots. Keep-alive and a user timeout end connections
+to hosts that vanished silently. Ports are bound exclusively: the library's SO_REUSEPORT would let two nodes share
+one.
 
 Segments are small enough for tunnels. A path with a small MTU that also drops the ICMP errors (an MTU black hole)
 loses every large packet, so a link on it would never come up.
@@ -133,7 +134,7 @@ class MeshTCP(TCP):
     def create_listener(self, handler_function: Callable[[Any], Awaitable[None]]) -> Any:
         async def accept(accepted: Any) -> None:
             stream = self._keep(_Stream(accepted.stream))
-            place = place_of(stream.get_remote_address())
+            place = source_network_of(stream.get_remote_address())
             if self._room == 0 or self._places[place] >= self._room_of_one_place:
                 self._offences["connections_refused"] += 1
                 await trio.aclose_forcefully(accepted.stream)
@@ -186,7 +187,7 @@ def _prepare(sock: Any) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, SEGMENT)
 
 
-def place_of(address: tuple[str, int] | None) -> str:
+def source_network_of(address: tuple[str, int] | None) -> str:
     """Return a connection's origin: an IPv4 address, or an IPv6 /64 network, since one machine may own all of it."""
     host = "" if address is None else address[0].partition("%")[0]
     with contextlib.suppress(ValueError):

@@ -1,18 +1,18 @@
 """Yamux that cannot freeze and cannot be filled, and in which probes overtake bulk data.
 
 The read loop of py-libp2p's Yamux answers pings and opens by writing, and waits for that write. With both directions
-saturated, both read loops wait for each other forever. Here a write from the read loop is passed to a separate
-task; a peer that lets more than `MAX_REPLIES` of them pile up does not read, and is disconnected. The receive window
-is not enforced either, so a data frame that would bring a connection's unread streams over `MAX_UNREAD` ends it. The
-window that a stream may grow to is smaller here, so that peers which keep to it stay far below. Frames are no larger
-than a Noise message: the library's are, by 17 bytes, and each takes two. The library sends a window update after each
-read. Here one is sent when half of the window was read, as in Go: a consensus message has a few hundred bytes, and
-the updates cost more than the message.
+saturated, both read loops wait for each other forever. Here a write from the read loop is passed to a separate task;
+a peer that lets more than `MAX_REPLIES` of them pile up does not read, and is disconnected. The receive window is not
+enforced either, so a data frame that would bring a connection's unread streams over `MAX_UNREAD` ends it. The window
+that a stream may grow to is smaller here, so that peers which keep to it stay far below. Frames are no larger than a
+Noise message: the library's are, by 17 bytes, and each takes two. The library sends a window update after each read.
+Here one is sent when half of the window was read, as in Go: a consensus message has a few hundred bytes, and the
+updates cost more than the message.
 
 On a slow line everything waits for what was written before it. So control frames and frames of urgent streams
-(`hurry`) wait for at most one other frame. Other frames shrink until each takes at most `FRAME_S`. The library gives
-a writer up when its window stays closed for five seconds: that is too short on a shared line, so here it waits
-`WINDOW_S`.
+(`prioritize_stream`) wait for at most one other frame. Other frames shrink until each takes at most `FRAME_S`. The
+library gives a writer up when its window stays closed for five seconds: that is too short on a shared line, so here
+it waits `WINDOW_S`.
 
 The library sends GO_AWAY before it closes a connection. On a dead connection with a full buffer, that write blocks
 until the kernel times out, which delays the next dial. Here the socket is closed after `GO_AWAY_S`.
@@ -57,7 +57,7 @@ _handle_incoming = Yamux.handle_incoming
 _release = YamuxStream._auto_tune_and_send_window_update
 
 
-def hurry(stream: Any) -> None:
+def prioritize_stream(stream: Any) -> None:
     """Give this stream's writes priority over the other streams of its connection."""
     muxed = stream.muxed_stream
     muxed.conn._zenmesh_urgent.add(muxed.stream_id)

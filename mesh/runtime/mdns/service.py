@@ -29,7 +29,7 @@ from ipaddress import ip_address
 import trio
 
 from mesh.protocol.events import PeerFound
-from mesh.runtime.interfaces import InterfaceAddress, interface_addresses, told
+from mesh.runtime.interfaces import InterfaceAddress, announced_addresses, interface_addresses
 from mesh.runtime.mdns import codec
 from mesh.runtime.mdns.codec import Advertisement, Query
 from mesh.runtime.mdns.dnsaddr import parse_address
@@ -220,7 +220,7 @@ class Mdns:
             addresses = advertisement.addresses if alone or len(far) < len(endpoints) else ()
         else:
             here = [entry for entry in self._addresses if entry.index == link.index]
-            addresses = tuple(dict.fromkeys(told(advertisement.open_everywhere, here) + far))
+            addresses = tuple(dict.fromkeys(announced_addresses(advertisement.open_everywhere, here) + far))
         if not addresses:
             return None
         return codec.build_response(self._label, replace(advertisement, addresses=addresses), ttl_s, query)

@@ -16,7 +16,7 @@ from typing import Any
 
 import trio
 
-from mesh.runtime.hardening.tcp import MeshTCP, place_of
+from mesh.runtime.hardening.tcp import MeshTCP, source_network_of
 from mesh.runtime.tokens import Tokens
 from wire.types import KIB, MIB
 
@@ -64,7 +64,7 @@ class RelayListener(MeshTCP):
 
     async def _serve(self, stream: Any, handler: Callable[[Any], Awaitable[None]]) -> None:
         remote, now = stream.get_remote_address(), trio.current_time()
-        stranger = _Stranger(stream, self._budget(place_of(remote), now))
+        stranger = _Stranger(stream, self._budget(source_network_of(remote), now))
         try:
             if stranger.budget.level < 1 or remote in self._waiting:
                 self._stats["connections_refused"] += 1

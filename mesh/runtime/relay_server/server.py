@@ -25,14 +25,14 @@ from mesh.protocol.peers.relay_admission import Places
 from mesh.protocol.peers.relay_credentials import MAX_REQUEST, AdmissionReply, AdmissionRequest
 from mesh.protocol.peers.relay_io import REFUSED
 from mesh.runtime.dial_back import DialBack
-from mesh.runtime.hardening.yamux import hurry
+from mesh.runtime.hardening.yamux import prioritize_stream
 from mesh.runtime.host import make_host, running
-from mesh.runtime.interfaces import interface_addresses, routed, told
+from mesh.runtime.interfaces import announced_addresses, interface_addresses, routed
 from mesh.runtime.relay import Relay
 from mesh.runtime.relay_client import ADMISSION, MEMBER_ADMISSION, read_message, write_message
 from mesh.runtime.relay_server.listener import MAX_WAITING, STRANGER_BYTES, RelayListener
 from mesh.runtime.tokens import Tokens
-from mesh.runtime.words import hear, say
+from mesh.runtime.words import read_prefixed_text, write_prefixed_text
 from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.types import GIB, MIB
@@ -117,7 +117,7 @@ class RelayServer:
 
     def addresses(self) -> tuple[str, ...]:
         """Return the relay's addresses, as multiaddrs without /p2p/."""
-        return told(map(str, self._host.get_transport_addrs()), interface_addresses(), routed())
+        return announced_addresses(map(str, self._host.get_transport_addrs()), interface_addresses(), routed())
 
     def gauges(self) -> dict[str, int]:
         """Return the current values for the metrics."""
@@ -132,7 +132,7 @@ class RelayServer:
     async def _serve(self, stream: Any) -> None:
         """Serve one node while it has a slot. Then close its connection, and with it all its relayed links."""
         peer = PeerId(str(stream.muxed_conn.peer_id))
-        hurry(stream)
+        prioritize_stream(stream)
         try:
             with contextlib.suppress(Exception):  # the library raises many different errors at the end of a stream
                 reply = await self._judge(peer, stream, await _request(stream, STRANGER_BYTES))
@@ -181,7 +181,7 @@ class RelayServer:
             len(federation.members()),
         )
         _LOGGER.info("federation %s is in epoch %d with %d member(s)", name, federation.epoch, count)
-        if reason := federation.standing.beyond_us:
+        if reason := federation.standing.unsupported_rules_reason:
             _LOGGER.warning("the relay can no longer follow federation %s: %s", name, reason)
         try:
             self._config.save(federation)
@@ -201,7 +201,7 @@ class RelayServer:
 async def _request(stream: Any, limit: int) -> AdmissionRequest:
     with trio.fail_after(SILENCE_S):
         if stream.get_protocol() == ADMISSION:
-            return AdmissionRequest(await hear(stream))
+            return AdmissionRequest(await read_prefixed_text(stream))
         return await read_message(stream, AdmissionRequest, limit)
 
 
@@ -209,6 +209,6 @@ async def _answer(stream: Any, reply: AdmissionReply) -> None:
     """Send a reply. An old node gets a reason that it recognises, or it would retry immediately."""
     if stream.get_protocol() == ADMISSION:
         is_full = recognise("relay", reply.refusal) == Code.RELAY_FULL
-        await say(stream, REFUSED if reply.refusal and not is_full else reply.refusal)
+        await write_prefixed_text(stream, REFUSED if reply.refusal and not is_full else reply.refusal)
     else:
         await write_message(stream, reply)

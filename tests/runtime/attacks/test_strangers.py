@@ -158,7 +158,7 @@ async def test_unfinished_handshakes_from_one_place_leave_room_for_others() -> N
     ],
 )
 def test_connections_are_grouped_by_ipv4_address_or_ipv6_network(address: tuple[str, int] | None, place: str) -> None:
-    assert tcp.place_of(address) == place
+    assert tcp.source_network_of(address) == place
 
 
 @pytest.mark.long

@@ -15,7 +15,7 @@ from mesh.agents.acp.questions import Form
 from mesh.agents.acp.turn import DECIDE, NOBODY, NOT_APPROVED, REJECTED
 from mesh.agents.run import mid_turn
 from mesh.agents.sandbox.launch import launch_of
-from mesh.protocol.agent_io import Mode, Pool, Project, Reply, RunSaved, Words
+from mesh.protocol.agent_io import Mode, Pool, Project, Reply, RunSaved, SteeringMessage
 from mesh.protocol.task_events import MAX_EVENT, Field, Option, Plan, Question
 from tests.support import small_acp_agent
 from tests.support.agents import bubblewrap, eventually, working
@@ -268,9 +268,11 @@ def test_a_form_loses_its_fields_for_free_text_and_keeps_its_types():
 async def test_a_run_carries_words_files_and_a_new_deadline_and_leaves_no_command(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         text, image = (files.pack_file(*file, driver.chunks) for file in (("a.md", b"In cents."), ("b", b"GIF89a")))
-        turn = await Turn.begin(driver, "first", attachments=(text,), attended=True, words=(Words("1", "ask"),))
+        turn = await Turn.begin(
+            driver, "first", attachments=(text,), attended=True, words=(SteeringMessage("1", "ask"),)
+        )
         question = await turn.event(Question)
-        turn.tell(words=Words("2", "look", (image,)))
+        turn.tell(words=SteeringMessage("2", "look", (image,)))
         turn.reply(question.id, text="Teal")
         answer = (await turn.answer()).rpartition("first\n")[2]  # the agent's answer repeats its history
         assert [answer.count(part) for part in ("In cents.", "colour: Teal", "[image]", "too late")] == [1, 1, 1, 0]

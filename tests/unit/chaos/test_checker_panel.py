@@ -10,7 +10,7 @@ import pytest
 from chaos.checkers import ALL, Broken, Checker, Panel, Violation
 from chaos.simulator.host import Host
 from chaos.simulator.process import Process
-from chaos.simulator.trace import Kind, Record
+from chaos.simulator.trace import Kind, TraceRecord
 from chaos.simulator.world import World
 from crdt.replica import Row
 from mesh.protocol.commands import MemoryGet, Operation
@@ -110,7 +110,7 @@ def test_each_event_reaches_the_checker_and_its_first_violation_ends_the_run(pan
     assert panelled.listening.asked[-1] == (what, *about)  # the panel stops at the first finding
     assert broken.value.violation == Violation("listening", 1_500_000, host, "it is broken")
     kept = panelled.world.trace.records[-1]
-    assert kept == Record(1_500_000, host, Kind.VIOLATION, ("listening", "it is broken"))
+    assert kept == TraceRecord(1_500_000, host, Kind.VIOLATION, ("listening", "it is broken"))
 
 
 @pytest.mark.parametrize("what", CALLS)

@@ -11,7 +11,7 @@ from chaos.checkers.one_vote import OneVote
 from chaos.checkers.view_change import ViewChangeSafety
 from chaos.checkers.vote_first import VoteFirst
 from consensus.bft.messages import Phase, ViewChange
-from consensus.bft.safety import Record, Signed
+from consensus.bft.safety import Signed, VoteRecord
 from consensus.blocks import Block
 from consensus.governance.proposals import Choice
 from mesh.protocol.effects import RecordKind, Subscribe
@@ -112,7 +112,7 @@ ONE_VOTE = {
 def kept_as(signed: Signed, **changes: bytes | None) -> Signed:
     """Return a copy of `signed` whose journal record has these fields changed."""
     assert signed.record is not None
-    record = replace(cbor.decode_as(signed.record, Record, 1 << 22), **changes)
+    record = replace(cbor.decode_as(signed.record, VoteRecord, 1 << 22), **changes)
     return Signed(signed.message, signed.body, cbor.encode_struct(record))
 
 

@@ -25,7 +25,7 @@ def dice(count: int = 1_000) -> list[Rng]:
 
 def halfway() -> SimulatedDisk:
     """Return a disk with unsynced data: the log's tail `-and-more`, and the directory entry of the file `new`."""
-    disk = SimulatedDisk.holding({"log": b""}, Rng(1))
+    disk = SimulatedDisk.from_files({"log": b""}, Rng(1))
     handle = disk.open_append(LOG)
     disk.write(handle, b"synced")
     disk.sync(handle)
@@ -123,7 +123,7 @@ def test_a_file_survives_a_power_cut_under_the_name_that_its_directory_has_synce
 
 
 def test_a_file_that_was_emptied_comes_back_until_the_new_one_is_synced() -> None:
-    disk = SimulatedDisk.holding({"log": b"old"}, Rng(1))
+    disk = SimulatedDisk.from_files({"log": b"old"}, Rng(1))
     handle = disk.open_new(LOG)
     disk.write(handle, b"new")
     assert disk.after_power_cut().image() == {"log": b"old"}
@@ -148,7 +148,7 @@ def test_a_torn_write_leaves_a_prefix_of_the_append_and_perhaps_noise() -> None:
 
 @pytest.mark.parametrize("call", range(4))
 def test_a_crash_strikes_at_the_call_with_its_number_and_a_write_is_half_done(call: int) -> None:
-    disk = SimulatedDisk.holding({"log": b""}, Rng(1))
+    disk = SimulatedDisk.from_files({"log": b""}, Rng(1))
     disk.crash_at = call
     handle = disk.open_append(LOG)
     with pytest.raises(Crash):
@@ -161,7 +161,7 @@ def test_a_crash_strikes_at_the_call_with_its_number_and_a_write_is_half_done(ca
 
 
 def test_a_full_disk_takes_what_fits() -> None:
-    disk = SimulatedDisk.holding({"log": b"1234"}, Rng(1))
+    disk = SimulatedDisk.from_files({"log": b"1234"}, Rng(1))
     disk.capacity = 6
     handle = disk.open_append(LOG)
     with pytest.raises(OSError) as refused:
@@ -173,7 +173,7 @@ def test_a_full_disk_takes_what_fits() -> None:
 
 def test_bit_rot_flips_one_bit_of_the_durable_data() -> None:
     for rng in dice(20):
-        disk = SimulatedDisk.holding({"log": b"12345678", "none": b""}, Rng(1))
+        disk = SimulatedDisk.from_files({"log": b"12345678", "none": b""}, Rng(1))
         assert disk.rot(rng) == "log"
         rotten = disk.after_power_cut().image()["log"]
         assert sum((a ^ b).bit_count() for a, b in zip(rotten, b"12345678", strict=True)) == 1

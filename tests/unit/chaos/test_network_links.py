@@ -10,7 +10,7 @@ from chaos.simulator.links import MAX_WAITING, Conditions
 from chaos.simulator.trace import Kind
 from chaos.simulator.world import SECOND, World
 from mesh.protocol.events import AddressesChanged, DialFailed, PeerUp
-from mesh.protocol.peers.relaying import through
+from mesh.protocol.peers.relaying import relayed_address
 from tests.support.quiet_world import arrivals, awake, heard, losses, meet, quiet, recorder, say
 from wire.types import Channel
 
@@ -360,7 +360,7 @@ def carried() -> World:
     world = quiet(3, closed=("s1", "s2"))
     meet(world, "s1", "s3")
     meet(world, "s2", "s3")
-    assert dialled(world, through(world.hosts["s3"].peer)) == ["PeerUp"]
+    assert dialled(world, relayed_address(world.hosts["s3"].peer)) == ["PeerUp"]
     for name in EVERYONE:
         recorder(world, name).told.clear()
     return world

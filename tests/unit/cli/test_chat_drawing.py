@@ -17,7 +17,7 @@ from frontends.chat.follower import Follower
 from frontends.chat.history import KEPT, PromptHistory
 from frontends.chat.markdown import MAX_LINES, Markdown
 from frontends.chat.patches import show_patch
-from frontends.chat.slash import as_words, is_slash_command
+from frontends.chat.slash import escape_as_message, is_slash_command
 from frontends.chat.status import above, wait_parts
 from frontends.chat.transcript import Transcript
 from frontends.chat.view import View
@@ -191,8 +191,8 @@ def test_the_reason_of_a_wait_is_whole_at_80_columns() -> None:
 
 @pytest.mark.parametrize("words", ["!rm -r src", "/apply"])
 def test_words_that_return_to_the_input_are_no_commands(words: str) -> None:
-    assert as_words(words) == f" {words}"
-    assert not is_slash_command(as_words(words))
+    assert escape_as_message(words) == f" {words}"
+    assert not is_slash_command(escape_as_message(words))
 
 
 def test_a_patch_hides_no_line_that_looks_like_a_header() -> None:

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from bootstrap.home.home import HomeInUse
-from frontends.text.complaints import DEBUG, complaint_of
+from frontends.text.complaints import DEBUG, failure_report
 from mesh.protocol.commands import Failure, FailureKind, GetPeers, MemoryPut
 from tests.support.commands import Machine, command, conforms, machine
 from tests.support.fakecontrol import FakeControl, serving_in_thread
@@ -57,7 +57,7 @@ def alpha(tmp_path: Path) -> Machine:
     ids=lambda value: type(value).__name__ if isinstance(value, Exception) else None,
 )
 def test_every_error_has_an_exit_code_and_a_sentence(error: Exception, code: int, says: str) -> None:
-    complaint = complaint_of(error)
+    complaint = failure_report(error)
     assert complaint.kind == code
     assert complaint.message.startswith(says)
 
@@ -73,14 +73,14 @@ def test_a_directory_that_is_gone_is_named(tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_a_later_try_is_advised() -> None:
-    assert complaint_of(NoQuorum("too few", 7.0)).retry_after_s == 7.0
-    assert complaint_of(UsageError("never")).retry_after_s is None
+    assert failure_report(NoQuorum("too few", 7.0)).retry_after_s == 7.0
+    assert failure_report(UsageError("never")).retry_after_s is None
 
 
 def test_an_unforeseen_error_is_raised_for_who_looks_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(DEBUG, "1")
     with pytest.raises(KeyError, match="oops"):
-        complaint_of(KeyError("oops"))
+        failure_report(KeyError("oops"))
 
 
 @pytest.mark.parametrize("kind", FailureKind, ids=lambda kind: kind.name)

@@ -15,7 +15,7 @@ from bootstrap.identity.founding import found_home
 from frontends.cli.main import main
 from frontends.cli.maintenance.doctor_checks import State, examine
 from frontends.cli.maintenance.service import save_options
-from frontends.cli.node.fleet import line_of
+from frontends.cli.node.fleet import parse_fleet_options
 
 
 def test_a_secret_is_private_and_is_replaced_only_on_request(tmp_path: Path, capsys) -> None:
@@ -116,8 +116,8 @@ def test_doctor_names_a_missing_secret_and_advises_no_founding(tmp_path: Path) -
 def test_a_saved_line_differs_only_from_a_changed_one(tmp_path: Path) -> None:
     home, file = found_home(tmp_path / "home", "alpha", "demo", "lan", ()), tmp_path / "secret"
     main(["federation", "secret", str(file)])
-    save_options(home, line_of(home.path, file, 3, "lab", ["seed"]).settings())
-    assert not line_of(home.path, file, 3, "lab", ["seed"]).differs_from(home.config())
-    assert not line_of(home.path, None, None, None, []).differs_from(home.config())
-    assert line_of(home.path, file, 1, "lab", ["seed"]).differs_from(home.config())
-    assert line_of(home.path, file, 3, "lab", ["other"]).differs_from(home.config())
+    save_options(home, parse_fleet_options(home.path, file, 3, "lab", ["seed"]).settings())
+    assert not parse_fleet_options(home.path, file, 3, "lab", ["seed"]).differs_from(home.config())
+    assert not parse_fleet_options(home.path, None, None, None, []).differs_from(home.config())
+    assert parse_fleet_options(home.path, file, 1, "lab", ["seed"]).differs_from(home.config())
+    assert parse_fleet_options(home.path, file, 3, "lab", ["other"]).differs_from(home.config())

@@ -15,7 +15,7 @@ from bootstrap.home.keyfiles import ROOT, write_key
 from consensus.governance import actions
 from consensus.governance.proposals import Choice
 from frontends.cli.governance import deciding
-from frontends.cli.governance.deciding import Asked, await_decision
+from frontends.cli.governance.deciding import SubmittedProposal, await_decision
 from frontends.cli.governance.decision_text import details_text
 from frontends.cli.governance.governing import ACTIONS
 from frontends.cli.governance.members import _show_leave, _show_members
@@ -311,7 +311,7 @@ def test_a_user_who_waits_in_vain_is_told_where_to_look(
 ) -> None:
     monkeypatch.setattr(deciding, "GRACE_S", 0.0)
     with pytest.raises(raised) as told:
-        await_decision(Asked(Asleep(failure), "0a" * 16, 7, 0))
+        await_decision(SubmittedProposal(Asleep(failure), "0a" * 16, 7, 0))
     assert f"`zenmesh decisions --id {'0a' * 16}`" in str(told.value)
 
 

@@ -15,7 +15,15 @@ from rich.console import Console
 
 from bootstrap.run_options import LogFormat
 from frontends.cli.first_steps import up
-from frontends.cli.node.start_screen import Lines, Live, OneObject, StartScreen, Story, follow, progress_percent
+from frontends.cli.node.start_screen import (
+    Lines,
+    Live,
+    OneObject,
+    StartScreen,
+    StatusDiffer,
+    follow,
+    progress_percent,
+)
 from mesh.protocol.commands import Failure, FailureKind, Operation, Outcome, Success
 from tests.support.commands import conforms, machine
 from tests.support.fakecontrol import FakeControl, serving_in_thread
@@ -81,14 +89,14 @@ STEPS: list[tuple[dict[str, Any], list[str]]] = [
 
 
 def test_the_story_says_everything_once() -> None:
-    story = Story()
+    story = StatusDiffer()
     assert [list(story.news(step)) for step, _ in STEPS] == [lines for _, lines in STEPS]
 
 
 @pytest.mark.parametrize(("role", "count"), [("queen", 1), ("backup", 0), ("applicant", 0)])
 def test_a_queen_prints_the_line_to_join_once_with_her_best_address(role: str, count: int) -> None:
     addresses = [f"/ip4/{host}/tcp/4150/p2p/{PEER}" for host in ("127.0.0.1", "192.0.2.1", "10.0.0.1")]
-    story, now = Story(), member(role=role, addresses=addresses)
+    story, now = StatusDiffer(), member(role=role, addresses=addresses)
     lines = [line.partition(": ")[2] for line in (*story.news(now), *story.news(now)) if "--bootstrap" in line]
     assert lines == [f"zenmesh up --bootstrap {ADDRESS}"] * count
 

@@ -11,7 +11,7 @@ import pytest
 from frontends.cli.work.task_progress import Bar
 from frontends.cli.work.task_questions import chosen
 from frontends.cli.work.task_text import show_failure
-from frontends.text.task_events import EventView, LastWords, plain_row, styled_row
+from frontends.text.task_events import EventView, LatestResponse, plain_row, styled_row
 
 
 def event(kind, text="", **fields):
@@ -99,7 +99,7 @@ def test_a_task_that_fails_its_check_shows_the_end_of_the_output_as_text(capsys)
 
 
 def test_the_last_words_are_the_answer_after_the_last_failed_check():
-    words, check = LastWords(), event("wait", "make test", what="check", over=False)
+    words, check = LatestResponse(), event("wait", "make test", what="check", over=False)
     for one in (event("text", "Done."), check, event("text", "Now"), event("text", "it is."), check):
         words.take(one)
     assert list(words.lines) == ["Now", "it is."]

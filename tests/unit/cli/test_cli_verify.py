@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from bootstrap.client.verify import NotProven, spelled, verify
+from bootstrap.client.verify import NotProven, serialize_decision, verify
 from bootstrap.home.home import Home, read_genesis
 from mesh.protocol.commands import GetDecisions, Leave
 from tests.support.commands import command, conforms, machine
@@ -38,7 +38,7 @@ def handed_over(directory: Path, seed: int = 1) -> Files:
     home = machine(directory, "somebody").home
     home.write_genesis(sim.node("gamma").context.chain.genesis.raw)
     decision = directory / "decision.json"
-    decision.write_text(spelled(document), encoding="utf-8")
+    decision.write_text(serialize_decision(document), encoding="utf-8")
     return Files(decision, home.genesis_file)
 
 
@@ -69,7 +69,7 @@ def test_a_decision_holds_for_who_has_the_genesis(files: Files) -> None:
 
 
 def test_a_decision_printed_where_there_is_no_utf_8_holds(files: Files) -> None:
-    text = spelled(json.loads(files.decision.read_text()), ascii_only=True).encode()
+    text = serialize_decision(json.loads(files.decision.read_text()), ascii_only=True).encode()
     assert text != files.decision.read_bytes()
     assert check(text, files) == ""
 
@@ -95,7 +95,7 @@ def test_no_byte_of_the_last_certificate_can_be_another_in_both_places(files: Fi
         changed = bytearray(certificate)
         changed[place] ^= 1 << random.randrange(8)
         document["certificate"] = document["proof"][-1]["certificate"] = changed.hex()
-        assert check(spelled(document).encode(), files), f"byte {place} of the certificate"
+        assert check(serialize_decision(document).encode(), files), f"byte {place} of the certificate"
 
 
 @pytest.mark.parametrize("cut", [0, 1, 100, -1])
@@ -135,20 +135,20 @@ CHANGES = [
 def test_what_was_changed_is_named(files: Files, change: Callable[[dict[str, Any]], None], why: str) -> None:
     document = json.loads(files.decision.read_text())
     change(document)
-    assert why in check(spelled(document).encode(), files)
+    assert why in check(serialize_decision(document).encode(), files)
 
 
 def test_a_file_that_was_formatted_anew_is_none(files: Files) -> None:
     document = json.loads(files.decision.read_text())
     assert "reformatted" in check(json.dumps(document, indent=2).encode(), files)
-    assert "reformatted" in check(spelled(dict(reversed(document.items()))).encode(), files)
+    assert "reformatted" in check(serialize_decision(dict(reversed(document.items()))).encode(), files)
 
 
 def test_a_decision_of_another_federation_is_none_here(files: Files, tmp_path: Path) -> None:
     """Another federation has the same history, but its blocks are invalid under this genesis."""
     other = handed_over(tmp_path, seed=2)
     document = {**json.loads(other.decision.read_text()), "federation_id": read_federation(files)}
-    assert "block 1 of its proof is invalid" in check(spelled(document).encode(), files)
+    assert "block 1 of its proof is invalid" in check(serialize_decision(document).encode(), files)
 
 
 def read_federation(files: Files) -> str:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from bootstrap.client.lan_discover import found_of, way_to
+from bootstrap.client.lan_discover import found_of, switch_advice
 from bootstrap.daemon.namesakes import Namesakes
 from bootstrap.home.format import home_option
 from bootstrap.identity.identity import load_intent
@@ -87,7 +87,7 @@ def test_a_home_whose_configuration_names_a_member_founds_nothing(bob: Machine) 
     ],
 )
 def test_the_command_has_only_a_valid_address(addresses: tuple[str, ...], way: str) -> None:
-    line = way_to(found_of(announced(addresses=addresses)), HOME)
+    line = switch_advice(found_of(announced(addresses=addresses)), HOME)
     assert advised(line) == ["zenmesh", "join", "--switch", way, "--home", str(HOME)]
 
 

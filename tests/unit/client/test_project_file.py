@@ -9,7 +9,7 @@ from zenmesh.errors import UsageError
 from zenmesh.files import DirectoryError
 from zenmesh.files.project.commit_packing import rows_of
 from zenmesh.files.project.own_repository import OwnRepository
-from zenmesh.project.command_text import slip_in
+from zenmesh.project.command_text import find_stray_character
 from zenmesh.project.project_file import FILE, project_fields
 
 TEXT = '# für alle\nsetup = "npm ci"\nsetup_files = ["package-lock.json"]\ncheck = "npm test"\n'
@@ -60,7 +60,7 @@ def test_the_file_cannot_say_what_leaves_the_machine(tmp_path):
     "command", ["if true; then\n\tmake\nfi", "grep 'it\u2019s' a  # \u201cb\u201d", "cut -d'\t' -f1 größe"]
 )
 def test_indentation_quoted_text_and_comments_are_no_slips(command):
-    assert slip_in(command) == ""
+    assert find_stray_character(command) == ""
 
 
 @pytest.mark.parametrize(

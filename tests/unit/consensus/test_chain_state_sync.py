@@ -13,7 +13,7 @@ from consensus import history, snapshot
 from consensus.blocks import Block, sign_core
 from consensus.chain import Chain
 from consensus.governance.state import GovernanceState
-from consensus.history import Record
+from consensus.history import HistoryRecord
 from consensus.membership import MemberState
 from consensus.tickets import Anchor
 from tests.support.chain_builder import queen, swarm
@@ -48,7 +48,7 @@ def test_a_laggard_begins_at_its_own_last_block(story: Story, from_end: int) -> 
     laggard = standing_at(story, story.chain.height - from_end)
     held = laggard.height
     assert caught_up(laggard, story).state == story.chain.state
-    assert laggard.records()[:held] == [Record(*pair) for pair in story.chain.all_blocks()[:held]], (
+    assert laggard.records()[:held] == [HistoryRecord(*pair) for pair in story.chain.all_blocks()[:held]], (
         "it forgets nothing"
     )
 
@@ -104,12 +104,12 @@ def test_a_proof_has_all_earlier_blocks_if_the_snapshot_is_too_large(monkeypatch
 # refusals
 
 
-def with_state(state: bytes) -> Record:
+def with_state(state: bytes) -> HistoryRecord:
     """Block 16 and its certificate, with this snapshot in place of the state before it."""
-    return Record(*pair(told(), 16), state)
+    return HistoryRecord(*pair(told(), 16), state)
 
 
-def with_certificate(certificate: bytes) -> Record:
+def with_certificate(certificate: bytes) -> HistoryRecord:
     return told().sync_to(16)._replace(certificate=certificate)
 
 
@@ -117,26 +117,26 @@ def state_at(height: int) -> bytes:
     return snapshot.encode(told().states[height], whole=True)
 
 
-def with_changed(table: int, column: int, value: object) -> Record:
+def with_changed(table: int, column: int, value: object) -> HistoryRecord:
     """The right snapshot, but for one value in the first row of one of its tables."""
     rows = cbor2.loads(state_at(15))
     rows[table][0][column] = value
     return with_state(cbor.encode(rows))
 
 
-def without_an_outcome() -> Record:
+def without_an_outcome() -> HistoryRecord:
     """Fold the oldest outcome into the digest of earlier ones. The hash stays the same."""
     rows, first = cbor2.loads(state_at(15)), next(iter(told().states[15].standing.outcomes.values()))
     rows[8], rows[9] = GovernanceState(params=told().chain.params).closed(first).history, rows[9][1:]
     return with_state(cbor.encode(rows))
 
 
-def signed_by_one_of_four() -> Record:
+def signed_by_one_of_four() -> HistoryRecord:
     core, _, signatures = cbor2.loads(pair(told(), 16)[1])
     return with_certificate(cbor.encode([core, b"\x01", signatures[:1]]))
 
 
-HOSTILE: dict[str, tuple[Callable[[], Record], str]] = {
+HOSTILE: dict[str, tuple[Callable[[], HistoryRecord], str]] = {
     "another state": (lambda: with_state(state_at(14)), "a snapshot of another state"),
     "a state of another epoch": (lambda: with_state(state_at(40)), "another"),
     "a weight": (lambda: with_changed(2, 5, 9), "a snapshot of another state"),

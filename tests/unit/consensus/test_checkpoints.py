@@ -12,7 +12,7 @@ from consensus.chain import Chain
 from consensus.checkpoint import SavedCheckpoint
 from consensus.epoch_ends import EpochEnds
 from consensus.growth import Growth
-from consensus.history import Record
+from consensus.history import HistoryRecord
 from tests.support.chain_builder import swarm
 from tests.support.long_chains import Story, caught_up, creators, told
 from wire.errors import RemoteError
@@ -69,7 +69,7 @@ def test_resuming_verifies_only_one_certificate() -> None:
     assert len(asked) <= len(chain.validators()), "one certificate"
 
 
-SPOILT: dict[str, Callable[[SavedCheckpoint, list[Record]], tuple[SavedCheckpoint, list[Record]]]] = {
+SPOILT: dict[str, Callable[[SavedCheckpoint, list[HistoryRecord]], tuple[SavedCheckpoint, list[HistoryRecord]]]] = {
     "another epoch": lambda s, r: (msgspec.structs.replace(s, epoch=s.epoch + 1), r),
     "another block": lambda s, r: (msgspec.structs.replace(s, position=s.position - 1), r),
     "no block before": lambda s, r: (msgspec.structs.replace(s, position=0), r),

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 import pytest
 
 from consensus.bft.messages import Phase, PrePrepare, ViewChange, Vote, open_view_change
-from consensus.bft.safety import Lock, Record, SafetyRules, Signed
+from consensus.bft.safety import Lock, SafetyRules, Signed, VoteRecord
 from consensus.blocks import Core, block_hash
 from tests.support.chain_builder import queen, swarm
 from wire import cbor, keys
@@ -145,7 +145,7 @@ def test_records_of_decided_heights_and_other_epochs_are_not_restored() -> None:
 
 
 def record(message: int, body: bytes, block: bytes | None = None, certificate: bytes | None = None) -> bytes:
-    return cbor.encode_struct(Record(message, body, block, certificate))
+    return cbor.encode_struct(VoteRecord(message, body, block, certificate))
 
 
 def vote(about: Core) -> bytes:

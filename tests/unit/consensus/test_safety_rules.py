@@ -18,7 +18,7 @@ from consensus.bft.messages import (
     open_new_view,
     open_view_change,
 )
-from consensus.bft.safety import Lock, Record, SafetyRules, Signed
+from consensus.bft.safety import Lock, SafetyRules, Signed, VoteRecord
 from consensus.blocks import Core, block_hash
 from tests.support.chain_builder import queen, swarm
 from wire import cbor, keys
@@ -100,7 +100,7 @@ def test_a_vote_is_signed_as_its_phase_by_this_queen(phase: Phase, kind: Message
 def test_a_vote_is_recorded_with_its_block_and_certificate(phase: Phase) -> None:
     signed = vote(phase)(rules())
     assert signed.record is not None
-    record = cbor.decode_as(signed.record, Record)
+    record = cbor.decode_as(signed.record, VoteRecord)
     assert (record.message, record.body) == (signed.message, signed.body)
     assert record.block == (None if phase is Phase.PRE_PREPARE else ONE)
     assert record.certificate == (b"quorum in 2" if phase is Phase.COMMIT else None)
@@ -294,7 +294,7 @@ def test_a_decision_drops_only_the_records_of_its_height(conscience: SafetyRules
         vote(phase, OTHER, VIEW + 2, HEIGHT + 1)(conscience)
     assert len(conscience.records()) == 9
     conscience.decided(HEIGHT)
-    kinds = [cbor.decode_as(raw, Record).message for raw in conscience.records()]
+    kinds = [cbor.decode_as(raw, VoteRecord).message for raw in conscience.records()]
     later = [MessageType.PRE_PREPARE, MessageType.PREPARE, MessageType.COMMIT]
     assert kinds == [MessageType.VIEW_CHANGE, MessageType.NEW_VIEW, *later]
     assert conscience.voted(Phase.PREPARE, VIEW + 2, HEIGHT) is None

@@ -129,8 +129,8 @@ def test_a_stamp_from_the_future_does_not_count_yet() -> None:
     index = shared(alpha)
     assert (index.value(KEY, 50), index.elements("s", 50)) == (b"1", [b"1"])
     assert (index.value(KEY, 99), index.elements("s", 99)) == (None, [b"2"])
-    assert list(index.waste(alpha.author, 50)) == [], "what shows now is kept"
-    assert len(list(index.waste(alpha.author, 99))) == 2
+    assert list(index.obsolete_entry_ops(alpha.author, 50)) == [], "what shows now is kept"
+    assert len(list(index.obsolete_entry_ops(alpha.author, 99))) == 2
     above = [op(VALUES, OpKind.PUT, b"2"), op(SETS, OpKind.ADD, b"1", "s"), put(KEY)]
     assert [index.newest([one], 50) for one in above] == [10, 10, 0]
     assert [index.newest([one], 99) for one in above] == [99, 99, 0]
@@ -161,12 +161,12 @@ def test_a_removal_goes_once_it_hides_nothing() -> None:
     write(beta, shared(beta).delete(beta.author, KEY), shared(beta).discard(beta.author, KEY, b"1"), hlc=20)
     write(beta, op(SETS, OpKind.PUT, shared(beta).clear(KEY)), hlc=30)
     write(beta, op(COUNTS, OpKind.PUT, shared(beta).uncount(beta.author, KEY)), hlc=40)
-    assert list(shared(beta).waste(beta.author, 1 << 63)) == []
+    assert list(shared(beta).obsolete_entry_ops(beta.author, 1 << 63)) == []
     alpha.read(beta)
-    write(alpha, *shared(alpha).waste(alpha.author, 1 << 63), hlc=50)
+    write(alpha, *shared(alpha).obsolete_entry_ops(alpha.author, 1 << 63), hlc=50)
     assert alpha.log.entries == {}
     beta.read(alpha)
-    write(beta, *shared(beta).waste(beta.author, 1 << 63), hlc=60)
+    write(beta, *shared(beta).obsolete_entry_ops(beta.author, 1 << 63), hlc=60)
     assert beta.log.entries == {}
 
 

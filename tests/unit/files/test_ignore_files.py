@@ -20,7 +20,7 @@ from zenmesh.common.manifest import Kind
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.git_sending import add_git
 from zenmesh.files.borrower.patch import Patch, Target
-from zenmesh.files.borrower.withdrawn import withdrawn_from
+from zenmesh.files.borrower.withdrawn import newly_excluded_files
 from zenmesh.files.project.commit_packing import rows_of
 from zenmesh.files.project.own_repository import OwnRepository
 
@@ -245,17 +245,17 @@ def test_a_note_of_an_earlier_release_keeps_its_rules(shop, tmp_path):
 def test_files_that_were_ruled_out_after_a_send_are_named(shop, script, withdrawn):
     root = files.send_repository(write(shop, {"notes": "mine"}), store := MemoryChunks(), ignore)
     sh(shop, script)
-    assert withdrawn_from(root, store) == withdrawn
+    assert newly_excluded_files(root, store) == withdrawn
 
 
 def test_a_file_that_only_the_sent_history_has_can_be_ruled_out(tmp_path):
     sh(top := repository(tmp_path / "shop", {"a": "a", "old": "PRIVATE"}), "git rm -q old; git commit -qm less")
     root = add_git(files.send_repository(top, store := MemoryChunks(), ignore), store, ignore, history=True)
     write(top, {NAME: "old"})
-    assert withdrawn_from(root, store) == "old"
+    assert newly_excluded_files(root, store) == "old"
     write(top, {NAME: " old"})
     with pytest.raises(files.DirectoryError, match="a space before"):
-        withdrawn_from(root, store)
+        newly_excluded_files(root, store)
 
 
 @pytest.mark.parametrize(("name", "value"), [("XDG_CONFIG_HOME", "."), ("GIT_CONFIG_GLOBAL", "git/config")])

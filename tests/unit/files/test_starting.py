@@ -8,7 +8,7 @@ from tests.unit.files.test_proposals import Store
 from zenmesh.files.project.commit_packing import CommitPacker, packed_file
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.starting import AcceptedChange, has_moved, lacking, merged
-from zenmesh.files.trees.errors import Unusable
+from zenmesh.files.trees.errors import UnusableChange
 
 MOVE = "echo later > other; git add -A; git commit -qm later"
 SQUASH = "git merge -q --squash {}; git commit -qm squashed"
@@ -82,7 +82,7 @@ def test_parallel_changes_and_a_moved_base_are_merged_as_by_git(repo):
 
 def test_a_conflict_lasts_until_the_owner_has_merged(repo):
     changes = accepted(repo, "one", "echo a >> fields"), accepted(repo, "two", "echo b >> fields")
-    with pytest.raises(Unusable, match=r"accepted change two, which is in conflict .* in fields"):
+    with pytest.raises(UnusableChange, match=r"accepted change two, which is in conflict .* in fields"):
         start_of(repo, *changes)
     sh(repo, "git merge -q one; git merge -q -s ours two -m two")
     assert start_of(repo, *changes) == OwnRepository(repo).tip("main")
@@ -92,7 +92,7 @@ def test_a_conflict_lasts_until_the_owner_has_merged(repo):
 def test_a_deleted_branch_is_not_brought_back(repo, then):
     change = accepted(repo, "one", "echo currency >> fields")
     sh(repo, f"git branch -qD one; {then}")
-    with pytest.raises(Unusable, match="has deleted that branch"):
+    with pytest.raises(UnusableChange, match="has deleted that branch"):
         start_of(repo, change)
 
 
@@ -118,5 +118,5 @@ def test_a_file_that_the_owner_has_withdrawn_stays_out(repo):
 def test_her_edits_of_a_withdrawn_file_do_not_follow_a_rename(repo):
     change = accepted(repo, "one", "git mv long public")
     sh(repo, "echo PRIVATE >> long; echo long > .zenmeshignore; git add -A; git commit -qm private")
-    with pytest.raises(Unusable, match="in conflict"):
+    with pytest.raises(UnusableChange, match="in conflict"):
         start_of(repo, change)

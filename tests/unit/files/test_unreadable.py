@@ -12,7 +12,7 @@ from frontends.mcp.tools import _page_of
 from tests.support.trees import as_git_sees, sh
 from zenmesh.common.manifest import MIB, Kind
 from zenmesh.files.git import unreadable as causes
-from zenmesh.files.git.diffing import count_lines, cut_warning, missing_from, patch_of
+from zenmesh.files.git.diffing import count_lines, missing_from, patch_of, truncation_warning
 from zenmesh.files.git.line_endings import normalized
 from zenmesh.files.git.unreadable import unreadable
 from zenmesh.files.git.visible import files_of, readable, visible
@@ -157,7 +157,9 @@ def test_text_beyond_the_searched_size_gets_a_warning(monkeypatch):
 def test_a_cut_diff_names_the_files_that_it_lacks():
     edits = {name: edit(None, name * 500 + b"\n") for name in ("ä b".encode(), "ö".encode(), "ü".encode())}
     start = patch_of(Edits(edits), b"below/", 3000)
-    assert cut_warning(missing_from(start, edits, b"below/")) == "the diff is cut. It lacks all or a part of ö, ü"
+    assert (
+        truncation_warning(missing_from(start, edits, b"below/")) == "the diff is cut. It lacks all or a part of ö, ü"
+    )
 
 
 def test_a_part_of_a_diff_over_mcp_is_visible_and_names_the_files_that_follow():

@@ -14,7 +14,7 @@ from tests.support.coding import repository
 from tests.support.transcripts import ID, OTHER, claude_file, codex_file, item, said
 from zenmesh import Rejected, UsageError
 from zenmesh.conversation.offers import Offer
-from zenmesh.conversation.opening import Wishes
+from zenmesh.conversation.opening import ConversationOptions
 from zenmesh.handover.masking import Secrets
 from zenmesh.handover.outbound import prepare
 
@@ -108,7 +108,7 @@ def test_the_newest_conversation_of_this_directory_is_taken_or_the_named_one(sho
 )
 def test_a_wrong_source_is_refused(shop, source, error):
     with pytest.raises(UsageError, match=error):
-        handover.prepared(source, Wishes(shop))
+        handover.prepared(source, ConversationOptions(shop))
 
 
 def agreed(shop, monkeypatch, typed, *presets):
@@ -116,7 +116,7 @@ def agreed(shop, monkeypatch, typed, *presets):
     offers = [Offer(f"{preset}-coder", "alice", preset, (), (), ()) for preset in presets]
     monkeypatch.setattr(handover, "coding_offers", lambda *_: offers)
     monkeypatch.setattr("sys.stdin", io.StringIO(typed))
-    handover.agreed(None, handover.prepared("claude", wishes := Wishes(shop)), wishes, asks=True)
+    handover.agreed(None, handover.prepared("claude", wishes := ConversationOptions(shop)), wishes, asks=True)
     return wishes
 
 

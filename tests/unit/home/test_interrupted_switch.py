@@ -14,7 +14,7 @@ from bootstrap.home.home import Home
 from bootstrap.identity.certificates import root_of
 from bootstrap.identity.founding import found_federation, found_home, genesis_of
 from bootstrap.identity.identity import Outsider, intent_fields, load_membership
-from bootstrap.identity.switching import finish_switch, keep_switch, next_certificate, stored_standing
+from bootstrap.identity.switching import finish_switch, next_certificate, read_membership_status, save_pending_switch
 from consensus.genesis import Params, make_genesis, parse_genesis
 from consensus.tickets import Ticket, parse_ticket
 from mesh.protocol.effects import RecordKind
@@ -43,8 +43,10 @@ def admitted(tmp_path: Path, ticket: Ticket) -> Home:
     store.compact({"tasks": b"older tasks", "votes": b"older votes"})
     store.append([Record(RecordKind.VOTE, b"a vote"), *WORK])
     store.close(None)
-    leaving = stored_standing(home, genesis)
-    keep_switch(home, leaving, ticket, next_certificate(home, leaving, root_of(home), ticket.federation, NOW_MS + 1))
+    leaving = read_membership_status(home, genesis)
+    save_pending_switch(
+        home, leaving, ticket, next_certificate(home, leaving, root_of(home), ticket.federation, NOW_MS + 1)
+    )
     return home
 
 
@@ -101,9 +103,9 @@ def test_a_swarm_that_may_have_forgotten_members_stays(admitted: Home) -> None:
 
 @pytest.mark.long
 def test_a_founder_is_killed_at_any_step(admitted: Home, tmp_path: Path) -> None:
-    leaving, root = stored_standing(admitted, genesis_of(admitted)), root_of(admitted)
+    leaving, root = read_membership_status(admitted, genesis_of(admitted)), root_of(admitted)
     certificate = next_certificate(admitted, leaving, root, None, NOW_MS + 1)
-    keep_switch(
+    save_pending_switch(
         admitted, leaving, parse_genesis(make_genesis("anew", Params(), certificate, NOW_MS, root)), certificate
     )
     for last in itertools.count():

@@ -10,7 +10,7 @@ import pytest
 from bootstrap.home.archive import export_home, restore_home
 from bootstrap.home.home import Home, copy_home
 from bootstrap.home.keyfiles import queen, write_key
-from bootstrap.home.ownership import give_to_neighbours, hand_to_owner
+from bootstrap.home.ownership import chown_to_node_user, chown_to_parent_owner
 from frontends.cli.maintenance.doctor_checks import State, examine
 from tests.support.homes import KEYS, SETTINGS, make_home
 from wire.keys import SigningKey
@@ -60,8 +60,8 @@ def test_root_without_the_right_to_give_files_away_keeps_them(
     monkeypatch.setattr(os, "fchown", refuse)
     theirs = os.stat_result((0o40700, 0, 0, 2, USER, USER, 0, 0, 0, 0))
     monkeypatch.setattr("bootstrap.home.ownership.Path.stat", lambda path, **_: theirs)
-    give_to_neighbours(tmp_path)
-    hand_to_owner(tmp_path)
+    chown_to_parent_owner(tmp_path)
+    chown_to_node_user(tmp_path)
 
 
 def test_a_home_may_be_moved_from_below_its_process(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from bootstrap.home.archive import ARCHIVED_CONFIG, export_home, restore_home
 from bootstrap.home.config_edit import editing
 from bootstrap.home.home import FORMAT, Home
 from bootstrap.home.keyfiles import NODE, read_key
-from bootstrap.home.ownership import out_of_reach
+from bootstrap.home.ownership import inaccessible_files
 from bootstrap.home.relay_directory import RelayDirectory
 from bootstrap.home.socket_path import find_socket, prepare_socket
 from bootstrap.identity.founding import found_home
@@ -193,7 +193,7 @@ def test_the_doctor_needs_no_rights_on_what_the_volume_brought(volume: Path, mon
     rights = {"lost+found": 0, "config.toml": os.R_OK}
     monkeypatch.setattr(os, "geteuid", lambda: USER)
     monkeypatch.setattr(os, "access", lambda path, mode: not mode & ~rights.get(path.name, mode))
-    assert list(out_of_reach(volume)) == []
+    assert list(inaccessible_files(volume)) == []
 
 
 @pytest.mark.root

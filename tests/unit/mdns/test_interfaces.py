@@ -12,7 +12,15 @@ import ifaddr
 import pytest
 
 from mesh.runtime import interfaces
-from mesh.runtime.interfaces import InterfaceAddress, Scope, dialable, interface_addresses, routed, scope_of, told
+from mesh.runtime.interfaces import (
+    InterfaceAddress,
+    Scope,
+    announced_addresses,
+    dialable,
+    interface_addresses,
+    routed,
+    scope_of,
+)
 
 
 def on(interface: str, index: int, address: str, prefix: int = 24) -> InterfaceAddress:
@@ -86,7 +94,7 @@ def test_the_kernel_says_what_is_a_bridge(tmp_path: Path, monkeypatch: pytest.Mo
     ids=["both families", "two ports", "loopback alone", "no loopback beside others"],
 )
 def test_what_is_told_of_where_a_node_listens(listening: tuple[str, ...], expected: tuple[str, ...]) -> None:
-    assert told(listening, LOOPBACK + LAN) == expected
+    assert announced_addresses(listening, LOOPBACK + LAN) == expected
 
 
 def test_the_way_out_has_an_address_of_this_machine() -> None:

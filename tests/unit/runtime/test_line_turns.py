@@ -13,7 +13,7 @@ from libp2p.stream_muxer.exceptions import MuxedStreamError
 from libp2p.stream_muxer.yamux.yamux import HEADER_SIZE, YAMUX_HEADER_FORMAT, Yamux, YamuxStream
 from trio.testing import MockClock
 
-from mesh.runtime.hardening.yamux import MAX_DATA, WINDOW_S, harden_yamux, hurry
+from mesh.runtime.hardening.yamux import MAX_DATA, WINDOW_S, harden_yamux, prioritize_stream
 from wire.types import MIB
 
 PHONE = 60_000  # bytes a second
@@ -54,7 +54,7 @@ async def test_a_probe_waits_for_one_small_frame_whatever_is_written_on_other_st
 ) -> None:
     line = Line(PHONE)
     probe, *bulk = streams(line, 4)
-    hurry(SimpleNamespace(muxed_stream=probe))
+    prioritize_stream(SimpleNamespace(muxed_stream=probe))
     async with trio.open_nursery() as nursery:
         for stream in bulk:
             nursery.start_soon(stream.write, bytes(300_000))

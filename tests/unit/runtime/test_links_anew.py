@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.protocol.peers.relaying import through
+from mesh.protocol.peers.relaying import relayed_address
 from mesh.runtime.notifee import moved, untranslated
 from wire.ids import PeerId
 
@@ -17,7 +17,7 @@ HOME = "/ip4/192.0.2.1/tcp/4150"
         ("/ip4/198.51.100.7/tcp/4150", True),
         ("/ip4/192.0.2.1/tcp/50000", False),
         ("/ip6/2001:db8::1/tcp/4150", False),
-        (through(PeerId("12D3KooWCarrier")), False),
+        (relayed_address(PeerId("12D3KooWCarrier")), False),
         ("", False),
     ],
     ids=["another host", "another port", "also reached by IPv6", "carried", "unknown"],

@@ -28,7 +28,7 @@ def _loop(machine: object, happened: list[str], queued: trio.Event) -> NodeLoop:
             happened.append("written")
 
     network = SimpleNamespace(
-        receive=trio.sleep_forever, hand_over=lambda take: None, send=lambda *_: queued.set(), corked=corked
+        receive=trio.sleep_forever, deliver_directly=lambda take: None, send=lambda *_: queued.set(), corked=corked
     )
     store = SimpleNamespace(append=lambda records: happened.append("durable"))
     return NodeLoop(machine, network, store, SimpleNamespace(trace=lambda *_: happened.append("logged")))

@@ -59,7 +59,7 @@ class Patient:
 async def looping(machine: Any, directory: Path) -> AsyncIterator[trio.MemorySendChannel[NetworkEvent]]:
     """Run `machine` in a `NodeLoop`. Yield a channel that feeds it network events."""
     send, receive = trio.open_memory_channel[NetworkEvent](1)
-    network: Any = SimpleNamespace(receive=receive.receive, hand_over=lambda take: None, corked=nullcontext)
+    network: Any = SimpleNamespace(receive=receive.receive, deliver_directly=lambda take: None, corked=nullcontext)
     reporter: Any = SimpleNamespace()
     store, _ = Store.open(directory)
     async with trio.open_nursery() as nursery:

@@ -31,7 +31,7 @@ async def test_a_stop_lets_the_round_reach_a_slow_disk(tmp_path: Path, monkeypat
     machine = SimpleNamespace(
         handle=handle, next_deadline=lambda: None, stop=lambda now: [], clean_mark=lambda: b"one batch"
     )
-    network = SimpleNamespace(receive=trio.sleep_forever, hand_over=lambda take: None)
+    network = SimpleNamespace(receive=trio.sleep_forever, deliver_directly=lambda take: None)
     loop = NodeLoop(machine, network, Store.open(tmp_path)[0], SimpleNamespace())
     async with trio.open_nursery() as nursery:
         nursery.start_soon(loop.run, effects if at_start else [])

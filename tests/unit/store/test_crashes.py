@@ -140,7 +140,7 @@ def test_doubt_survives_a_crash_at_every_call_of_the_opening_that_found_it() -> 
     for victim in ("all.snap", "journal-00000002.log"):
         files = first.image()
         files[victim] = files[victim].replace(b"1,2,3" if victim == "all.snap" else b"00004", b"#####", 1)
-        rotten = SimulatedDisk.holding(files, Rng(0))
+        rotten = SimulatedDisk.from_files(files, Rng(0))
         calls = 0
         while True:
             disk = rotten.after_kill()

@@ -23,7 +23,7 @@ from zenmesh.files.git.versions import versions_in
 from zenmesh.files.project.commit_files import CommitFiles
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.blobs import Blob
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.files.trees.store import Chunks
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ class Authorship:
         self._heads: dict[str, CommitFiles | None] = {}  # the commits from which the turns were sent
         self._agents: dict[bytes, list[Change]] = defaultdict(list)
         for turn in turns:
-            with suppress(ZenmeshError), explained():  # the files of an old turn are gone
+            with suppress(ZenmeshError), as_directory_error():  # the files of an old turn are gone
                 sent = BaseTree(bytes.fromhex(turn.get("sent_files") or "00"), store)
                 self._sent.append(sent)
                 result = bytes.fromhex(turn["files"]) if turn["files"] else None
@@ -69,12 +69,12 @@ class Authorship:
 
     def added(self, path: bytes) -> set[bytes]:
         """Return the lines that the agent has added to a file."""
-        with explained():
+        with as_directory_error():
             return {line for change in self._agents.get(path, ()) for line in change.added}
 
     def removed(self, path: bytes) -> set[bytes]:
         """Return the lines that the agent has removed from a file."""
-        with explained():
+        with as_directory_error():
             return {line for change in self._agents.get(path, ()) for line in change.removed}
 
     def of_agent(self, commits: Sequence[str]) -> list[str]:
@@ -88,7 +88,7 @@ class Authorship:
     def uncommitted(self, commits: Iterable[str]) -> set[str]:
         """Return the files in which `commits` have changes that the user had not committed when she sent a turn."""
         found = set[bytes]()
-        with explained():
+        with as_directory_error():
             for commit in commits:
                 for path, change in changes_of(self._top, commit).items():
                     if path not in found and any(self._has(change, hers, path) for hers in self._hers(path)):

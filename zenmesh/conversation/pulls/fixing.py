@@ -12,7 +12,7 @@ from zenmesh.client.task import Task
 from zenmesh.common.text import clean, counted
 from zenmesh.conversation.pulls.forges import Comment
 from zenmesh.conversation.pulls.standing import Standing
-from zenmesh.conversation.words import Words
+from zenmesh.conversation.words import UserMessage
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.own_merge import start_merge
 from zenmesh.files.git import git
@@ -91,7 +91,7 @@ class Fix:
             steps.append(f"git begins to merge {standing.base} into your files. `git merge --abort` takes that back")
         return steps
 
-    def words(self, comments: list[Comment], merges: bool, work: str | None) -> Words:
+    def words(self, comments: list[Comment], merges: bool, work: str | None) -> UserMessage:
         """Take the `steps`, and return the message. `work` names the last turn's files. Raises ZenmeshError."""
         standing, to = self.standing, self.standing.to
         if self._moves(merges):
@@ -106,7 +106,7 @@ class Fix:
             origins.write_note(self._file, msgspec.json.encode(sent))
 
         first = f"Mend my pull request: {', '.join(self.parts(comments, merges))}."
-        return Words("\n\n".join([first, *self._paragraphs(comments, conflicts)]), on_sent=remember)
+        return UserMessage("\n\n".join([first, *self._paragraphs(comments, conflicts)]), on_sent=remember)
 
     def _moves(self, merges: bool) -> bool:
         """Return True if her files must first become those of the pull request."""

@@ -6,7 +6,7 @@ import os
 import tempfile
 from pathlib import Path
 
-from zenmesh.client.submission import work_of
+from zenmesh.client.submission import apply_id_of
 from zenmesh.client.task import Task
 from zenmesh.conversation.drafts import Drafts
 from zenmesh.conversation.pulls.authorship import Authorship
@@ -33,7 +33,7 @@ from zenmesh.files.git.versions import changed_between, versions_in
 from zenmesh.files.project.commit_files import CommitFiles
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.blobs import Edits
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 
 
 class OwnBranch:
@@ -47,7 +47,7 @@ class OwnBranch:
         to = Finder(self._top, task.info.get("conversation") or task.id, drafts.secrets, wishes).for_push()
         to.fetch()
         self._fork = self._git("merge-base", to.base_commit, self._tip) or to.base_commit
-        with explained(self._top):
+        with as_directory_error(self._top):
             edited = uncommitted(self._top, git.known_in(self._top))
             facts, turns = task_facts(task, self._unchecked())
             removed = self._removed(edited)
@@ -105,7 +105,7 @@ class OwnBranch:
         merging = ["--merge"] if self._edited_and_moved else []
         options = "--quiet", "--no-track", "--no-recurse-submodules", "--no-overwrite-ignore", *merging
         git.run(self._top, "switch", *options, "--force-create", to.local_branch, self.pull.tip)
-        origins.move_to_branch(work_of(self._task.info), to.local_branch)
+        origins.move_to_branch(apply_id_of(self._task.info), to.local_branch)
         if to.base == self._current != to.local_branch:  # else a pull would conflict with the squashed pull request
             reason = f"zenmesh: moved to {to.branch}"
             self._git("update-ref", "-m", reason, f"refs/heads/{to.base}", self._fork, self._tip)
@@ -116,7 +116,7 @@ class OwnBranch:
             return
         repository = OwnRepository(self._top)
         edits = CommitFiles(repository, self._tip).edits_to(CommitFiles(repository, self.pull.tip))
-        with explained(self._top), working_tree(self._top) as disk:
+        with as_directory_error(self._top), working_tree(self._top) as disk:
             conflicts = Merge(Edits({path: edits[path] for path in self._edited_and_moved}), disk).conflicts
         if conflicts:
             raise UsageError(

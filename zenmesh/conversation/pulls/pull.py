@@ -17,7 +17,7 @@ from zenmesh.conversation.pulls.rebasing import without_merged
 from zenmesh.conversation.pulls.templates import template_in
 from zenmesh.conversation.pulls.work import Work
 from zenmesh.errors import OperationFailed, UsageError
-from zenmesh.files.borrower.branch import HERS, LEFT
+from zenmesh.files.borrower.branch import LEFT, USER_CHANGES_MESSAGE
 from zenmesh.files.git.inert import BREAK
 
 _OF_ZENMESH = re.compile(rf"^({re.escape(LEFT)}|(Requested-by|Zenmesh-Review): .*)$", re.MULTILINE)
@@ -100,7 +100,7 @@ class Pull:
             text = drafts.pull_request(fork, work.tip, "" if is_private else template)
             self._work = replace(work, facts=work.facts.with_cost_of([one.info for one in drafts.asked[earlier:]]))
             template *= bool(is_private or not text)
-        first, *later = [message for message in self._messages() if message != HERS] or [to.branch]
+        first, *later = [message for message in self._messages() if message != USER_CHANGES_MESSAGE] or [to.branch]
         if work.is_hers and not later:  # she has chosen these words already
             title = title or split(work.secrets.mask(first))[0]
         drafted, body = split(description_of(work.secrets.mask(text or work.summary or first)))

@@ -13,7 +13,7 @@ from zenmesh.errors import OperationFailed
 from zenmesh.files.git import git
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.starting import AcceptedChange, merged
-from zenmesh.files.trees.errors import Unusable
+from zenmesh.files.trees.errors import UnusableChange
 
 _OPTIONS = "--quiet", "--no-follow-tags", "--no-recurse-submodules"
 
@@ -136,7 +136,7 @@ class Push:
             return remote
         try:
             return merged(repository, remote, [AcceptedChange("", to.branch, self._tip, start)])
-        except Unusable as error:
+        except UnusableChange as error:
             raise OperationFailed(
                 f"the new work conflicts with commits of others on {to.branch}. {advice}"
             ) from error

@@ -34,7 +34,7 @@ from zenmesh.files.project.commit_files import CommitFiles
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.starting import AcceptedChange, squash_of
 from zenmesh.files.trees.blobs import Edit, Edits
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 
 _SEARCHED = 50  # commits of the work that are tried as the end of a merged pull request
 _PEOPLE = {
@@ -72,7 +72,7 @@ def without_merged(to: Destination, work: Work) -> Rebased:
     fork = repository.merge_base(to.base_commit, work.tip)
     if not fork or (to.open and (work.is_hers or not to.pushed.original)):  # people have read these commits
         return Rebased(work.tip)
-    with explained(to.top), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
+    with as_directory_error(to.top), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         return _Rebase(repository, to, work, fork, Path(scratch)).run()
 
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from zenmesh.client.submission import is_rewind, work_of
+from zenmesh.client.submission import apply_id_of, is_rewind
 from zenmesh.client.task import UNFINISHED, Task
 from zenmesh.codes import Code, Coded
 from zenmesh.common.coded_rows import warnings_in
@@ -28,7 +28,7 @@ from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.proposal import MARK
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.handover.masking import Secrets
 from zenmesh.plans.plan import Plan, branch_owner
 from zenmesh.plans.plan_file import PlanFile
@@ -48,9 +48,9 @@ def task_destination(turn: Task | None, directory: Path | None, wishes: Wishes) 
     if not (turn.info.get("repo") and (sent := turn.info.get("sent_files"))):
         raise UsageError("a pull request needs a task that was submitted with --repo")
     root, owner = bytes.fromhex(sent), turn.info.get("conversation") or turn.id
-    with explained():
+    with as_directory_error():
         place = place_of(SentTree(root, turn._session.chunks()).checkout, directory, origins.recall(root))
-    start = origins.branch_of(work_of(turn.info), root) or ""
+    start = origins.branch_of(apply_id_of(turn.info), root) or ""
     return Destination(git.top_of(place), owner, start, f"zenmesh/{owner[:8]}", wishes)
 
 
@@ -209,7 +209,7 @@ def _work(
     repository = OwnRepository(to.top)
     store = task._session.chunks()
     authorship = Authorship(to.top, turns, store)
-    with explained():
+    with as_directory_error():
         tree = BaseTree(bytes.fromhex(task.info.get("sent_files") or ""), store)
     record = tree.record
     if branch.commits:

@@ -18,8 +18,8 @@ from zenmesh.files.git.rules import Refusal, matcher, under
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.errors import Conflict
 from zenmesh.files.trees.paths import (
+    ESCAPING_SYMLINK,
     IGNORE_FILE,
-    LEADS_OUT,
     STAGING,
     file_name,
     in_git,
@@ -35,7 +35,7 @@ TAKEN_BY_INCLUDE = (Refusal.IGNORED, Refusal.HELD)
 ANY = ("*",)  # an `include` that matches every ignored file
 
 
-class Admission:
+class ChangeFilter:
     """Checks an agent's changes against the files that its conversation sent. Raises DirectoryError or OSError.
 
     `include` matches new files to accept even though the user's rules ignore them.
@@ -100,7 +100,7 @@ class Admission:
                         own.add(path)
         return own
 
-    def _in_index(self, new: list[bytes], place: Path, known: git.Known) -> set[bytes]:
+    def _in_index(self, new: list[bytes], place: Path, known: git.ListedPaths) -> set[bytes]:
         """Return the new paths that collide with tracked paths that are missing on disk, as in a sparse checkout."""
         if not new:
             return set()
@@ -125,7 +125,7 @@ def unsafe(path: bytes, new: Blob | None) -> str:
         return "would make git treat its directory as a .git directory"
     if new is not None and is_link:
         if not stays_inside(path, plain_target(new.read())):
-            return LEADS_OUT
+            return ESCAPING_SYMLINK
         if in_git(new.read()):
             return "is a symlink into a .git directory"
     return ""

@@ -21,7 +21,7 @@ from zenmesh.files.borrower.other_work import name_other_work
 from zenmesh.files.borrower.own_work import taken_from_her
 from zenmesh.files.borrower.patch import Change, Patch, describe
 from zenmesh.files.borrower.pending import Pending, named
-from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.borrower.switching import branch_text, switch_since
 from zenmesh.files.borrower.unchecked import tell_unchecked_on_disk
 from zenmesh.files.borrower.working_tree import WorkingTree, working_tree
@@ -29,7 +29,7 @@ from zenmesh.files.git import git
 from zenmesh.files.git.building import names_of
 from zenmesh.files.git.returned import may_have_edits
 from zenmesh.files.trees.blobs import Blob, Edit, Edits
-from zenmesh.files.trees.errors import Conflict, DirectoryError, Report, Tell, explained
+from zenmesh.files.trees.errors import Conflict, DirectoryError, Report, Tell, as_directory_error
 from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.store import Chunks
 
@@ -66,7 +66,7 @@ def apply(
     fails.
     """
     applied = Applied(task or (sent + result).hex(), sent, result)
-    with Report(tell) as report, explained(), remembering():
+    with Report(tell) as report, as_directory_error(), remembering():
         conversation = Conversation(sent, store, directory, scan=False)
         was_applied = os.path.lexists(journal.file_of(conversation.place, applied.task))
         if may_have_edits(sent, result, store) or was_applied or checked is not None:
@@ -80,7 +80,7 @@ def apply(
                     f"the task was sent from {branch_text(switch.was)}, but you are now on {branch_text(switch.now)}",
                 )
             )
-        with explained(place), working_tree(place, lock=True) as tree, ExitStack() as stack:
+        with as_directory_error(place), working_tree(place, lock=True) as tree, ExitStack() as stack:
             edits, rest = Edits(patch.edits, patch.renames), set[bytes]()
             if paths or (lacking and patch.applied):
                 chosen = named(patch, paths) if paths else set(patch.edits)
@@ -137,9 +137,9 @@ def undo(directory: Path | None, tell: Tell, *, conflicts: bool = False, task: s
     Raises Conflict if the user has since changed the same lines, unless `conflicts` is set as for `apply`. Raises
     DirectoryError if there is no such apply or I/O fails.
     """
-    with Report(tell) as report, explained("the journal"):
+    with Report(tell) as report, as_directory_error("the journal"):
         place, file = _last_journal(directory, task)
-        with explained(place), working_tree(place, lock=True) as tree, journal.read(file) as last:
+        with as_directory_error(place), working_tree(place, lock=True) as tree, journal.read(file) as last:
             if last is None:
                 raise DirectoryError("that apply was just undone by another command")
             tree.remove_staging()
@@ -162,7 +162,7 @@ def undo(directory: Path | None, tell: Tell, *, conflicts: bool = False, task: s
 
 def check_undo(place: Path, applies: Sequence[Applied]) -> None:
     """Raise Conflict unless all these applies can be undone, in this order. Nothing is written."""
-    with explained(place), working_tree(place) as tree, ExitStack() as stack:
+    with as_directory_error(place), working_tree(place) as tree, ExitStack() as stack:
         files = Overlay(tree, {})
         for applied in applies:
             if back := stack.enter_context(journal.read(journal.file_of(place, applied.task))):
@@ -184,7 +184,7 @@ def _lacking_among(
 def _note_rules(sent: bytes, place: Path) -> None:
     """Add the current ignore rules to the conversation. The user may rely on a rule that the undo removes."""
     if _top_of(place) is not None:
-        today, origin = Survey(place, repo=True).rules, origins.recall(sent)
+        today, origin = DirectoryScan(place, repo=True).rules, origins.recall(sent)
         if origin is not None and origin.rules is not None and origin.rules.git:
             origin.rules = origin.rules.joined(today)
             origins.remember(sent, origin)
@@ -247,6 +247,6 @@ def _tell_what_git_sees(place: Path, done: list[Change], report: Report) -> None
         added = [os.fsencode(change.path) for change in done if change.status in ("added", "renamed")]
         for path in git.ignored_among(place, added):
             report(path, _HIDDEN)
-        survey = Survey(place, repo=True)
+        survey = DirectoryScan(place, repo=True)
         for path in sorted(set(map(os.fsencode, survey.rules.held)) - survey.encrypted):
             report(path, _UNCOVERED)

@@ -15,14 +15,14 @@ from zenmesh.files.borrower.comparison import Comparison, begin_comparison
 from zenmesh.files.borrower.last_walk import Candidates
 from zenmesh.files.borrower.spellings import respelled
 from zenmesh.files.borrower.stat_cache import pack_walk
-from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.borrower.switching import current_branch
 from zenmesh.files.borrower.withheld import has_secret
 from zenmesh.files.git import git
 from zenmesh.files.git.encrypted import KEYS
 from zenmesh.files.git.rules import Refusal, Rules, matcher, outermost
 from zenmesh.files.trees.disk import Found, opened, walk
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, some
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, some
 from zenmesh.files.trees.memo import is_remembering, remembering
 from zenmesh.files.trees.node import NodeChunks
 from zenmesh.files.trees.packer import Packer
@@ -65,8 +65,8 @@ def send_directory(
 
     A file that git encrypts is stored only if `include` matches it.
     """
-    with explained(directory):
-        survey = Survey(Path(os.path.realpath(directory)), repo=False, exclude=exclude)
+    with as_directory_error(directory):
+        survey = DirectoryScan(Path(os.path.realpath(directory)), repo=False, exclude=exclude)
     return send(survey, survey.rules.joined(Rules(tuple(exclude), tuple(include))), store, tell)
 
 
@@ -77,15 +77,15 @@ def send_repository(
 
     Raises DirectoryError.
     """
-    with explained(directory), remembering():
+    with as_directory_error(directory), remembering():
         git.top_of(directory)  # called first, so that an error shows the path as the user gave it
-        survey = Survey(Path(os.path.realpath(directory)), repo=True)
+        survey = DirectoryScan(Path(os.path.realpath(directory)), repo=True)
     return send(survey, survey.rules.joined(Rules(tuple(exclude), tuple(include))), store, tell)
 
 
-def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
+def send(survey: DirectoryScan, rules: Rules, store: Chunks, tell: Tell) -> bytes:
     """Store the files that `rules` allow to be sent, and record the rules with the root. Raises DirectoryError."""
-    with explained(survey.place):  # `add_git` can reuse the comparison only within one operation
+    with as_directory_error(survey.place):  # `add_git` can reuse the comparison only within one operation
         comparison = begin_comparison(survey.place) if survey.checkout and is_remembering() else None
     root, rules = pack_allowed(survey, rules, store, tell, comparison)
     note(root, survey, rules)
@@ -93,11 +93,11 @@ def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
 
 
 def pack_allowed(
-    survey: Survey, rules: Rules, store: Chunks, tell: Tell, comparison: Comparison | None = None
+    survey: DirectoryScan, rules: Rules, store: Chunks, tell: Tell, comparison: Comparison | None = None
 ) -> tuple[bytes, Rules]:
     """Like `send`, but without recording the rules. Return the root hash and the completed rules."""
     place, checkout, staging = survey.place, survey.checkout, STAGING.encode()
-    with Report(tell) as report, explained(place), opened(place) as top:
+    with Report(tell) as report, as_directory_error(place), opened(place) as top:
         rules = survey.completed(rules)
         _check_not_excluded(place, rules)
         choice = _WholeDirectory(survey, rules, report) if checkout is None else _Repository(survey, rules, report)
@@ -124,7 +124,7 @@ def pack_allowed(
     return root, rules
 
 
-def note(root: bytes, survey: Survey, rules: Rules, kept: Collection[bytes] = ()) -> None:
+def note(root: bytes, survey: DirectoryScan, rules: Rules, kept: Collection[bytes] = ()) -> None:
     """Record the directory and rules for `root`. An existing note keeps its rules, which can only be stricter."""
     origin = origins.recall(root) or origins.Origin(str(survey.place), list(rules.exclude), rules=rules)
     origin.branch = None if survey.checkout is None else current_branch(survey.place)
@@ -145,7 +145,7 @@ def download(root: bytes, store: Chunks, directory: Path, tell: Tell) -> None:
 
 
 class _Repository:
-    def __init__(self, survey: Survey, rules: Rules, report: Report) -> None:
+    def __init__(self, survey: DirectoryScan, rules: Rules, report: Report) -> None:
         known = survey.known
         for path, why in known.foreign.items():
             report(path, why)
@@ -175,7 +175,7 @@ class _Repository:
         self._directories = {path.rpartition(b"/")[0] for path in self._paths}
         self._directories.update([parent for path in self._directories for parent in parents(path)])
 
-    def candidates(self, survey: Survey, comparison: Comparison) -> Candidates:
+    def candidates(self, survey: DirectoryScan, comparison: Comparison) -> Candidates:
         files, directories = self._paths, self._directories - {b""}
         return Candidates(
             survey=survey, comparison=comparison, files=files, directories=directories, takes=self.takes
@@ -199,7 +199,7 @@ class _Repository:
 
 
 class _WholeDirectory:
-    def __init__(self, survey: Survey, rules: Rules, report: Report) -> None:
+    def __init__(self, survey: DirectoryScan, rules: Rules, report: Report) -> None:
         self._excluded = rules.exclusion()
         self._held = set(rules.refused(list(map(os.fsencode, rules.held))))
         self._ignored, self._tracked = set[bytes](), set[bytes]()
@@ -250,7 +250,7 @@ def _check_not_excluded(place: Path, rules: Rules) -> None:
             raise DirectoryError(f"{source} excludes all of {shown(os.fsencode(file.above))}, so nothing is sent")
 
 
-def _with_own_rule(survey: Survey) -> set[bytes]:
+def _with_own_rule(survey: DirectoryScan) -> set[bytes]:
     """Return the tracked files that are ignored or unwatched. If renamed, a branch would drop or leak them."""
     return {*survey.known.unwatched, *map(os.fsencode, survey.git.tracked if survey.git else ())}
 

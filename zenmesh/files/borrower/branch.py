@@ -29,7 +29,7 @@ from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git import git
 from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.branch_names import check_name
-from zenmesh.files.git.building import Gate, Step, build, lines_of, names_of, summary_of
+from zenmesh.files.git.building import CommitFilter, Step, build, lines_of, names_of, summary_of
 from zenmesh.files.git.commit_writer import CommitWriter, plain_message, subject_of
 from zenmesh.files.git.commits import BASE, OF_A_STEP, Commit, GitData, Work
 from zenmesh.files.git.inert import inert as made_inert
@@ -37,10 +37,10 @@ from zenmesh.files.git.inert import quoted
 from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.versions import changed_between, versions_in, with_lost_lines
 from zenmesh.files.trees.blobs import Edit, Edits
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, some
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, some
 from zenmesh.files.trees.store import Chunks
 
-HERS = COMMIT_OF_SENT_CHANGES
+USER_CHANGES_MESSAGE = COMMIT_OF_SENT_CHANGES
 LEFT = COMMIT_OF_THE_REST
 _FORMAT = "--format=%H %T %P%n%B"
 
@@ -113,13 +113,13 @@ def make_branch(
     agent's repository. If a check passed, `checked` is the ID of its tree, or "" if unknown, and a warning lists what
     the check did not cover.
 
-    With `inert`, commit messages cannot trigger forge actions or sign off in someone's name, and the `Gate` is
-    strict. `describe` generates any missing commit messages. `masker` returns the function that masks a directory's
-    secrets.
+    With `inert`, commit messages cannot trigger forge actions or sign off in someone's name, and the `CommitFilter`
+    is strict. `describe` generates any missing commit messages. `masker` returns the function that masks a
+    directory's secrets.
 
     An untracked `plan_file` that no agent changed is omitted, because git refuses to merge over an untracked file.
     """
-    with Report(tell) as report, explained(), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
+    with Report(tell) as report, as_directory_error(), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         opened = Conversation(sent, store, directory)
         if opened.sent.checkout is None:
             raise DirectoryError("--branch requires a task that was submitted with --repo")
@@ -339,7 +339,7 @@ class _Builder:
         """Commit the user's changes, then the agent's commits. Return the tip after each of the two stages."""
         self.hers, withdrawn = files.hers, self._withdrawn(files.hers, final)
         first = Overlay(SentFiles(self._tree.tree), self._tree.older | withdrawn)
-        gate = Gate(first.get, final.get, strict=self._inert, is_public=history.is_public)
+        gate = CommitFilter(first.get, final.get, strict=self._inert, is_public=history.is_public)
         gate.folded.update(withdrawn)
         steps = [
             history.step(one, self._message(one), gate.passed(files.of_commit(data, history.own_part(one))))
@@ -383,7 +383,11 @@ class _Builder:
             if all(path in all_hers and final[path] == all_hers[path] for path in changes):
                 hers = {path: blob for path, blob in hers.items() if path not in changes}
         tree = self._writer.tree(self._start, hers)
-        return self._start if tree == self._writer.tree_of(self._start) else self._commit(tree, [self._start], HERS)
+        return (
+            self._start
+            if tree == self._writer.tree_of(self._start)
+            else self._commit(tree, [self._start], USER_CHANGES_MESSAGE)
+        )
 
     def _commit_rest(self, tip: str, changes: Changes, subject: str) -> str:
         final = self._writer.tree(tip, changes)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from zenmesh.files.borrower.admission import ANY, Admission, unsafe
+from zenmesh.files.borrower.admission import ANY, ChangeFilter, unsafe
 from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.secret_files import looks_secret
 from zenmesh.files.borrower.unchecked import OWN_VERSION
@@ -134,7 +134,7 @@ class BranchFiles:
     def taken(self, changes: Changes, include: Sequence[str] = ANY) -> Changes:
         """Return the changes that a commit may contain, and report the others."""
         new = {path: blob for path, blob in changes.items() if not self._is_hers(path, blob)}
-        refused = Admission(self._conversation, include).refusals(new)
+        refused = ChangeFilter(self._conversation, include).refusals(new)
         refused = dict.fromkeys(self._over_private_files(filter(new.get, new)), _IN_THE_WAY) | refused
         for path, blob in new.items():
             omission = Omission(refused[path]) if refused.get(path) else self._why_not(path, blob)

@@ -28,7 +28,7 @@ from zenmesh.files.borrower.forks import files_of, paths_of
 from zenmesh.files.borrower.merging import Fork, Merge, Overlay, SentFiles, Writes
 from zenmesh.files.borrower.patch import Patch, Target
 from zenmesh.files.git.base_tree import BaseTree
-from zenmesh.files.git.building import Gate
+from zenmesh.files.git.building import CommitFilter
 from zenmesh.files.git.commit_writer import subject_of
 from zenmesh.files.git.commits import (
     BASE,
@@ -47,7 +47,7 @@ from zenmesh.files.git.git_rules import GitRules
 from zenmesh.files.git.ignoring import MAX_TEXT
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.trees.blobs import Blob, Edit, Edits
-from zenmesh.files.trees.errors import Report, explained
+from zenmesh.files.trees.errors import Report, as_directory_error
 from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.paths import parents
@@ -79,14 +79,14 @@ class Combined:
 
 def same_repository(one: bytes, other: bytes, store: Chunks) -> bool:
     """Return True if two roots were sent from the same directory of a repository. Raises DirectoryError."""
-    with explained():
+    with as_directory_error():
         first, second = (read_root(store.get(root)) for root in (one, other))
     return bool(first.checkout and second.checkout and first.origin) and first.origin == second.origin
 
 
 def diff_for(sent: bytes | None, part: Part, store: Chunks, limit: int) -> bytes:
     """Return the first `limit` bytes of a part's diff, for a task that received `sent`. Raises DirectoryError."""
-    with explained():
+    with as_directory_error():
         later = SentTree(sent, store) if sent and same_repository(sent, part.sent, store) else None
         patch = Patch.stored(part.sent, part.result, store, Target.COMMITS, checked=part.checked)
         return diff_of(_for_later(patch, later), patch.prefix, limit)
@@ -95,7 +95,7 @@ def diff_for(sent: bytes | None, part: Part, store: Chunks, limit: int) -> bytes
 def combine(sent: bytes, parts: Sequence[Part], store: Chunks) -> Combined:
     """Merge results from the same repository, in order, into changes on top of `sent`. Raises DirectoryError."""
     left_out: list[str] = []
-    with explained(), remembering():
+    with as_directory_error(), remembering():
         history = _History(sent, store)
         with Report(left_out.append) as report:
             tips = {history.add(part, report): subject_of(part.subject) for part in parts}
@@ -143,7 +143,7 @@ class _History:
         merge = Merge(edits, self._files, fork=fork)
         # Under different rules, a commit may contain a copy of a file that this task's lender must not receive.
         last = Overlay(SentFiles(earlier.tree), {path: edit.result for path, edit in edits.edits.items()})
-        gate = None if same_rules else Gate(earlier.base, last.get, strict=True)
+        gate = None if same_rules else CommitFilter(earlier.base, last.get, strict=True)
         tip = BASE if earlier.older else self._add_commits(earlier, part.result, patch.left_out, gate)
         rest, subject = self._between(self._at(tip).writes, merge.writes), subject_of(part.subject)
         if rest or merge.conflicts:  # an empty commit lets us see if a later result builds on these conflicts
@@ -246,7 +246,9 @@ class _History:
         """Return the unsafe writes. `Patch` enforces the other rules when the combined result is applied."""
         return {path: why for path, blob in writes.items() if (why := unsafe(self._tree.tree.prefix + path, blob))}
 
-    def _add_commits(self, earlier: BaseTree, result: bytes, left_out: Container[bytes], gate: Gate | None) -> str:
+    def _add_commits(
+        self, earlier: BaseTree, result: bytes, left_out: Container[bytes], gate: CommitFilter | None
+    ) -> str:
         """Add an agent's commits and return the last one, or BASE if they are corrupt or do not start at the base."""
         names = {BASE: BASE}
         try:

@@ -26,7 +26,7 @@ from zenmesh.files.borrower.unchecked import OWN_VERSION, differing_on_disk, tel
 from zenmesh.files.borrower.working_tree import WorkingTree
 from zenmesh.files.git import git
 from zenmesh.files.git.base_tree import BaseTree
-from zenmesh.files.git.building import Gate, Step, names_of
+from zenmesh.files.git.building import CommitFilter, Step, names_of
 from zenmesh.files.git.commit_writer import CommitWriter, Entries, plain_message, subject_of, why_git_refuses
 from zenmesh.files.git.commits import BASE, Commit, Work, digest_of
 from zenmesh.files.git.inert import quoted
@@ -71,7 +71,7 @@ class Plan:
         store: Chunks,
         disk: WorkingTree,
         writer: CommitWriter,
-        known: git.Known,
+        known: git.ListedPaths,
         whole: Collection[bytes],
         tell: Tell,
     ) -> None:
@@ -142,7 +142,7 @@ class Plan:
 
     def steps(self, message: str, strict: bool, tell: Tell) -> tuple[list[Step], Step]:
         """Return the agent's commits, and the one with what it left uncommitted. That follows `history.last`."""
-        gate = Gate(self._old.get, self._final_or_old, strict=strict, is_public=self.history.is_public)
+        gate = CommitFilter(self._old.get, self._final_or_old, strict=strict, is_public=self.history.is_public)
         gate.folded |= self.mixed
         changes = {commit.id: self._changes_of(commit) for commit in self.history.commits}
         for path in self.mixed.intersection(self.final):
@@ -376,7 +376,7 @@ def _leading_to(last: str, steps: Sequence[Step]) -> list[Step]:
     return found[::-1]
 
 
-def _unreachable(known: git.Known) -> dict[bytes, str]:
+def _unreachable(known: git.ListedPaths) -> dict[bytes, str]:
     """Return the files that no commit of this repository takes, each with the reason."""
     inner = under((path[:-1] for path in known.submodules), known.tracked | known.untracked)
     unwatched = dict.fromkeys(known.unwatched, "is marked skip-worktree or assume-unchanged")

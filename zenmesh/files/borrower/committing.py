@@ -33,7 +33,7 @@ from zenmesh.files.git.hooks import check_programs, commit_hooks
 from zenmesh.files.git.own_commit import CommitFailed, OwnGit
 from zenmesh.files.git.versions import changed_between
 from zenmesh.files.trees.blobs import Edit, Edits
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error
 from zenmesh.files.trees.store import Chunks
 
 
@@ -134,7 +134,11 @@ class Commits:
 
     @contextmanager
     def _opened(self) -> Iterator[tuple[Conversation, Plan, Report]]:
-        with Report(self.tell) as report, explained(), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
+        with (
+            Report(self.tell) as report,
+            as_directory_error(),
+            tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch,
+        ):
             conversation = Conversation(self.turns[-1].sent, self.store, self.directory)
             place, survey = conversation.place, conversation.survey
             assert survey is not None

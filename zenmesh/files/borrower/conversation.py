@@ -11,14 +11,14 @@ from pathlib import Path
 from zenmesh.common.manifest import Checkout, ManifestError
 from zenmesh.errors import ZenmeshError
 from zenmesh.files.borrower import origins
-from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git import git
 from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.rules import Rules
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.trees.disk import opened, parent_of
-from zenmesh.files.trees.errors import Conflict, DirectoryError, explained
+from zenmesh.files.trees.errors import Conflict, DirectoryError, as_directory_error
 from zenmesh.files.trees.memo import remembered
 from zenmesh.files.trees.paths import in_git
 from zenmesh.files.trees.store import Chunks
@@ -47,7 +47,7 @@ class Conversation:
         self.sent = SentTree(sent, store)
         self.is_local = local
         self.origin = origins.recall(sent) if local else None
-        self.survey: Survey | None = None
+        self.survey: DirectoryScan | None = None
         self._place: Path | None = None
         try:
             if local:
@@ -61,7 +61,7 @@ class Conversation:
     def scan(self, *, note: bool = True) -> None:
         """Scan the directory, which is slow if it is large. Call this before reading `rules`."""
         origin, repo = self.origin, self.sent.checkout is not None
-        self.survey = Survey(self.place, repo=repo, note=note, exclude=origin.exclude if origin else ())
+        self.survey = DirectoryScan(self.place, repo=repo, note=note, exclude=origin.exclude if origin else ())
         if note and origin is not None and origin.rules != self.rules:  # applying a result may delete a new rule
             origin.rules = self.rules
             origins.remember(self.root, origin)
@@ -125,7 +125,7 @@ def place_of(checkout: Checkout | None, directory: Path | None, origin: origins.
         return place
     if checkout is not None:
         directory = git.top_of(directory)
-        with explained(directory), opened(directory) as top, parent_of(top, checkout.prefix + b"file"):
+        with as_directory_error(directory), opened(directory) as top, parent_of(top, checkout.prefix + b"file"):
             directory /= os.fsdecode(checkout.prefix.rpartition(b"/")[0])  # `parent_of` has checked this path
     place = Path(os.path.realpath(directory))
     if in_git(os.fsencode(place)):

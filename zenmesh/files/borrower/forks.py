@@ -10,7 +10,7 @@ import stat
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from zenmesh.files.borrower.admission import ANY, Admission
+from zenmesh.files.borrower.admission import ANY, ChangeFilter
 from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.merging import Fork, Overlay, SentFiles
 from zenmesh.files.borrower.patch import Patch
@@ -29,7 +29,7 @@ def fork_on_disk(conversation: Conversation, own: Overlay, include: Sequence[str
         deleted = {path for path in before if not _is_readable(top + path)}
         return {path for path in deleted | added - conversation.rules.refused(added).keys() if not in_git(path)}
 
-    return Fork(files_of(conversation.sent), moved, Admission(conversation, include).refusals)
+    return Fork(files_of(conversation.sent), moved, ChangeFilter(conversation, include).refusals)
 
 
 def fork_of_turn(patch: Patch, own: Overlay, paths: Callable[[], set[bytes]], rules: Rules) -> Fork:
@@ -42,7 +42,7 @@ def fork_of_turn(patch: Patch, own: Overlay, paths: Callable[[], set[bytes]], ru
             return set()
         return {path for path in (*paths_of(conversation.sent) ^ paths(), *own.writes) if not in_git(path)}
 
-    return Fork(files_of(conversation.sent), moved, Admission(conversation, ANY).refusals)
+    return Fork(files_of(conversation.sent), moved, ChangeFilter(conversation, ANY).refusals)
 
 
 def files_of(sent: SentTree) -> Overlay:

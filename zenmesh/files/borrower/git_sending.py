@@ -37,7 +37,7 @@ from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.rules import Rules
 from zenmesh.files.git.versions import changed_between
 from zenmesh.files.trees.blobs import Blob
-from zenmesh.files.trees.errors import DirectoryError, Tell, explained, some
+from zenmesh.files.trees.errors import DirectoryError, Tell, as_directory_error, some
 from zenmesh.files.trees.store import Chunks, Entries, page_of, root_of
 
 Files = dict[str, Iterable[bytes]]
@@ -58,7 +58,7 @@ def add_git(
     `last_turn` is the previous turn's sent root and result. With `on_branch` or `history`, the agent's branch is
     named after the user's, and keeps following it in later turns.
     """
-    with explained():
+    with as_directory_error():
         top, origin = root_of(root, store), origins.recall(root)
         place = place_of(top.checkout, None if origin else directory, origin)
         rules = origin.rules if origin and origin.rules else Conversation(root, store, directory).rules
@@ -161,7 +161,7 @@ class _NextTurn:
                 files[name := f"base-{blob.digest.hex()}"] = blob.pieces()
                 base.append(Version(path.decode("latin-1"), MODES[blob.kind], name))
         try:
-            with explained("the agent's commits"):
+            with as_directory_error("the agent's commits"):
                 files |= self._work(before, record, committed, tell)
         except DirectoryError as error:
             tell(f"{error}. The agent will see those changes as uncommitted")

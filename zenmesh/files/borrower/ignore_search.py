@@ -14,7 +14,7 @@ from zenmesh.common.manifest import MAX_PATH, shown
 from zenmesh.files.borrower.spellings import folded
 from zenmesh.files.git import git
 from zenmesh.files.git.ignore_text import MISNAMED, is_misnamed, may_name_it
-from zenmesh.files.git.rules import IgnoreFile, Rules, certain_text, ignore_file_of
+from zenmesh.files.git.rules import IgnoreFile, Rules, ignore_file_of, validate_ignore_file
 from zenmesh.files.trees.disk import REPLACED, opened
 from zenmesh.files.trees.errors import DirectoryError
 from zenmesh.files.trees.paths import IGNORE_FILE, parents
@@ -137,7 +137,7 @@ def _only_in_git(top: Path, place: Path) -> Iterator[tuple[Path, str]]:
             name = shown(os.fsencode(file))
             if mode == _LINK:
                 raise DirectoryError(f"{name} is a symlink that is missing from your sparse checkout: check it out")
-            yield file.parent, certain_text(git.run(top, "cat-file", "blob", blob.decode()).stdout, name)
+            yield file.parent, validate_ignore_file(git.run(top, "cat-file", "blob", blob.decode()).stdout, name)
 
 
 def _ask(top: Path, *arguments: str) -> bytes:

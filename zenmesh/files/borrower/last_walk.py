@@ -27,7 +27,7 @@ from zenmesh.common.manifest import position
 from zenmesh.common.structs import prepare
 from zenmesh.files.borrower.comparison import Comparison
 from zenmesh.files.borrower.index_entries import Groups, IndexEntries
-from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.git import git
 from zenmesh.files.git.rules import under
 from zenmesh.files.trees.disk import Found
@@ -80,7 +80,7 @@ class LastWalk(msgspec.Struct, array_like=True):
 class Candidates:
     """The paths that a send may include, and git's comparison of them. Raises DirectoryError."""
 
-    survey: Survey
+    survey: DirectoryScan
     comparison: Comparison
     files: set[bytes]
     directories: set[bytes]

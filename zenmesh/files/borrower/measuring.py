@@ -16,7 +16,7 @@ from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.diffing import lines_of, renames_in
 from zenmesh.files.git.unreadable import unreadable
 from zenmesh.files.trees.blobs import Edit, Edits
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.store import Chunks
@@ -41,7 +41,7 @@ class Measured:
 
 def measure(sent: bytes, start: bytes | None, result: bytes | None, check: str, store: Chunks) -> Measured:
     """Compare `result` with the changes `start` that its task began with. Raises DirectoryError."""
-    with explained(), remembering():
+    with as_directory_error(), remembering():
         tree = BaseTree(sent, store)
         before, after = _proposed(sent, start, store) if start else {}, _proposed(sent, result or start, store)
         edits = {}

@@ -18,18 +18,18 @@ from typing import Literal
 
 from zenmesh.codes import Code, Coded, Serious
 from zenmesh.common.manifest import ManifestError, shown
-from zenmesh.files.borrower.admission import ANY, TAKEN_BY_INCLUDE, Admission
+from zenmesh.files.borrower.admission import ANY, TAKEN_BY_INCLUDE, ChangeFilter
 from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.other_work import name_other_work
 from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.commit_writer import why_git_refuses
 from zenmesh.files.git.commits import GitData, Work
-from zenmesh.files.git.diffing import cut_warning, lines_of, missing_from, patch_of, renames_in
+from zenmesh.files.git.diffing import lines_of, missing_from, patch_of, renames_in, truncation_warning
 from zenmesh.files.git.returned import edits_of, may_have_edits, tree_id
 from zenmesh.files.git.rules import Refusal, matcher
 from zenmesh.files.git.unreadable import warnings_of
 from zenmesh.files.trees.blobs import Blob, Edit, Edits
-from zenmesh.files.trees.errors import Report, Tell, explained, left_out
+from zenmesh.files.trees.errors import Report, Tell, as_directory_error, left_out
 from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.store import Chunks
 
@@ -153,10 +153,10 @@ class Patch(Edits):
 
     def _refusals(self, target: Target, include: Sequence[str]) -> dict[bytes, str]:
         changed = {path: edit.result for path, edit in self._returned.items()}
-        refused = Admission(self.conversation, include).refusals(changed)
+        refused = ChangeFilter(self.conversation, include).refusals(changed)
         ignored = {path: changed[path] for path, why in refused.items() if why in TAKEN_BY_INCLUDE}
         if target is Target.COMMITS and ignored:
-            still = Admission(self.conversation, ANY).refusals(ignored)
+            still = ChangeFilter(self.conversation, ANY).refusals(ignored)
             for path in self._committed().intersection(ignored).difference(still):
                 del refused[path]
         if target is not Target.FILES:
@@ -207,7 +207,7 @@ def diff(
 
     `choose` selects the part to show. Raises DirectoryError.
     """
-    with Report(tell) as report, explained(), remembering():
+    with Report(tell) as report, as_directory_error(), remembering():
         scan = may_have_edits(sent, result, store)
         # Save the current rules only for a whole diff: it may go to `git apply`, which can remove a rule.
         conversation = Conversation(sent, store, directory, required=False, note=limit is None, scan=scan)
@@ -219,7 +219,7 @@ def diff(
         for warning in warnings_of({path: part.edits[path] for path in sorted(part.edits.keys() - missing)}):
             tell(Serious(Code.UNREADABLE, warning))
         if missing:
-            tell(cut_warning(missing))
+            tell(truncation_warning(missing))
         return text
 
 
@@ -235,7 +235,7 @@ def changes(
     choose: Callable[[Patch], Edits] | None = None,
 ) -> list[Change]:
     """Return the files that `diff` changes. Raises DirectoryError."""
-    with Report(tell) as report, explained(), remembering():
+    with Report(tell) as report, as_directory_error(), remembering():
         conversation = Conversation(sent, store, directory, required=False, scan=may_have_edits(sent, result, store))
         patch = Patch(sent, result, store, report, conversation, include, checked=checked)
         name_other_work(result, store, tell)

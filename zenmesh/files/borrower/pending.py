@@ -22,7 +22,7 @@ from zenmesh.files.borrower.working_tree import WorkingTree, working_tree
 from zenmesh.files.git.returned import edits_of
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.trees.blobs import Blob, Edits
-from zenmesh.files.trees.errors import Conflict, DirectoryError, explained
+from zenmesh.files.trees.errors import Conflict, DirectoryError, as_directory_error
 from zenmesh.files.trees.paths import parents
 from zenmesh.files.trees.store import Chunks
 
@@ -61,7 +61,7 @@ def seems_applied(sent: bytes, result: bytes, store: Chunks) -> bool | None:
 
     This only compares whole files and does not run git, because listings call it for many conversations.
     """
-    with explained():
+    with as_directory_error():
         if not (edits := edits_of(SentTree(sent, store), result, store)):
             return None
         if (origin := origins.recall(sent)) is None:
@@ -101,7 +101,9 @@ def named(patch: Patch, names: Sequence[str]) -> set[bytes]:
     return found.union(*(pair for pair in patch.renames.items() if not found.isdisjoint(pair)))
 
 
-def taken_away(sent: SentTree, place: Path, applies: Sequence[journal.Applied]) -> Iterator[tuple[str, list[bytes]]]:
+def reverted_applies(
+    sent: SentTree, place: Path, applies: Sequence[journal.Applied]
+) -> Iterator[tuple[str, list[bytes]]]:
     """Yield each task with the applied files that were sent in `sent` but have since been reverted. Raises OSError.
 
     `applies` must be ordered newest first.

@@ -10,7 +10,7 @@ from hashlib import sha256
 from typing import IO
 
 from zenmesh.common.manifest import Kind, read_root
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.files.trees.store import Chunks, entries_of
 
 
@@ -29,7 +29,7 @@ class Preview:
 
 def preview(send: Callable[[Chunks], bytes], node: Chunks) -> Preview:
     """Run `send` against a temporary store, and list the tree. `node` is only read. Raises DirectoryError."""
-    with explained(), tempfile.TemporaryFile() as file:
+    with as_directory_error(), tempfile.TemporaryFile() as file:
         root = send(store := _Scratch(file, node))
         entries = (entry for entry in entries_of(root, store) if entry.kind is not Kind.DIRECTORY)
         return Preview({os.fsdecode(one.path): one.size for one in entries}, read_root(store.get(root)).git.size)

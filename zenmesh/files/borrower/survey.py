@@ -26,7 +26,7 @@ from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.paths import IGNORE_FILE, links_from, parents
 
 
-class Survey:
+class DirectoryScan:
     """A scan of the resolved path `place`, as a repository or as plain files. Raises DirectoryError or OSError.
 
     With `note`, the paths that are excluded now are recorded for later scans. For plain files, directories that match
@@ -37,7 +37,7 @@ class Survey:
         self.place = place
         self.began_ns = time.time_ns()
         self.checkout: Checkout | None = None
-        self.known = git.Known()
+        self.known = git.ListedPaths()
         self.git: GitRules | None = None
         self.encrypted: set[bytes] = set()  # encrypted in git, so their plain text is sent only if included
         self._ignored: list[bytes] = []  # untracked files and whole directories
@@ -82,7 +82,7 @@ class Survey:
         """Return the ignored files that `patterns` match."""
         return list(filter(matcher(patterns), self._ignored_files)) if patterns else []
 
-    def _encrypted(self, known: git.Known) -> Iterator[bytes]:
+    def _encrypted(self, known: git.ListedPaths) -> Iterator[bytes]:
         for top in (b"", *known.submodules):
             inside = (path[len(top) :] for path in chain(known.tracked, known.untracked) if path.startswith(top))
             yield from (top + path for path in encrypted_among(self.place / os.fsdecode(top), inside))

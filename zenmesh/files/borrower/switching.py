@@ -68,7 +68,7 @@ def unfinished_command(place: Path) -> str:
     return next((command for name, command in _UNFINISHED.items() if (own / name).exists()), "")
 
 
-def uncommitted(place: Path, known: git.Known, tree: str = "") -> set[bytes]:
+def uncommitted(place: Path, known: git.ListedPaths, tree: str = "") -> set[bytes]:
     """Return the paths whose files differ from `tree`, or the user's commit. Ignored files do not count."""
     if not git.commit_of(place, "HEAD"):
         return known.tracked | known.untracked

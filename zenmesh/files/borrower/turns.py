@@ -30,7 +30,7 @@ from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git.rules import Rules, outermost
 from zenmesh.files.trees.blobs import Edit, Edits
 from zenmesh.files.trees.disk import opened, walk
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, left_out, some
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, left_out, some
 from zenmesh.files.trees.store import Chunks
 
 _KEPT = (
@@ -55,7 +55,7 @@ def send_next_turn(
     The rules of earlier turns still apply. `task` is the ID under which `apply` recorded `result`. `on_packed` is
     called with the root hash of the user's own files, which are also stored.
     """
-    with Report(tell) as report, explained():
+    with Report(tell) as report, as_directory_error():
         conversation = Conversation(sent, store, directory)
         survey, origin = conversation.survey, conversation.origin
         assert survey is not None

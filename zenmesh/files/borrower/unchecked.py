@@ -16,7 +16,7 @@ from zenmesh.files.git.returned import edits_of, tree_id
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.disk import opened, walk
-from zenmesh.files.trees.errors import Conflict, Tell, explained, some
+from zenmesh.files.trees.errors import Conflict, Tell, as_directory_error, some
 from zenmesh.files.trees.store import Chunks
 
 OWN_VERSION = Blob(Kind.FILE, -1, tuple)  # a placeholder for an unread user file, equal to no other blob
@@ -31,7 +31,7 @@ def still_checked(sent: bytes, result: bytes | None, checked: str | None, root: 
     def blob(tree: SentTree, path: bytes) -> Blob | None:
         return Blob.stored(tree.entries.get(path), tree.contents)
 
-    with explained():
+    with as_directory_error():
         old, new = SentTree(sent, store), SentTree(root, store)
         edits = edits_of(old, result, store)
         is_same = tree_id(sent, edits) == checked and all(

@@ -16,7 +16,7 @@ from zenmesh.common.manifest import Kind, shown
 from zenmesh.files.borrower.patch import Patch, Target
 from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.trees.blobs import Blob
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.store import Chunks
 
@@ -42,7 +42,7 @@ def unresolved(
 
     `start` and `conflicts` come from a `Combined`.
     """
-    with explained(), remembering():
+    with as_directory_error(), remembering():
         tree = BaseTree(sent, store)
         before, after = _landing(sent, start, store), _landing(sent, result, store)
         paths = {shown(path): path for path in {*before, *after}}

@@ -13,11 +13,11 @@ from zenmesh.files.borrower.history import paths_in_history
 from zenmesh.files.git.commits import GitData
 from zenmesh.files.git.rules import Refusal
 from zenmesh.files.git.sent_tree import SentTree
-from zenmesh.files.trees.errors import DirectoryError, explained, some
+from zenmesh.files.trees.errors import DirectoryError, as_directory_error, some
 from zenmesh.files.trees.store import Chunks
 
 
-def withdrawn_from(sent: bytes, store: Chunks) -> str:
+def newly_excluded_files(sent: bytes, store: Chunks) -> str:
     """List the files in `sent` that may no longer be sent, or return "". This works only for this user's own sends.
 
     Raises DirectoryError if the rules cannot be read.
@@ -28,7 +28,7 @@ def withdrawn_from(sent: bytes, store: Chunks) -> str:
         paths = (tree := SentTree(sent, store)).base_paths()
     except (ZenmeshError, ManifestError):  # the node no longer stores them, so it cannot send them
         return ""
-    with explained(origin.directory):
+    with as_directory_error(origin.directory):
         is_there = False
         with suppress(DirectoryError):
             is_there = bool(place_of(tree.checkout, None, origin))

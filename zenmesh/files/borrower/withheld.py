@@ -15,7 +15,7 @@ from zenmesh.files.git.versions import PATHS_A_CALL
 from zenmesh.files.trees.disk import READ, Found, opened
 
 
-def withheld_in(place: Path, known: git.Known) -> list[bytes]:
+def withheld_in(place: Path, known: git.ListedPaths) -> list[bytes]:
     """Return a repository's untracked secrets and files with hidden edits. Raises DirectoryError or OSError."""
     with opened(place) as top:
         secrets = [found.path for found in _files(top, list(known.untracked)) if has_secret(found)]

@@ -1,7 +1,7 @@
 """Recreate an agent's commits, for a branch, a plan, a best-of task, a review or `/commit`.
 
-The user has reviewed a single diff, from the first tree to the last. `Gate` keeps the intermediate commits within
-that diff.
+The user has reviewed a single diff, from the first tree to the last. `CommitFilter` keeps the intermediate commits
+within that diff.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class Step(NamedTuple):
     author: str = ""  # author and date, if it replays one of the user's commits
 
 
-class Gate:
+class CommitFilter:
     """Checks each version of a file against the diff from `first` to `last`. Pass it the commits oldest first.
 
     A change to a path that is not in the diff is dropped. A version with lines that are not in the diff is reported.

@@ -37,7 +37,7 @@ from zenmesh.common.manifest import (
 )
 from zenmesh.common.structs import prepare
 from zenmesh.files.trees.blobs import Blob
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.files.trees.packer import ListingWriter
 from zenmesh.files.trees.store import Caps, Chunks, Contents, listed, root_of
 
@@ -204,7 +204,7 @@ class GitData:
 
 def has_history(root: bytes, store: Chunks) -> bool:
     """Return True if a sent root includes the git history. Raises DirectoryError."""
-    with explained():
+    with as_directory_error():
         record = GitData(root, store).sent()
         return record is not None and record.history is not None
 

@@ -58,7 +58,7 @@ def missing_from(start: bytes, paths: Iterable[bytes], prefix: bytes = b"") -> l
     return [path for path in paths if prefix + path not in seen]
 
 
-def cut_warning(missing: list[bytes], named: int = _NAMED) -> str:
+def truncation_warning(missing: list[bytes], named: int = _NAMED) -> str:
     """Return a warning that lists the files from `missing_from`."""
     more = f" and {len(missing) - named:,} more" * (len(missing) > named)
     return Coded(

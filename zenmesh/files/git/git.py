@@ -23,7 +23,7 @@ from typing import IO
 from zenmesh.common.manifest import KIB, MIB, Checkout, shown
 from zenmesh.files.git.command import git_command, scratch_command
 from zenmesh.files.trees.blobs import Blob
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, left_out
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, left_out
 from zenmesh.files.trees.memo import remembered
 from zenmesh.files.trees.paths import MAX_LINKS, parents
 
@@ -63,7 +63,7 @@ class OverLimit(DirectoryError):
 
 
 @dataclass
-class Known:
+class ListedPaths:
     """The paths below a directory that git does not ignore."""
 
     tracked: set[bytes] = field(default_factory=set)  # some may be missing from the working tree
@@ -177,16 +177,16 @@ def repository_paths(directory: Path, tell: Tell) -> list[bytes]:
 
     A tracked file may be missing from the working tree.
     """
-    with Report(tell) as report, explained(directory):
+    with Report(tell) as report, as_directory_error(directory):
         known = known_in(directory)
         for path, why in known.foreign.items():
             report(path, why)
     return sorted(known.tracked | known.untracked)
 
 
-def known_in(directory: Path) -> Known:
+def known_in(directory: Path) -> ListedPaths:
     """List the tracked and untracked files under `directory`, including those in submodules."""
-    known, waiting = Known(), [b""]
+    known, waiting = ListedPaths(), [b""]
     while waiting:
         prefix = waiting.pop()
         options = "-z", "-v", "--stage", "--cached", "--others", "--exclude-standard"
@@ -275,7 +275,7 @@ def unwatched_in(directory: Path) -> list[bytes]:
     """Return the tracked files whose edits git ignores: those marked skip-worktree or assume-unchanged.
 
     A sparse checkout disregards skip-worktree while the file exists, so it misses only the file's deletion. This
-    reads only the index. Callers that already have a `Known` should use that instead.
+    reads only the index. Callers that already have a `ListedPaths` should use that instead.
     """
     rows = names(run(directory, "ls-files", "-z", "-v").stdout)
     return [row[2:] for row in rows if row.startswith(UNWATCHED)]

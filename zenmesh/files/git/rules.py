@@ -162,7 +162,7 @@ def ignore_file_of(directory: Path) -> str:
             kind = "a directory" if stat.S_ISDIR(mode) else "a named pipe, a socket or a device"
             raise DirectoryError(f"{name} is {kind}: replace it with a regular file, or remove it")
         with open(path, "rb") as file:
-            return certain_text(file.read(MAX_IGNORE_BYTES + 1), name, directory)
+            return validate_ignore_file(file.read(MAX_IGNORE_BYTES + 1), name, directory)
     except (FileNotFoundError, NotADirectoryError):
         if os.path.islink(path):
             raise DirectoryError(f"{name} is a broken symlink: fix it or remove it") from None
@@ -171,7 +171,7 @@ def ignore_file_of(directory: Path) -> str:
         raise DirectoryError(f"cannot read {name}: {error.strerror}") from error
 
 
-def certain_text(data: bytes, name: str, directory: Path | None = None) -> str:
+def validate_ignore_file(data: bytes, name: str, directory: Path | None = None) -> str:
     """Decode and validate the `.zenmeshignore` called `name`. Raises DirectoryError if it is ambiguous."""
     if len(data) > MAX_IGNORE_BYTES:
         raise DirectoryError(

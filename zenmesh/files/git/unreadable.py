@@ -14,7 +14,7 @@ from enum import Enum, auto
 from hashlib import sha256
 
 from zenmesh.common.manifest import MIB, Kind
-from zenmesh.files.git.visible import MAX_BLANKS, MAX_LINE, decoded, has_shapeless, has_wide_gap
+from zenmesh.files.git.visible import MAX_BLANKS, MAX_LINE, decoded, has_invisible_character, has_wide_gap
 from zenmesh.files.trees.blobs import Blob, Edit
 from zenmesh.files.trees.errors import Report
 from zenmesh.files.trees.paths import file_name
@@ -100,7 +100,7 @@ def unreadable(edits: Mapping[bytes, Edit]) -> dict[bytes, str]:
             found[path] = ATTRIBUTES
         elif edit.result is None or edit.result == edit.base:
             continue
-        elif edit.base is None and (has_shapeless(decoded(path)) or has_wide_gap(decoded(path))):
+        elif edit.base is None and (has_invisible_character(decoded(path)) or has_wide_gap(decoded(path))):
             found[path] = ODD_NAME
         elif (form := form_of(path, edit)) in (Form.BINARY, Form.LARGE):
             moved = {blob.digest for blob in gone} if moved is None else moved
@@ -145,7 +145,7 @@ def _fault(line: bytes, *, may_pad: bool) -> str:
     text = decoded(line).removesuffix("\n").removesuffix("\r")
     if len(text) > MAX_LINE:
         return LONG_LINE
-    if has_shapeless(text) and text != "\f":  # a page break
+    if has_invisible_character(text) and text != "\f":  # a page break
         return INVISIBLE
     if has_wide_gap(text) and not may_pad:
         return WIDE_GAP

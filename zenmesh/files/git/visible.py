@@ -78,7 +78,7 @@ def visible_lines(lines: Sequence[str], crlf: bool) -> list[str]:
     return [visible(line.removesuffix("\r") if crlf and not line.endswith("\\\r") else line) for line in lines]
 
 
-def has_shapeless(line: str) -> bool:
+def has_invisible_character(line: str) -> bool:
     """Return True if a line contains an invisible character that ordinary text would not need in that position."""
     return not all(map(_is_ordinary, _SHAPELESS.finditer(line)))
 

@@ -18,7 +18,7 @@ from zenmesh.files.git.commits import FILE_NAME, MAX_RECORD, MODES, WORK, GitDat
 from zenmesh.files.git.git_writer import PACKS
 from zenmesh.files.git.ignoring import rule_for
 from zenmesh.files.trees.disk import CREATE, READ, names_in, opened, parent_of, read_pieces, stamp, walk, write_pieces
-from zenmesh.files.trees.errors import Tell, explained, left_out
+from zenmesh.files.trees.errors import Tell, as_directory_error, left_out
 from zenmesh.files.trees.packer import ListingWriter
 from zenmesh.files.trees.paths import in_git
 from zenmesh.files.trees.store import Caps, Chunks
@@ -35,7 +35,7 @@ def receive_git(sent: bytes, changes: bytes | None, store: Chunks, directory: Pa
 
     Return whether there is anything to restore from it.
     """
-    with explained("the repository's history"):
+    with as_directory_error("the repository's history"):
         data = GitData(sent, store)
         entries, record = data.entries, data.sent()
         if changes is not None and WORK in (later := GitData(changes, store).entries):
@@ -59,7 +59,7 @@ class LentRepository:
     def __init__(self, directory: Path, sent: bytes, store: Chunks, made: Iterable[bytes]) -> None:
         self._directory, self._store = directory, store
         self.stale: dict[bytes, Kind] = {}  # the new kind of each path that differs from `_commit`
-        with explained("the task's repository"):
+        with as_directory_error("the task's repository"):
             self._packs = _packs_in(GitData(sent, store).entries)  # the history's packs
             self._commit = self._read_id("refs/heads/main")  # the only commit in a fresh tree
             self._settings = {name: self._read(name) for name in _SETTINGS}
@@ -71,7 +71,7 @@ class LentRepository:
 
         Write the instructions for `update`.
         """
-        with explained("the repository's history"), opened(self._directory) as top:
+        with as_directory_error("the repository's history"), opened(self._directory) as top:
             data = GitData(sent, self._store)
             record, packs = data.sent(), _packs_in(data.entries)
             settings = self._settings | {_EXCLUDE: b"".join([self._settings[_EXCLUDE], *sorted(map(rule_for, made))])}
@@ -92,7 +92,7 @@ class LentRepository:
 
     def note_update(self) -> None:
         """Record the commit that the `update` step created from the files."""
-        with explained("the task's repository"):
+        with as_directory_error("the task's repository"):
             if (commit := self._read_id("zenmesh/commit")) != self._commit:
                 self._commit, self.stale = commit, {}
 

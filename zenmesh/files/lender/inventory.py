@@ -23,7 +23,7 @@ from zenmesh.common.manifest import Entry, Kind
 from zenmesh.common.structs import prepare
 from zenmesh.files.git.git_writer import PACKS, index_stamp
 from zenmesh.files.trees.disk import CREATE, READ, Found, opened, read_pieces, stamp, walk
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.files.trees.paths import parents
 
 _TICK_MS = 25  # maximum wait for the file system's clock to advance
@@ -125,7 +125,7 @@ def prune(directory: Path, inventory: Inventory, discard: Callable[[Path], None]
             item.untouched = _has_status(item, status)
         return item is not None and item.untouched
 
-    with explained(directory), opened(directory) as top:
+    with as_directory_error(directory), opened(directory) as top:
         for found in walk(top, skip=stays_unread if by_ctime else None):
             known = items.get(found.path)
             if found.is_directory:  # it must be writable, or no file can be moved out of it

@@ -24,7 +24,7 @@ from zenmesh.files.lender.repository import PackJob, RepositoryWriter, UsedTree
 from zenmesh.files.lender.untouched import Untouched
 from zenmesh.files.trees.caches import is_cache
 from zenmesh.files.trees.disk import READ, Found, Skip, opened, stamp, walk
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, left_out
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, left_out
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.packing import Reader
 from zenmesh.files.trees.paths import in_git, parents
@@ -63,7 +63,7 @@ class Baseline(msgspec.Struct):
 
     def _stamps_in(self, directory: Path) -> dict[bytes, int]:
         stamps = {}
-        with explained(directory), opened(directory) as top:
+        with as_directory_error(directory), opened(directory) as top:
             for found in walk(top):
                 found.enter = found.path in self.stamps
                 if found.enter:
@@ -129,7 +129,7 @@ def pack_changes(
     """
     packer, unreadable = Packer(store, caps), set[bytes]()
     unseen = dict(untouched.others if untouched else baseline.stamps)
-    with Report(tell) as report, explained("the task's directory"), opened(directory) as top:
+    with Report(tell) as report, as_directory_error("the task's directory"), opened(directory) as top:
         reader = Reader(directory, packer, report)
         above: list[Found] = []  # unchanged directories, packed only if something in them has changed
         commits, forced = pack_work(top, store, tell, caps or Caps()) if baseline.checkout else (Listing(), set())
@@ -172,7 +172,7 @@ def paths_in(
     def was_sent(path: bytes, _status: os.stat_result) -> bool:
         return path in baseline.stamps and paths.setdefault(path, True)
 
-    with explained("the task's directory"), opened(directory) as top:
+    with as_directory_error("the task's directory"), opened(directory) as top:
         for found in _candidates(top, baseline, set(), ignored, was_sent):
             paths[found.path] = not found.is_directory
     return paths

@@ -43,7 +43,7 @@ from zenmesh.files.lender.git_lending import has_in_git
 from zenmesh.files.lender.lending import Baseline
 from zenmesh.files.trees.blobs import Blob
 from zenmesh.files.trees.disk import CREATE, READ, kind_of_file, opened, parent_of, read_pieces, stamp, write_pieces
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.paths import in_git
 from zenmesh.files.trees.store import WRONG_SIZE, Caps, Chunks, Entries
@@ -70,7 +70,7 @@ def update(
 
     Raises DirectoryError if this cannot be done in place, after which the directory must not be given to an agent.
     """
-    with explained("the task's directory"), opened(directory) as top, remembering():
+    with as_directory_error("the task's directory"), opened(directory) as top, remembering():
         before, after = _root(old, store), _root(new, store)
         differing = list(_limited(_differing(before, after, store)))
         difference = Difference({entry.path: entry.kind for entry, in_contents in differing if in_contents})

@@ -34,10 +34,10 @@ from zenmesh.files.git import git
 from zenmesh.files.git.commits import SENT, Sent, write_files
 from zenmesh.files.git.ignore_text import MISNAMED, is_misnamed
 from zenmesh.files.git.ignoring import rule_for
-from zenmesh.files.git.rules import IgnoreFile, Rules, certain_text, under
+from zenmesh.files.git.rules import IgnoreFile, Rules, under, validate_ignore_file
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.project.own_repository import OwnRepository
-from zenmesh.files.trees.errors import DirectoryError, explained
+from zenmesh.files.trees.errors import DirectoryError, as_directory_error
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.paths import IGNORE_FILE, in_git, parents, plain_target
 from zenmesh.files.trees.store import Chunks
@@ -82,7 +82,7 @@ class CommitPacker:
         repository, (last, root, chunks) = OwnRepository(self._top), self._last
         if (commit, base) == last and self._has(chunks):
             return root
-        with explained(self._top):
+        with as_directory_error(self._top):
             rows, withheld, excluded = _select(repository, commit, base, self._hidden)
             packer, old, self._sections, chunks = Packer(self._store), self._sections, {}, []
             for section in _sections(rows):
@@ -175,7 +175,7 @@ def file_of(repository: OwnRepository, commit: str, path: str) -> bytes:
 
 def packed_file(root: bytes, store: Chunks, name: str) -> bytes:
     """Return a file of a packed commit, following links, or b"" if it is missing. Raises DirectoryError."""
-    with explained():
+    with as_directory_error():
         blob = SentTree(root, store).followed(os.fsencode(name))
         return blob.read() if blob else b""
 
@@ -202,7 +202,7 @@ def rules_in(repository: OwnRepository, tree: str) -> Rules:
             raise DirectoryError(f"{where} {MISNAMED}")
         if b"\n" in path:  # `file_of` cannot ask for it
             raise DirectoryError(f"cannot read {where}: its path contains a newline")
-        text = certain_text(file_of(repository, tree, os.fsdecode(path)), where)
+        text = validate_ignore_file(file_of(repository, tree, os.fsdecode(path)), where)
         found = found.joined(Rules(other_ignore_files=(IgnoreFile(text, below=directory + slash),)))
         is_excluded = found.exclusion()
     return found

@@ -1,6 +1,7 @@
 """Select the agent's commits for a proposal's branch, so that they cannot introduce anything unreviewed.
 
-Their files must pass the `Gate`. Messages keep their text, but no line in them can act as a trailer or a patch.
+Their files must pass the `CommitFilter`. Messages keep their text, but no line in them can act as a trailer or a
+patch.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from dataclasses import dataclass
 
 from zenmesh.common.manifest import KIB, ManifestError, shown
 from zenmesh.files.borrower.admission import unsafe
-from zenmesh.files.git.building import Gate
+from zenmesh.files.git.building import CommitFilter
 from zenmesh.files.git.commit_writer import plain_message, why_git_refuses
 from zenmesh.files.git.commits import BASE, GitData, Work
 from zenmesh.files.git.inert import quoted
@@ -42,7 +43,7 @@ def kept_commits(
     def final(path: bytes) -> Blob | None:
         return edits[path].result if path in edits else sent(path)
 
-    gate = Gate(lambda path: edits[path].base, final, strict=strict)
+    gate = CommitFilter(lambda path: edits[path].base, final, strict=strict)
     try:
         commits = _commits(data, edits, final, gate)
     except ManifestError as error:
@@ -53,7 +54,7 @@ def kept_commits(
 
 
 def _commits(
-    data: GitData, edits: Mapping[bytes, Edit], final: Callable[[bytes], Blob | None], gate: Gate
+    data: GitData, edits: Mapping[bytes, Edit], final: Callable[[bytes], Blob | None], gate: CommitFilter
 ) -> list[KeptCommit]:
     """Return the commits, filtered through `gate`. Raises ManifestError."""
     work = data.work() or Work()

@@ -32,7 +32,7 @@ from zenmesh.files.project.commit_packing import rules_in
 from zenmesh.files.project.kept_commits import KeptCommit, kept_commits
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.trees.blobs import Edit, Edits
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, some
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, some
 from zenmesh.files.trees.store import Chunks
 
 MARK = "Zenmesh-Review"  # the trailer of a branch's last commit
@@ -56,7 +56,7 @@ class Proposal:
         with_commits: bool = True,
         strict: bool = False,
     ) -> None:
-        with Report(tell) as report, explained():
+        with Report(tell) as report, as_directory_error():
             record = GitData(base, store).sent()
             self.commit = record.head if record else ""
             self._patch = patch = Patch.stored(base, result, store, Target.BOTH, report, checked)
@@ -94,29 +94,29 @@ class Proposal:
 
     def lines(self) -> tuple[int, int]:
         """Return the numbers of added and removed lines."""
-        with explained():
+        with as_directory_error():
             return self._patch.lines()
 
     def unreadable(self) -> list[str]:
         """Return a warning for each file that the owner cannot assess from its diff."""
-        with explained():
+        with as_directory_error():
             return warnings_of(self._patch.edits)
 
     def changes(self) -> list[Change]:
         """Return the changed files."""
-        with explained():
+        with as_directory_error():
             steps = {path: (edit.base, edit.result) for path, edit in self._patch.edits.items()}
             return describe(steps, self._patch.renames)
 
     def diff(self, limit: int | None = None) -> bytes:
         """Return the patch for `git apply`, truncated to `limit` bytes if specified."""
-        with explained():
+        with as_directory_error():
             return self._patch.diff(limit) if self._patch.edits else b""
 
     def commit_diffs(self) -> Iterator[tuple[str, bytes]]:
         """Yield the message and the patch of each of the agent's commits."""
         for commit in self.commits:
-            with explained():
+            with as_directory_error():
                 yield commit.message, patch_of(Edits(commit.edits), b"") if commit.edits else b""
 
     def make_branch(
@@ -140,7 +140,7 @@ class Proposal:
         if not repository.commit_of(self.commit):
             raise DirectoryError(f"{top} no longer contains commit {self.commit[:12]}, which the agent started from")
         author = {"GIT_AUTHOR_NAME": asker, "GIT_AUTHOR_EMAIL": f"{asker}@zenmesh.invalid"}
-        with explained(top), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
+        with as_directory_error(top), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
             writer = CommitWriter(top, b"", Path(scratch), exact=True, variables=repository.variables | author)
             tree = writer.tree(self.commit, {path: edit.result for path, edit in self._patch.edits.items()})
             self._check_tree(repository, tree)

@@ -26,7 +26,7 @@ from zenmesh.files.project.commit_packing import exclusion_in
 from zenmesh.files.project.own_repository import OwnRepository
 from zenmesh.files.project.proposal import MARK
 from zenmesh.files.trees.blobs import Edits
-from zenmesh.files.trees.errors import Unusable, explained, some
+from zenmesh.files.trees.errors import UnusableChange, as_directory_error, some
 
 _SEARCHED = 20  # maximum number of base commits tested for being the squashed change
 _PATHS = 100  # maximum number of a change's paths used to select those commits
@@ -61,7 +61,7 @@ def lacking(repository: OwnRepository, tip: str, changes: Sequence[AcceptedChang
         elif exists and _is_marked(repository, change, "--branches", "--remotes"):
             found.append(change)
         else:
-            raise Unusable(
+            raise UnusableChange(
                 f"it needs {change.label}, but the owner has deleted that branch without merging it into the"
                 " base. Request the change again, or run this task without it"
             )
@@ -111,11 +111,11 @@ def _merge(repository: OwnRepository, tip: str, ours: str, change: AcceptedChang
     ]
     if merge.conflicts or moved:
         names = some([shown(path) for path in sorted({*merge.conflicts, *moved} & edits.edits.keys())])
-        raise Unusable(
+        raise UnusableChange(
             f"it needs {change.label}, which conflicts with the base or with another accepted"
             f" change{f' in {names}' if names else ''}. Run this task again once the owner has merged them"
         )
-    with explained(repository.top), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
+    with as_directory_error(repository.top), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         variables = repository.variables | _signature(repository, ours, change.commit)
         writer = CommitWriter(repository.top, b"", Path(scratch), exact=True, variables=variables)
         tree = writer.tree(ours, merge.writes)

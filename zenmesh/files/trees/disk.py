@@ -16,7 +16,7 @@ from itertools import chain, islice
 from pathlib import Path
 
 from zenmesh.common.manifest import CHUNK, MAX_DEPTH, MAX_PATH, Kind
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 
 READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
 DIRECTORY = READ | os.O_DIRECTORY
@@ -162,7 +162,7 @@ def write_pieces(handle: int, pieces: Iterable[bytes]) -> None:
 
 def remove(path: Path) -> None:
     """Remove whatever is at `path`, regardless of depth or permissions. Raises DirectoryError."""
-    with explained(path), suppress(FileNotFoundError):
+    with as_directory_error(path), suppress(FileNotFoundError):
         if stat.S_ISDIR(os.lstat(path).st_mode):
             empty(path)
             os.rmdir(path)
@@ -172,7 +172,7 @@ def remove(path: Path) -> None:
 
 def empty(directory: Path) -> None:
     """Remove everything in `directory`, which must not be a symlink. Raises DirectoryError."""
-    with explained(directory):
+    with as_directory_error(directory):
         for parent, _, name, status in _bottom_up(directory, unlock=True):
             with suppress(FileNotFoundError):
                 (os.rmdir if stat.S_ISDIR(status.st_mode) else os.unlink)(name, dir_fd=parent)
@@ -188,7 +188,7 @@ def disk_usage(directory: Path, see: See | None = None) -> int:
     Raises DirectoryError, including when a directory is moved during the count. In that case, retry later.
     """
     total, linked = 0, set[int]()
-    with explained(directory):
+    with as_directory_error(directory):
         for _, above, name, status in _bottom_up(directory, unlock=False):
             if see is not None:
                 see(above + name, status)

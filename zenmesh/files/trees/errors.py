@@ -22,7 +22,7 @@ class DirectoryError(ZenmeshError):
     """A directory cannot be read or written, or contains something that must not be sent."""
 
 
-class Unusable(DirectoryError):
+class UnusableChange(DirectoryError):
     """No task can start from an accepted change until the owner acts. The message is safe to show the borrower."""
 
 
@@ -75,7 +75,7 @@ def some(names: list[str]) -> str:
 
 
 @contextmanager
-def explained(place: Path | str = "the task's files") -> Iterator[None]:
+def as_directory_error(place: Path | str = "the task's files") -> Iterator[None]:
     """Convert I/O and manifest errors into a DirectoryError that mentions `place`."""
     name = shown(os.fsencode(place))
     try:

@@ -23,7 +23,7 @@ from zenmesh.common.manifest import (
     ends_shared_chunk,
     shown,
 )
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.files.trees.store import Caps, Chunks
 
 _ROW = 24  # the size that an entry's numeric fields count for in a page
@@ -150,7 +150,7 @@ class Packer:
 def pack_file(name: str, source: IO[bytes] | bytes, store: Chunks) -> bytes:
     """Store a directory with the single file `name`, and return its root. Raises DirectoryError."""
     packer = Packer(store)
-    with explained(name):
+    with as_directory_error(name):
         pieces = [source] if isinstance(source, bytes) else iter(lambda: source.read(CHUNK), b"")
         packer.add(Entry(name.encode(), Kind.FILE), pieces)
         return packer.finish()

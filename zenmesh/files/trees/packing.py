@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from zenmesh.common.manifest import GIB, MAX_FILE, Entry, Kind, shown
 from zenmesh.files.trees.disk import READ, REPLACED, UNREADABLE, Found, kind_of_file, opened, read_pieces, walk
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, left_out
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, left_out
 from zenmesh.files.trees.packer import Packer
-from zenmesh.files.trees.paths import LEADS_OUT, inner_target
+from zenmesh.files.trees.paths import ESCAPING_SYMLINK, inner_target
 from zenmesh.files.trees.store import Caps, Chunks
 
 _LATEST = (1 << 63) - 1
@@ -84,7 +84,7 @@ class _Version1Reader(Reader):
 
     def _add(self, entry: Entry, pieces: Iterable[bytes] | None = None) -> None:
         if entry.is_extra:
-            self._leave_out(entry.path, f"{LEADS_OUT}: replace it with a copy, or remove it")
+            self._leave_out(entry.path, f"{ESCAPING_SYMLINK}: replace it with a copy, or remove it")
         else:
             self._packer.add(replace(entry, mode=None, mtime_ns=None, target=b""), pieces)
 
@@ -113,7 +113,7 @@ def snapshot(
     any that do not exist. If it is a single directory, `without` selects paths to skip.
     """
     packer = Packer(store, caps)
-    with Report(tell) as report, explained(source if isinstance(source, Path) else "the agent's files"):
+    with Report(tell) as report, as_directory_error(source if isinstance(source, Path) else "the agent's files"):
         if isinstance(source, Path):
             _read_all(source, Reader(source, packer, report), without=without)
         else:
@@ -130,7 +130,7 @@ def pack(directory: Path, store: Chunks, skip: Tell | None = None) -> bytes:
     is skipped and reported to `skip` if that is given.
     """
     packer = Packer(store)
-    with Report(skip or (lambda _: None)) as report, explained(directory):
+    with Report(skip or (lambda _: None)) as report, as_directory_error(directory):
         reader = _Version1Reader(directory, packer, report)
         reader.strict = skip is None
         _read_all(directory, reader)

@@ -12,7 +12,7 @@ from zenmesh.common.manifest import Entry, stays_inside
 IGNORE_FILE = ".zenmeshignore"
 STAGING = ".zenmesh-apply"  # a top-level directory that exists during an apply
 MAX_LINKS = 40  # the kernel's limit for a chain of symlinks
-LEADS_OUT = "is a symlink that points outside the directory"
+ESCAPING_SYMLINK = "is a symlink that points outside the directory"
 
 _INVISIBLE = re.compile(rb"\xe2\x80[\x8c-\x8f\xaa-\xae]|\xe2\x81[\xaa-\xaf]|\xef\xbb\xbf")  # HFS+ ignores these
 _HEAD = re.compile(rb"ref:|refs/|[0-9a-fA-F]{40}")

@@ -29,7 +29,7 @@ from zenmesh.common.manifest import (
     shown,
     start_of_page,
 )
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.files.trees.memo import remembered
 
 WRONG_SIZE = "the directory's size does not match its manifest"
@@ -169,21 +169,21 @@ class Entries(Mapping[bytes, Entry]):
 
 def deleted(root: bytes, store: Chunks) -> list[str]:
     """Return the paths that the change `root` deletes. Raises DirectoryError."""
-    with explained():
+    with as_directory_error():
         extra = listed(root_of(root, store).extra, store)
         return [os.fsdecode(entry.path) for entry in extra if entry.kind is Kind.DELETED]
 
 
 def size_of(root: bytes, store: Chunks) -> int:
     """Return the total size of the files and git data in `root`, in bytes. Raises DirectoryError."""
-    with explained():
+    with as_directory_error():
         top = root_of(root, store)
         return top.size + top.git.size
 
 
 def read_file(root: bytes, store: Chunks) -> Iterator[bytes]:
     """Yield the bytes of the only file in `root`. Raises DirectoryError."""
-    with explained():
+    with as_directory_error():
         entries = list(entries_of(root, store, Caps(entries=1)))
         if not entries or entries[0].kind not in FILES:
             raise ManifestError("expected exactly one file")

@@ -17,8 +17,8 @@ from msgspec.structs import replace
 
 from zenmesh.common.manifest import SMALL, Entry, Kind, ManifestError
 from zenmesh.files.trees.disk import CREATE, DIRECTORY, empty, opened, remove, write_pieces
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, left_out
-from zenmesh.files.trees.paths import LEADS_OUT, in_git, is_git_head, safe_target
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, left_out
+from zenmesh.files.trees.paths import ESCAPING_SYMLINK, in_git, is_git_head, safe_target
 from zenmesh.files.trees.store import Caps, Chunks, Contents, entries_of
 
 _SPARE_LOADS = 4096  # chunk reads that are allowed in addition to those that the file sizes justify
@@ -51,7 +51,7 @@ def unpack(root: bytes, store: Chunks, directory: Path, caps: Caps | None = None
 
 def check_out(path: Path) -> None:
     """Raise DirectoryError unless `path` is new or an empty directory. Also call it before a long task starts."""
-    with explained(path):
+    with as_directory_error(path):
         if path.exists() and os.listdir(path):
             raise DirectoryError(f"{path} is not empty: specify a new or empty directory")
 
@@ -59,7 +59,7 @@ def check_out(path: Path) -> None:
 @contextmanager
 def filling(directory: Path) -> Iterator[int]:
     """Open a new or empty directory, and restore its original state if the block fails."""
-    with explained(directory):
+    with as_directory_error(directory):
         made = not os.path.lexists(directory)
         if made:
             directory.mkdir(parents=True)
@@ -163,7 +163,7 @@ def _for_a_person(entries: Iterable[Entry], contents: Contents, report: Report) 
         if entry.kind is Kind.LINK:
             entry = replace(entry, target=safe_target(entry))
             if not entry.target:
-                report(entry.path, left_out(LEADS_OUT))
+                report(entry.path, left_out(ESCAPING_SYMLINK))
                 continue
         above, _, name = entry.path.rpartition(b"/")
         pieces = [entry.target] if entry.kind is Kind.LINK else contents.of(entry)

@@ -10,13 +10,13 @@ from zenmesh.presets.preset import (
     Json,
     OwnFiles,
     Places,
+    PoolSettings,
     Preset,
     ProjectFiles,
-    Terms,
 )
 
 
-def _choose(terms: Terms) -> Environment:
+def _choose(terms: PoolSettings) -> Environment:
     variables = {
         "BASH_MAX_TIMEOUT_MS": str(min(terms.max_duration_s, 24 * 3600) * 1000),
         "API_TIMEOUT_MS": str(terms.silence_ms),

@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from uuid import uuid4
 
-from zenmesh.handover.messages import FORM, TAKEN_BACK, Kept, Message, Role, kept_of, messages_of, texts_of
+from zenmesh.handover.messages import FORM, TAKEN_BACK, Message, OmittedEntry, Role, kept_of, messages_of, texts_of
 from zenmesh.handover.transcripts import Program, Reader, Record, Transcript, json_lines, newest_first, timestamp
 from zenmesh.presets.preset import SESSION_TITLE
 
@@ -61,7 +61,9 @@ class Claude(Program):
             at, messages = nodes.pop(at)  # popping guards against cycles
             found += reversed(messages)
         why = "a prompt before a gap in the file" if at else TAKEN_BACK
-        reader.kept += [Kept(why, text) for _, rest in nodes.values() for role, text in rest if role is Role.USER]
+        reader.kept += [
+            OmittedEntry(why, text) for _, rest in nodes.values() for role, text in rest if role is Role.USER
+        ]
         return found[::-1]
 
     def _messages(self, record: Record, transcript: Transcript, reader: Reader) -> list[Message]:
@@ -109,7 +111,7 @@ def _prompt(record: Record, content: object, reader: Reader) -> list[Message]:
         return []
     if results := [block.get("content") for block in _blocks(content) if block.get("type") == "tool_result"]:
         replies = (text for result in results for text in texts_of(result) if _REPLY.match(text))
-        reader.kept += [Kept(FORM, text) for text in (*replies, *texts_of(content))]
+        reader.kept += [OmittedEntry(FORM, text) for text in (*replies, *texts_of(content))]
         return []
     reader.kept += [one for one in kept_of(content) if not _SKILL.match(one.text)]
     return messages_of(Role.USER, map(_as_typed, texts_of(content)))

@@ -4,13 +4,23 @@ from __future__ import annotations
 
 import json
 
-from zenmesh.presets.preset import Ability, Dialect, Environment, Json, OwnFiles, Places, Preset, ProjectFiles, Terms
+from zenmesh.presets.preset import (
+    Ability,
+    Dialect,
+    Environment,
+    Json,
+    OwnFiles,
+    Places,
+    PoolSettings,
+    Preset,
+    ProjectFiles,
+)
 
 _SUBAGENT_TEXT = "developer_instructions"
 _OTHER = "None of the above"
 
 
-def _choose(terms: Terms) -> Environment:
+def _choose(terms: PoolSettings) -> Environment:
     provider = {
         "name": "zenmesh",
         "base_url": "$url/v1",

@@ -18,7 +18,17 @@ from pathlib import Path
 from uuid import uuid4
 
 from zenmesh.errors import UsageError
-from zenmesh.handover.messages import FORM, IMAGE, TAKEN_BACK, Kept, Message, Role, kept_of, messages_of, texts_of
+from zenmesh.handover.messages import (
+    FORM,
+    IMAGE,
+    TAKEN_BACK,
+    Message,
+    OmittedEntry,
+    Role,
+    kept_of,
+    messages_of,
+    texts_of,
+)
 from zenmesh.handover.transcripts import Program, Reader, Record, Transcript, json_lines, newest_first, timestamp
 
 _NAME = re.compile(r"rollout-[\dT-]{19}-(?P<id>[0-9a-f-]{36})(_(?P<part>[0-9a-f-]{36}))?\.jsonl(\.zst)?")
@@ -70,12 +80,12 @@ class Codex(Program):
                     found += messages_of(Role.ASSISTANT, texts_of(content))
                 case "event_msg", {"type": "thread_rolled_back", "num_turns": int(count)} if count > 0 and prompts:
                     gone = found[prompts[-count:][0] :]
-                    reader.kept += [Kept(TAKEN_BACK, text) for role, text in gone if role is Role.USER]
+                    reader.kept += [OmittedEntry(TAKEN_BACK, text) for role, text in gone if role is Role.USER]
                     del found[prompts[-count:][0] :], prompts[-count:]
                 case "compacted", {"message": str(summary)}:
                     found += messages_of(Role.SUMMARY, [summary])
                 case "response_item", {"type": "function_call", "name": "request_user_input"}:
-                    reader.kept.append(Kept(FORM))
+                    reader.kept.append(OmittedEntry(FORM))
                 case "response_item", {"role": "assistant"}:
                     has_answers = True
         if has_answers and not has_prompts:
@@ -137,9 +147,11 @@ def _prompt(event: Record, content: object, reader: Reader) -> list[Message]:
     typed = []
     for text in texts_of(content):
         typed.append(words := _CONTEXT.sub("", text, count=1))
-        reader.kept += [Kept("an editor's context", text.removesuffix(words))] * (words != text) + kept_of(words)
+        reader.kept += [OmittedEntry("an editor's context", text.removesuffix(words))] * (words != text) + kept_of(
+            words
+        )
     images = (event.get(name) for name in ("images", "local_images"))
-    reader.kept += [Kept(IMAGE) for listed in images if isinstance(listed, list) for _ in listed]
+    reader.kept += [OmittedEntry(IMAGE) for listed in images if isinstance(listed, list) for _ in listed]
     reader.kept += [one for one in kept_of(content) if not one.text]
     return messages_of(Role.USER, typed)
 

@@ -13,7 +13,7 @@ from typing import cast
 
 from mesh.protocol.commands import AdmitPairing, Failure, FailureKind, Invite, Outcome, Success
 from mesh.protocol.core.context import Context
-from mesh.protocol.core.service import Inbound, OnCommand, Service, at_once
+from mesh.protocol.core.service import Inbound, OnCommand, Service, reply_immediately
 from mesh.protocol.governance.voting import Secrets
 from mesh.protocol.members.pairing.exchange import PairRequest, PairResponse, PairStatus, Parties
 from mesh.protocol.members.taken_names import name_refusal
@@ -63,7 +63,7 @@ class PairingRequests(Service):
         return {MessageType.PAIR_REQUEST: Inbound(PairRequest, self._on_request)}
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {AdmitPairing: at_once(self._admit)}
+        return {AdmitPairing: reply_immediately(self._admit)}
 
     def status(self, now: Instant) -> Mapping[str, object]:
         rows = [

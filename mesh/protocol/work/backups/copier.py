@@ -20,7 +20,7 @@ from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.backups.borrowed import BorrowedWork
-from mesh.protocol.work.backups.handover import Handover
+from mesh.protocol.work.backups.handover import TaskTransfer
 from mesh.protocol.work.backups.holding import ToLenders
 from mesh.protocol.work.backups.messages import WorkCopied
 from mesh.protocol.work.backups.stream import Stream
@@ -62,7 +62,7 @@ class Copier(Service):
         files: Files,
         held: ToLenders,
         may_be_replaced: MayBeReplaced,
-        handover: Handover,
+        handover: TaskTransfer,
     ) -> None:
         self._context = context
         self._work = work

@@ -30,7 +30,7 @@ from wire.time import Instant
 from zenmesh.codes import Code
 
 
-class Handover(Service):
+class TaskTransfer(Service):
     """Streams ended tasks to the new queen while this node is its predecessor and backup, until none is missing."""
 
     def __init__(self, context: Context, store: TaskStore, files: Files) -> None:

@@ -20,7 +20,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.backups.copy import Copy
 from mesh.protocol.work.backups.extras import Extras
-from mesh.protocol.work.backups.handover import Handover
+from mesh.protocol.work.backups.handover import TaskTransfer
 from mesh.protocol.work.backups.messages import MAX_PARCEL, Parcel, WorkCopied, WorkCopy
 from mesh.protocol.work.backups.stream import directories
 from mesh.protocol.work.borrower.store import TaskStore, checksum
@@ -78,7 +78,7 @@ class Receiver(Service):
         files: Files,
         removals: Remover,
         extras: Extras,
-        handover: Handover,
+        handover: TaskTransfer,
     ) -> None:
         self._context = context
         self._copy = copy
@@ -164,7 +164,7 @@ class Receiver(Service):
         """Retry a failed fetch, then skip the directory: the queen may not have it, or this disk may be full."""
         if self._incoming.get(incoming.sender) is not incoming:
             return
-        is_cut_off = error and not self._context.links.stands(incoming.sender)
+        is_cut_off = error and not self._context.links.is_established(incoming.sender)
         if is_cut_off or not self._may_send(incoming.sender, incoming.extras):
             del self._incoming[incoming.sender]
             return

@@ -7,7 +7,7 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from mesh.protocol.agent_io import MAX_UNHEARD, Chat, Check, Words
+from mesh.protocol.agent_io import MAX_UNHEARD, Chat, Check, SteeringMessage
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.messages import MAX_ATTACHED, MAX_VALUE
@@ -46,13 +46,15 @@ def _whole(id_: str, store: TaskStore) -> Task | None:
     return None if (found := store.get(id_)) is None else store.whole(found)
 
 
-def _unheard(task: Task | None, store: TaskStore, now: Instant) -> Iterator[Words]:
+def _unheard(task: Task | None, store: TaskStore, now: Instant) -> Iterator[SteeringMessage]:
     """Yield the prompts that no model has answered, newest first. The adapter drops any that its agent received."""
     if task is not None and task.prompt == CHECK and task.check is not None and task.check.exit_status:
-        yield Words(task.id, f"I have run the project's check, and it failed. Its output:\n{task.check.output}")
+        yield SteeringMessage(
+            task.id, f"I have run the project's check, and it failed. Its output:\n{task.check.output}"
+        )
     while task is not None and (task.turn.may_be_unheard or task.prompt == CHECK):
         if task.prompt != CHECK:
-            yield Words(task.id, task.prompt, task.attachments if store.has_files(task, now) else ())
+            yield SteeringMessage(task.id, task.prompt, task.attachments if store.has_files(task, now) else ())
         task = _whole(task.continues, store)
 
 

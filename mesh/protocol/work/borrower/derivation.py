@@ -44,7 +44,7 @@ def derive(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
         task.budget.count_turns([parent])
 
 
-def derive_anew(task: Task, last: Task) -> None:
+def derive_replacement(task: Task, last: Task) -> None:
     """Complete the first turn of a conversation that replaces `last`'s, inheriting its settings and budget."""
     _inherit(Derived.CHAT, task, last)
     task.budget.count_replaced(last)

@@ -23,7 +23,7 @@ from mesh.protocol.core.reachability import in_reach
 from mesh.protocol.features import Feature, needed_for
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.task import Task
-from mesh.protocol.work.messages import ONLY_WORDS, Choices, Offer
+from mesh.protocol.work.messages import TEXT_ONLY, Choices, Offer
 from mesh.protocol.work.permits import MAX_SWARMS
 from wire.ids import PeerId, SwarmId
 from wire.time import Instant, seconds
@@ -214,7 +214,7 @@ class ReceivedOffers:
         if want.works_on is False and not self.matching(want._replace(budget_milli=None)):
             others = self.matching(want._replace(works_on=True, choices=None, image="", needs=(), budget_milli=None))
             if others and not self._away_with(want):
-                return f"the {want.type} agent of {self._names(peer for peer, _ in others)} {ONLY_WORDS}"
+                return f"the {want.type} agent of {self._names(peer for peer, _ in others)} {TEXT_ONLY}"
         if want.works_on and self.matching(want._replace(works_on=False)):
             return f"the {want.type} agent of this conversation no longer works on its lender's project"
         if (

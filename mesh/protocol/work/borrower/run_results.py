@@ -25,7 +25,7 @@ def keep_result(task: Task, attempt: Attempt, result: TaskResult) -> None:
     if result.warning:
         task.warn(Code.LENDER_WARNING, f"the lender reports: {result.warning}")
     if result.conversation_s:
-        task.turn.stay_with(attempt.lender)
+        task.turn.pin_to_lender(attempt.lender)
 
 
 def error_of(task: Task, result: TaskResult) -> str:

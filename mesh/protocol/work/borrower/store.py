@@ -188,7 +188,7 @@ class TaskStore(Service):
                 Code.ARCHIVE_TROUBLE,
                 f"cannot write the task archive, so ended tasks are being kept in memory: {self._error}",
             )
-        if crowded := self.crowded(batch=True):
+        if crowded := self.archive_full_message(batch=True):
             yield Coded(Code.ARCHIVE_TROUBLE, f"{crowded}. At 100%, the oldest results are removed")
         if evicted := self._context.counters["results_evicted"]:
             yield Coded(
@@ -201,7 +201,7 @@ class TaskStore(Service):
         """Return how many tasks are waiting for an agent or a failing archive, and the bytes in memory."""
         return self._states[TaskState.QUEUED] + (len(self._unarchived) if self._error else 0), self._bytes
 
-    def crowded(self, *, batch: bool) -> str:
+    def archive_full_message(self, *, batch: bool) -> str:
         """Return a message if the archive is too full for a new task. Batches are refused earlier, at NEARLY_FULL."""
         limit, sizes = self._context.config.archive_bytes, self._totals.sizes
         percent = 100 * (sizes[Retention.UNFETCHED] + sizes[Retention.BATCH]) // limit

@@ -18,8 +18,8 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.spending import Limits, dollars, micro_usd
 from mesh.protocol.work.borrower.answers import Answers, Refused, refusable
 from mesh.protocol.work.borrower.chats import chat_of
-from mesh.protocol.work.borrower.conversations.requested import add_news
-from mesh.protocol.work.borrower.derivation import charge_to, derive, derive_anew
+from mesh.protocol.work.borrower.conversations.requested import add_request_outcomes
+from mesh.protocol.work.borrower.derivation import charge_to, derive, derive_replacement
 from mesh.protocol.work.borrower.notices import Attached, CheckSubmitted
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, milli, unknown_swarm
 from mesh.protocol.work.borrower.queue import requirements_of
@@ -40,7 +40,7 @@ from mesh.protocol.work.commands import (
     TaskSubmitMany,
 )
 from mesh.protocol.work.comparison import Comparison
-from mesh.protocol.work.messages import MAX_VALUE, ONLY_WORDS, Checkpoint, Remark, ReviewState
+from mesh.protocol.work.messages import MAX_VALUE, TEXT_ONLY, Checkpoint, Remark, ReviewState
 from mesh.protocol.work.packed_options import MAX_PACKED
 from mesh.protocol.work.plan_commands import PlanStep
 from mesh.protocol.work.priorities import lease_priority
@@ -345,7 +345,7 @@ class Submission(Service):
         if request.continues is not None:
             derive(Derived.CHAT if request.keep_limits else turn, draft, self._answers.find(request.continues))
         elif request.settings_of is not None:
-            derive_anew(draft, self._answers.find(request.settings_of))
+            derive_replacement(draft, self._answers.find(request.settings_of))
         if request.charge_to is not None:
             draft.charged_to = self._answers.find(request.charge_to).id
 
@@ -480,7 +480,7 @@ class Submission(Service):
         later = [turn for turn in turns if turn.number > last.number]
         _check_is_last(last, later)
         self._tasks.count_turns(task)
-        add_news(task, turns, self._store)
+        add_request_outcomes(task, turns, self._store)
         origin = self._tasks.origin(last)
         newest = later[0] if later else last
         task.keeper = newest.keeper or origin.keeper
@@ -494,7 +494,7 @@ class Submission(Service):
         batch, (waiting, size) = tasks[0].batch, self._store.load_in_memory()
         if any(ancestor.subtasks + len(tasks) > MAX_SUBTASKS for ancestor in self._store.ancestors(tasks[0])):
             raise Refused(FailureKind.REJECTED, f"a task can have at most {MAX_SUBTASKS} subtasks in total")
-        full = self._store.crowded(batch=batch)
+        full = self._store.archive_full_message(batch=batch)
         if waiting + len(tasks) > MAX_QUEUE:
             full = f"the queue is limited to {MAX_QUEUE} tasks and already contains {waiting}"
         elif size >= (MAX_BATCH_BYTES if batch else MAX_BYTES):
@@ -581,7 +581,7 @@ def _check_conversation_limit(task: Task) -> None:
 def _check_only_words(task: Task) -> None:
     """Raise Refused if a task for a lender's project has files."""
     if task.works_on and task.order(task.submitted_ms).brings_files:
-        raise Refused(FailureKind.REJECTED, f"the agent of this conversation {ONLY_WORDS}")
+        raise Refused(FailureKind.REJECTED, f"the agent of this conversation {TEXT_ONLY}")
     if task.read_only and (task.files or task.input_files or task.want_files or task.attachments):
         raise Refused(
             FailureKind.USAGE,

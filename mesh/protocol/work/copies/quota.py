@@ -155,7 +155,7 @@ class DiskQuota(Service):
 
     def _trim(self, changed: KeptChanged, now: Instant, out: Outbox) -> None:
         """Trim a borrower's data in a pool to its quota. Conversations have priority over cached copies."""
-        heir_of = self._context.heir_of
+        heir_of = self._context.successor_of
         borrower = heir_of(changed.borrower)
         copies = [
             one for one in self._copies.values() if (heir_of(one.borrower), one.type) == (borrower, changed.type)

@@ -105,7 +105,7 @@ class Removals(Service):
 
     def remove_too(self, ids: Sequence[str], then: Call, now: Instant, out: Outbox) -> None:
         """Remove tasks as `task/rm` does, for an earlier queen, which repeats its request until `then` is called."""
-        if self._requests.standing(HERE) == "deleted" and not any(map(self._store.active, ids)):
+        if self._requests.status_of(HERE) == "deleted" and not any(map(self._store.active, ids)):
             searches = deque(Search(prefix=id_) for id_ in ids if len(id_) == 32)
             self._start(_Removal(None, searches, then=then), now, out)
 
@@ -125,7 +125,7 @@ class Removals(Service):
                 below = [task for id_ in request.asked.tasks for task in self._store.search(Search(parent=id_), ALL)]
                 found += self._with_subtasks(turns + below)
         ids = dict.fromkeys(task.id for task in found if task.copied)
-        if ids and self._requests.standing(HERE) == "deleted":
+        if ids and self._requests.status_of(HERE) == "deleted":
             self._start(_Removal(None, deque(Search(prefix=id_) for id_ in ids), withdraws=True), now, out)
         return bool(ids)
 
@@ -351,7 +351,7 @@ class Removals(Service):
 
     def _answer_finished(self, now: Instant, out: Outbox) -> None:
         for removal in list(self._waiting):
-            if removal.request_id is None or "asked" not in map(self._requests.standing, removal.lenders):
+            if removal.request_id is None or "asked" not in map(self._requests.status_of, removal.lenders):
                 self._answer(removal, now, out)
 
     def _answer(self, removal: _Removal, now: Instant, out: Outbox) -> None:
@@ -362,7 +362,7 @@ class Removals(Service):
         result: results.Removed = {
             "removed": removal.removed,
             "bytes": removal.size,
-            "lenders": [{"swarm": name, "copies": self._requests.standing(peer)} for peer, name in lenders.items()],
+            "lenders": [{"swarm": name, "copies": self._requests.status_of(peer)} for peer, name in lenders.items()],
             "warnings": [*dict.fromkeys(removal.warnings), *late],
         }
         self._reply(removal, Success(result=result), out)

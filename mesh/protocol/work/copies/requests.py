@@ -35,7 +35,7 @@ AGAIN = seconds(2)  # the initial delay before a request is resent; it doubles e
 LONGEST_PAUSE = seconds(600)
 WARN_AFTER_MS = 60_000
 
-Standing = Literal["deleted", "asked", "unreachable", "too_old", "left"]
+DeletionStatus = Literal["deleted", "asked", "unreachable", "too_old", "left"]
 
 
 class Request(Struct, frozen=True, array_like=True):
@@ -96,7 +96,7 @@ class DeletionRequests(Service):
 
     def awaited(self) -> list[Request]:
         """Return the open requests to members. The others are kept only in case their lender is reinstated."""
-        return [one for one in self._open.values() if one.lender and self.standing(one.lender) != "left"]
+        return [one for one in self._open.values() if one.lender and self.status_of(one.lender) != "left"]
 
     def add(self, request: Request, out: Outbox) -> None:
         self._put(request)
@@ -105,7 +105,7 @@ class DeletionRequests(Service):
     def close(self, request: Request, out: Outbox) -> None:
         self.add(replace(request, asked=DeleteCopies(request.asked.request, (), ()), over=True, whole=()), out)
 
-    def standing(self, lender: PeerId) -> Standing:
+    def status_of(self, lender: PeerId) -> DeletionStatus:
         """Return "deleted" if a lender has confirmed all requests, or the reason why it has not."""
         if not any(peer == lender for peer, _ in self._open):
             return "deleted"
@@ -123,10 +123,10 @@ class DeletionRequests(Service):
             if request.at_ms < oldest_ms and self._context.clock_agrees():
                 self.close(request, out)
                 continue
-            if self.standing(lender) == "unreachable":
+            if self.status_of(lender) == "unreachable":
                 # In a large federation, most members are not directly connected.
                 self._context.dialer.visit([lender], out)
-            elif self.standing(HERE) == "deleted":
+            elif self.status_of(HERE) == "deleted":
                 self._direct.send(lender, MessageType.DELETE_COPIES, request.asked, now, out)
             again: Call = partial(self._send, lender, min(2 * pause, LONGEST_PAUSE))
             self._context.timers.set((self.name, lender), now + pause, again)

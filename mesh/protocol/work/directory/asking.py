@@ -35,7 +35,7 @@ from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.task_socket.deadlocks import Deadlocks
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import ProjectNames, TaskState
-from mesh.protocol.work.directory.project_calls import ProjectCall, Words
+from mesh.protocol.work.directory.project_calls import ProjectCall, ResolvedProjectCall
 from mesh.protocol.work.directory.projects import OfferedProject, Projects
 from mesh.protocol.work.messages import CONVERSATION_S
 from wire.time import SECOND, Instant, seconds
@@ -61,8 +61,9 @@ class ListAskable(ServiceOperation):
     If its user is attached, a task also sees those that need approval.
     """
 
-    # Like `ask` in `task/submit`; None allows all. A task uses its own permissions instead.
     only: ProjectNames | None = None
+    """Only list these projects, named as in `ask` of `task/submit`. If null, list all. A task uses its own
+    permissions instead."""
 
 
 @operation("project/ask")
@@ -75,7 +76,8 @@ class AskProject(ProjectCall):
     three fields.
     """
 
-    only: ProjectNames | None = None  # as in `project/askable`
+    only: ProjectNames | None = None
+    """The projects that may be asked, as in `project/askable`. If null, all."""
 
 
 class Asking(Service):
@@ -132,7 +134,7 @@ class Asking(Service):
         rows = [one.row() for one in self._projects.all() if is_askable(one)]
         self._answers.reply(request_id, results.AskableProjects(projects=rows), now, out)
 
-    def _may_ask(self, words: Words, only: Sequence[str] | None, now: Instant, out: Outbox) -> bool:
+    def _may_ask(self, words: ResolvedProjectCall, only: Sequence[str] | None, now: Instant, out: Outbox) -> bool:
         """Return False while the user is being asked. Raises Refused."""
         asker, project = words.asker, words.project
         if self._projects.is_named(project, only if asker is None else asker.askable):
@@ -158,7 +160,7 @@ class Asking(Service):
     ) -> None:
         """Answer a call, or wait for the missing approval or answer and try again. Raises Refused."""
         project = self._projects.find(call.project, for_task=asker is not None)
-        words = Words(call, asker, project)
+        words = ResolvedProjectCall(call, asker, project)
         words.check(self._offers)
         again = partial(refusable(partial(self._proceed, asker, until)), request_id, call)
         if not self._may_ask(words, call.only, now, out):
@@ -191,7 +193,7 @@ class Asking(Service):
             if asker is not None:
                 self._deadlocks.watch(request_id, asker, now)
 
-    def _known(self, earlier: Sequence[Task], words: Words, now: Instant) -> Task | None:
+    def _known(self, earlier: Sequence[Task], words: ResolvedProjectCall, now: Instant) -> Task | None:
         """Return the existing question with this text, unless it should be asked again."""
         known = next((task for task in earlier if task.turn.whole_prompt == words.text), None)
         if known is None or not known.ended:
@@ -205,7 +207,7 @@ class Asking(Service):
         is_paid = bool(known.attempts)  # a failure that cost nothing is reported once, and can then be retried
         return known if known.parent == words.asker.id and (is_paid or not known.read) else None
 
-    def _submit(self, words: Words, last: Task | None, now: Instant, out: Outbox) -> Task:
+    def _submit(self, words: ResolvedProjectCall, last: Task | None, now: Instant, out: Outbox) -> Task:
         asker, project = words.asker, words.project
         if (
             why := project.unavailable

@@ -24,19 +24,26 @@ class ProjectCall(ServiceOperation):
     """Common fields of calls to a project. A task uses its own conversation and limits, so it needs only three."""
 
     project: Key
+    """The project's name, such as `alice/api` or `api`."""
     text: Annotated[str, at_most(MAX_WORDS)]
+    """The question or change request."""
     wait_s: Wait = 30
-    conversation: Key = "default"  # calls with the same name belong to the same conversation
+    """How long to wait for the answer or approval, in seconds."""
+    conversation: Key = "default"
+    """A name of your choice. Calls with the same name belong to the same conversation."""
     max_tokens: Annotated[int, Meta(ge=1, le=10**12)] | None = None
+    """The maximum number of model tokens that the task may use."""
     max_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None
-    conversation_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None  # for all its turns at the project
+    """The maximum model cost for the task, in US dollars."""
+    conversation_usd: Annotated[float, Meta(ge=0.0001, le=1e6)] | None = None
+    """The maximum model cost for all of this conversation's turns with the project, in US dollars."""
 
     def patience_s(self) -> float:
         return float(self.wait_s)
 
 
 @dataclass(frozen=True, slots=True)
-class Words:
+class ResolvedProjectCall:
     """A call to a project, together with its caller and the resolved project."""
 
     call: ProjectCall

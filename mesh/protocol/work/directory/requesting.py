@@ -33,7 +33,7 @@ from mesh.protocol.work.borrower.submission import Submission
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import ProjectNames, TaskState
-from mesh.protocol.work.directory.project_calls import ProjectCall, Words
+from mesh.protocol.work.directory.project_calls import ProjectCall, ResolvedProjectCall
 from mesh.protocol.work.directory.projects import Projects
 from mesh.protocol.work.messages import ReviewState
 from wire.errors import StoreError
@@ -52,9 +52,11 @@ class RequestChange(ProjectCall):
     limits, so it needs only the first three fields.
     """
 
-    # The user has approved this text. Otherwise the state is "unapproved", with the question to ask.
     approved: bool = False
-    allowed: ProjectNames = ()  # like `request_changes` in `task/submit`
+    """Whether the user has approved this text. If approval is required, the state is `unapproved`, with the question
+    to ask."""
+    allowed: ProjectNames = ()
+    """The projects that need no approval, like `request_changes` in `task/submit`."""
 
 
 class Requesting(Service):
@@ -77,7 +79,7 @@ class Requesting(Service):
         self._submission = submission
         self._projects = projects
         self._consents = consents
-        self._shown: dict[str, Words] = {}  # by turn: the request that is awaiting the user's approval
+        self._shown: dict[str, ResolvedProjectCall] = {}  # by turn: the request that is awaiting the user's approval
 
     def commands(self) -> Mapping[type, OnCommand]:
         return {RequestChange: refusable(self.request)}
@@ -94,7 +96,7 @@ class Requesting(Service):
         self, asker: Task | None, until: Instant, request_id: int, call: RequestChange, now: Instant, out: Outbox
     ) -> None:
         """Answer a call, or wait for the user's approval and try again. Raises Refused."""
-        words = Words(call, asker, self._projects.find(call.project, for_task=asker is not None))
+        words = ResolvedProjectCall(call, asker, self._projects.find(call.project, for_task=asker is not None))
         self._check(words)
         task = self._known(words)
         if task is None and self._is_allowed(words, call, now, out):
@@ -113,7 +115,7 @@ class Requesting(Service):
             row = {"project": words.project.name, "request": words.text, "state": "unapproved"}
             self._answers.reply(request_id, row | {"question": _question(words)}, now, out)
 
-    def _check(self, words: Words) -> None:
+    def _check(self, words: ResolvedProjectCall) -> None:
         words.check(self._offers)
         asker, project = words.asker, words.project
         rules = {
@@ -125,7 +127,7 @@ class Requesting(Service):
         if why := next((rule for rule, broken in rules.items() if broken), ""):
             raise Refused(FailureKind.REJECTED, f"the request was not sent: {why}")
 
-    def _known(self, words: Words) -> Task | None:
+    def _known(self, words: ResolvedProjectCall) -> Task | None:
         """Return the earlier request that answers this call."""
         if (known := self._store.with_key(_key(words))) is None:
             return None
@@ -134,7 +136,7 @@ class Requesting(Service):
         is_same = is_judged and known.turn.whole_prompt == words.text
         return known if turn.is_open or is_same or (words.asker and known.id in words.asker.requests) else None
 
-    def _is_allowed(self, words: Words, call: RequestChange, now: Instant, out: Outbox) -> bool:
+    def _is_allowed(self, words: ResolvedProjectCall, call: RequestChange, now: Instant, out: Outbox) -> bool:
         """Return False until the user approves. Raises Refused if the user declines or is not attached."""
         if (asker := words.asker) is None:
             return call.approved or self._projects.is_named(words.project, call.allowed)
@@ -162,27 +164,27 @@ class Requesting(Service):
     def _on_ended(self, notice: TaskEnded, now: Instant, out: Outbox) -> None:
         self._shown.pop(notice.task.id, None)
 
-    def _submit(self, words: Words, now: Instant, out: Outbox) -> Task:
+    def _submit(self, words: ResolvedProjectCall, now: Instant, out: Outbox) -> Task:
         options = replace(words.options(), key=_key(words))
         return self._submission.request(options, words.project.name, words.asker, now, out)
 
-    def _tell_user(self, words: Words, text: str, now: Instant, out: Outbox) -> None:
+    def _tell_user(self, words: ResolvedProjectCall, text: str, now: Instant, out: Outbox) -> None:
         if words.asker is not None:
             self._tasks.show(words.asker, text, now, out)
 
 
-def _key(words: Words) -> str:
+def _key(words: ResolvedProjectCall) -> str:
     return f"request-{words.key}"
 
 
-def _question(words: Words) -> str:
+def _question(words: ResolvedProjectCall) -> str:
     return (
         f"Allow the agent to request this change from {words.project.name}? It will be submitted as your"
         f" task:{words.quoted}"
     )
 
 
-def _not_sent(words: Words, earlier: Task) -> str:
+def _not_sent(words: ResolvedProjectCall, earlier: Task) -> str:
     return (
         f"The agent's additional request to {words.project.name} was not sent, because it has already made one. Use"
         f" `zenmesh task say {earlier.id[:8]} TEXT` to add to the existing request. The unsent text"

@@ -13,7 +13,7 @@ from mesh.protocol.work.usage import DAY_MS, Ledger
 from wire.ids import PeerId
 from wire.time import Instant
 
-DRAINS = "the node is draining and is not accepting new tasks"
+DRAINING_REASON = "the node is draining and is not accepting new tasks"
 
 _NEVER_MS = 1 << 62
 _WEEKDAYS = ("Thu", "Fri", "Sat", "Sun", "Mon", "Tue", "Wed")  # 1970 began on a Thursday
@@ -110,7 +110,7 @@ class Availability:
         pause = self._pauses[peer, pool.type] = Pause(clipped(why, 512), self._context.wall_ms(now) + wait_s * 1000)
         return pause
 
-    def pause_until_mended(self, peer: PeerId, pool: Pool, why: str) -> Pause:
+    def pause_until_fixed(self, peer: PeerId, pool: Pool, why: str) -> Pause:
         """Pause this borrower's use of the pool indefinitely, after an upstream error that waiting will not fix."""
         pause = self._pauses[peer, pool.type] = Pause(f"{clipped(why, 480)}; the lender must fix this", _NEVER_MS)
         return pause

@@ -130,7 +130,7 @@ class Conversations(Service):
                 return None
             return Unavailable(f"{me} no longer lends the agent that this conversation used", gone=True)
         arriving = (work.borrower for work in self._roster.arriving.values() if work.conversation == id_)
-        if self._context.heir_of(borrower) in map(self._context.heir_of, arriving):
+        if self._context.successor_of(borrower) in map(self._context.successor_of, arriving):
             return Unavailable(f"the conversation is being transferred to {me}")
         if one is not None and one.moved_to:
             name = self._context.name_of_peer(PeerId(one.moved_to))
@@ -168,7 +168,7 @@ class Conversations(Service):
 
     def keep(self, one: Conversation, now: Instant, out: Outbox) -> None:
         """Persist a conversation. Drop the borrower's oldest ones if there are too many."""
-        one = replace(one, borrower=self._context.heir_of(one.borrower))
+        one = replace(one, borrower=self._context.successor_of(one.borrower))
         before = self._get(one.borrower, one.id)
         self._save(replace(one, visited=before.forwards[-MAX_FORWARDS:] if before else ()), out)
         alike = [other for other in self._kept.values() if (other.borrower, other.type) == (one.borrower, one.type)]
@@ -247,10 +247,10 @@ class Conversations(Service):
         out.persist(RecordKind.CONVERSATION, cbor.encode_struct(one))
 
     def _get(self, borrower: PeerId, id_: str) -> Conversation | None:
-        return self._kept.get((self._context.heir_of(borrower), id_))
+        return self._kept.get((self._context.successor_of(borrower), id_))
 
     def _put(self, one: Conversation) -> None:
-        one = replace(one, borrower=self._context.heir_of(one.borrower))
+        one = replace(one, borrower=self._context.successor_of(one.borrower))
         self._kept.pop((one.borrower, one.id), None)
         if one.state is not None or one.forwards:
             self._kept[one.borrower, one.id] = one

@@ -110,7 +110,11 @@ class Destinations(Service):
     def inherit(self, borrower: PeerId, trusted: Trusted, out: Outbox) -> None:
         """Adopt a move source's record of an offline borrower's trusted swarms. This can only narrow the list."""
         swarm, known = self._context.swarm_behind(borrower), self.trusted_by(borrower)
-        if swarm is not None and trusted is not None and not self._direct.reaches(self._context.heir_of(borrower)):
+        if (
+            swarm is not None
+            and trusted is not None
+            and not self._direct.reaches(self._context.successor_of(borrower))
+        ):
             self._write(Trust(swarm, tuple(one for one in trusted if known is None or one in known)), out)
 
     def lending_to(self, borrower: PeerId, type_: str) -> dict[PeerId, Offer]:

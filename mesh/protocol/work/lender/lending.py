@@ -44,7 +44,7 @@ from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
-from mesh.protocol.work.lender.availability import DRAINS
+from mesh.protocol.work.lender.availability import DRAINING_REASON
 from mesh.protocol.work.lender.entitlement import Entitlement
 from mesh.protocol.work.lender.negotiation.bookings import LentBookings
 from mesh.protocol.work.lender.negotiation.calendar import SHORTEST_MS
@@ -123,7 +123,7 @@ class Lending(Service):
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
         self._offers.linked(link.peer, now, out)
         for run in self._roster.runs.values():
-            if self._context.heir_of(run.borrower) == link.peer and run.order.permit:
+            if self._context.successor_of(run.borrower) == link.peer and run.order.permit:
                 self._watch(run.loan, now)  # a borrower that reconnects gets a full lease period to renew
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
@@ -137,7 +137,7 @@ class Lending(Service):
         """End the leases that the queens revoked, and those that no member owns any more."""
         for lent in list(self._roster.leases.values()):
             if lent.state is LentState.IDLE:
-                lent.borrower = self._context.heir_of(lent.borrower)
+                lent.borrower = self._context.successor_of(lent.borrower)
             if lent.borrower != self._context.me.peer and self._context.swarm_behind(lent.borrower) is None:
                 self.end(lent, "the borrower is no longer a member of the federation", now, out)
         directives = self._context.chain.standing.directives
@@ -274,7 +274,9 @@ class Lending(Service):
         agents = booked + self._roster.free(request.type, peer, request.conversation)[: max(0, room)]
         if not agents or self.draining:
             self._offers.waits(peer, request)
-            return later(busy=True, reason=DRAINS if self.draining else f"all agents of type {pool.type} are busy")
+            return later(
+                busy=True, reason=DRAINING_REASON if self.draining else f"all agents of type {pool.type} are busy"
+            )
         return self._grant_all(agents[: min(request.count, MAX_GRANTED)], peer, request, longest_s, now, out)
 
     def _without_conversation(self, peer: PeerId, request: LeaseRequest) -> LeaseRefusal | None:
@@ -358,7 +360,7 @@ class Lending(Service):
 
     def is_asleep(self, borrower: PeerId) -> bool:
         """Return True if the borrower's node is disconnected or is not answering probes."""
-        link = self._context.links.get(self._context.heir_of(borrower))
+        link = self._context.links.get(self._context.successor_of(borrower))
         return not self._direct.reaches(borrower) or (link is not None and link.missed > 0)
 
     def _has_lease(self, peer: PeerId, body: Any) -> bool:

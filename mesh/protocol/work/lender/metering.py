@@ -67,7 +67,7 @@ class Metering:
             self.share(now, out)
         return quota
 
-    def book(self, report: RunUsage, now: Instant, out: Outbox) -> Run | None:
+    def record_usage(self, report: RunUsage, now: Instant, out: Outbox) -> Run | None:
         """Record what a run has spent since its last report. Return the run, if it is still metered."""
         meter = self._meters.get(report.run)
         if meter is None:

@@ -106,7 +106,7 @@ class OwnOffers:
         if self._waiting or now >= self._next_counts:
             self._publish_counts(now, out)
             return
-        for peer in dict.fromkeys((self._context.me.peer, self._context.heir_of(borrower))):
+        for peer in dict.fromkeys((self._context.me.peer, self._context.successor_of(borrower))):
             if self._direct.reaches(peer):
                 self._tell(peer, now, out)  # its run may have used up a quota
         self._context.timers.set("offered counts", self._next_counts, self._publish_counts)

@@ -240,7 +240,7 @@ class Roster:
         return stops or self.turn_of(borrower, conversation) is not None
 
     def _same(self, borrower: PeerId, other: PeerId) -> bool:
-        return self._context.heir_of(borrower) == self._context.heir_of(other)
+        return self._context.successor_of(borrower) == self._context.successor_of(other)
 
     def open(self, loan: LentLease, state: LentState, out: Outbox) -> None:
         loan.agent.loan = self.leases[loan.lease.id] = loan

@@ -45,7 +45,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard, ToBorrowers
 from mesh.protocol.core.names import ambiguity, swarm_named
 from mesh.protocol.core.sendable import Unsendable, sendable
-from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, at_once
+from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, reply_immediately
 from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
@@ -136,7 +136,7 @@ class Runs(Service):
         return self._direct.table(guarded(self._context, heard, parties, {MessageType.TASK: self._turn_away}))
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {LentStop: at_once(self._stop)}
+        return {LentStop: reply_immediately(self._stop)}
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
         return {
@@ -218,7 +218,7 @@ class Runs(Service):
 
     def owner(self, peer: PeerId, run: str) -> PeerId:
         """Return the node under which a run of `peer` is recorded here: `peer` itself, or an earlier queen."""
-        nodes = self._context.speaks_for(self._context.heir_of(peer))
+        nodes = self._context.speaks_for(self._context.successor_of(peer))
         return next((node for node in nodes if self.knows(run_name(node, run))), peer)
 
     def _under_way(self, name: str) -> bool:
@@ -443,7 +443,7 @@ class Runs(Service):
             self._turn_away(peer, order, now, out)
 
     def _begin(self, lent: LentLease, order: TaskOrder, now: Instant, out: Outbox) -> None:
-        peer = lent.borrower = self._context.heir_of(lent.borrower)
+        peer = lent.borrower = self._context.successor_of(lent.borrower)
         if (refusal := self._refusal(lent, order, now)) is not None:
             self._direct.send(peer, MessageType.TASK_RESULT, refusal, now, out)
             return
@@ -485,7 +485,7 @@ class Runs(Service):
             return TaskResult(order.run, None, stopped)
         if not self._lender.entitlement.may_keep(lent):
             return _for_later(order, "this agent is no longer lent to you")
-        if (instead := self._lender.reviews.instead(peer, order, pool)) is not None:
+        if (instead := self._lender.reviews.refusal_or_stored_result(peer, order, pool)) is not None:
             return _fitting(instead)
         if refusal := self._turn_refusal(peer, order, pool) or _unfit_refusal(order, pool):
             return refusal
@@ -559,7 +559,7 @@ class Runs(Service):
         self._direct.send(run.borrower, MessageType.TASK_PROGRESS, progress, now, out)
 
     def _run_output(self, run: Run, notice: RunOutput, now: Instant, out: Outbox) -> None:
-        self._lender.history.saw(run, notice.lines, out)
+        self._lender.history.record_events(run, notice.lines, out)
         self._output.write(run, notice.lines, now, out)
         self._steering.on_output(run, notice.lines, now, out)
 
@@ -583,7 +583,7 @@ class Runs(Service):
                 self._lender.files.withdraw(root, run.borrower)
 
     def _run_usage(self, notice: RunUsage, now: Instant, out: Outbox) -> None:
-        if (counted := self._lender.metering.book(notice, now, out)) is not None:
+        if (counted := self._lender.metering.record_usage(notice, now, out)) is not None:
             self._lender.history.used(counted, notice, now, out)
             self._unfinished.count(counted.name, counted.usage)
         if (run := self._roster.runs.get(notice.run)) is not None:
@@ -691,7 +691,7 @@ class Runs(Service):
         if ended.out_of_tokens:
             error, pause = _own_limit(run), self._lender.metering.ran_out(run, now)
         elif ended.never_passes:
-            pause = availability.pause_until_mended(run.borrower, run.pool, error)
+            pause = availability.pause_until_fixed(run.borrower, run.pool, error)
         elif ended.trouble:
             pause = availability.pause_after_error(run.borrower, run.pool, error, wait_s or UPSTREAM_PAUSE_S, now)
         result = TaskResult(run.order.run, None, log=ended.log, usage=run.usage, retry_after_s=wait_s)

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
 
-from mesh.protocol.agent_io import TellRun, Words
+from mesh.protocol.agent_io import SteeringMessage, TellRun
 from mesh.protocol.core.context import Context
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
@@ -59,7 +59,7 @@ class Steering:
             until = now + run.order.attached_s * SECOND
             self._dialogues[run.name] = _Dialogue(run, remarks, len(remarks), attached_until=until)
 
-    def start(self, run: Run, duration_s: int, now: Instant) -> tuple[tuple[Words, ...], bool]:
+    def start(self, run: Run, duration_s: int, now: Instant) -> tuple[tuple[SteeringMessage, ...], bool]:
         """Return the steering messages that the agent starts with, and whether a client can answer its questions."""
         if (dialogue := self._dialogues.get(run.name)) is None:
             return (), False
@@ -112,7 +112,7 @@ class Steering:
         for remark in list(dialogue.remarks.values())[dialogue.told :]:
             if fetched < len(remark.attachments):
                 dialogue.fetching, then = True, partial(self._tell_words, dialogue, fetched + 1)
-                borrower = self._context.heir_of(run.borrower)
+                borrower = self._context.successor_of(run.borrower)
                 self._files.fetch(remark.attachments[fetched], borrower, then, now, out, MAX_ATTACHMENT)
                 return
             dialogue.told, fetched = dialogue.told + 1, 0

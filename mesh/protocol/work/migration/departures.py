@@ -15,7 +15,7 @@ from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.features import Feature, needed_for
-from mesh.protocol.work.lender.availability import DRAINS
+from mesh.protocol.work.lender.availability import DRAINING_REASON
 from mesh.protocol.work.lender.conversations import Conversation
 from mesh.protocol.work.lender.roster import Run
 from mesh.protocol.work.lender.state import LenderState
@@ -63,7 +63,7 @@ class Departures:
             return Failure(kind=FailureKind.REJECTED, message=f"cannot migrate {name}: {why}")
         return found[0]
 
-    def immobile(self, work: Work) -> str:
+    def why_immobile(self, work: Work) -> str:
         """Return why the work cannot move anywhere, or an empty string if it can."""
         pool = work.pool if isinstance(work, Run) else self._roster.pools.get(work.type)
         if pool is not None and pool.works_on:
@@ -106,7 +106,7 @@ class Departures:
                 why = why or self._borrower_objects(request, peer, offer, now)
                 if not why and offer.total:
                     return peer, ""
-                reasons.append(f"{self._context.name_of_peer(peer)}: {why or DRAINS}")
+                reasons.append(f"{self._context.name_of_peer(peer)}: {why or DRAINING_REASON}")
         return None, "; ".join(reasons[:REASONS_SHOWN]) or NOBODY
 
     def _lender_objects(self, request: MoveRequest, peer: PeerId) -> str:

@@ -48,7 +48,7 @@ class MoveRetries(Service):
         """Start the move once the connection is up and the destination's offers have arrived."""
         if now > until or not self._departures.is_current(work) or any(one.work is work for one in self._moves.all()):
             return
-        linked = move.destination is not None and self._context.links.stands(move.destination)
+        linked = move.destination is not None and self._context.links.is_established(move.destination)
         ready = linked and not self._moves.obstacle(work, now)
         if ready and isinstance(again := self._moves.start(work, move.wanted, now, out), Move):
             self._context.timers.set(

@@ -273,20 +273,20 @@ class Moves(Service):
 
     def movable(self) -> list[str]:
         """Return the agents whose run can be resumed on another node."""
-        return [run.loan.agent.name for run in self._roster.runs.values() if not self._departures.immobile(run)]
+        return [run.loan.agent.name for run in self._roster.runs.values() if not self._departures.why_immobile(run)]
 
     # before HANDOFF
 
     def obstacle(self, work: Work, now: Instant) -> str:
         """Return why the work cannot move to any node now, or an empty string if there is a candidate."""
         request = self._departures.request(bytes(16), work, now)
-        return self._departures.immobile(work) or self._choose(request, None, {}, now)[1]
+        return self._departures.why_immobile(work) or self._choose(request, None, {}, now)[1]
 
     def start(self, work: Work, wanted: str | None, now: Instant, out: Outbox) -> Move | Failure:
         """Start moving a run or a conversation."""
         request = self._departures.request(self._context.rng.bytes(16), work, now)
         agent, run = request.lease.agent, run_name(work.borrower, request.order.run)
-        if why := self._departures.immobile(work):
+        if why := self._departures.why_immobile(work):
             return Failure(kind=FailureKind.REJECTED, message=f"cannot migrate {agent}: {why}")
         if wanted is not None and swarm_named(self._context.chain, wanted) == self._context.me.swarm:
             return Failure(kind=FailureKind.USAGE, message=f"{agent} is already at {wanted}: specify another swarm")

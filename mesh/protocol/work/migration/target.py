@@ -35,7 +35,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.trace import TraceKind
-from mesh.protocol.work.lender.availability import DRAINS
+from mesh.protocol.work.lender.availability import DRAINING_REASON
 from mesh.protocol.work.lender.conversations import MAX_CONVERSATIONS, Conversation
 from mesh.protocol.work.lender.lending import OWNER_GRACE, Lending
 from mesh.protocol.work.lender.notices import FilesMovedHere
@@ -191,7 +191,7 @@ class Arrivals(Service):
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
         """Drop incomplete arrivals from this peer. The source has aborted those moves too."""
         for arrival in self._arrivals.values():
-            arrival.wanted &= self._context.heir_of(arrival.borrower) != link.peer
+            arrival.wanted &= self._context.successor_of(arrival.borrower) != link.peer
         for arrival in [one for one in self._arrivals.values() if one.source == link.peer and one.staged is None]:
             self._forget(arrival, "the connection to the source was lost", now, out)
 
@@ -287,7 +287,9 @@ class Arrivals(Service):
             return "it already has this conversation"
         if sum(one.source == peer and not one.ours for one in self._arrivals.values()) >= MAX_CONVERSATIONS:
             return "too many migrations are in progress"
-        if not (self._direct.reaches(self._context.heir_of(borrower)) or (request.asleep and request.order.permit)):
+        if not (
+            self._direct.reaches(self._context.successor_of(borrower)) or (request.asleep and request.order.permit)
+        ):
             return "it cannot reach the borrower"
         return ""
 
@@ -320,7 +322,7 @@ class Arrivals(Service):
         if pool.preset != request.preset:
             return f"its agents of type {pool.type} use a different preset"
         if availability.draining:
-            return DRAINS
+            return DRAINING_REASON
         if not request.idle_s and entitlement.room(borrower) <= 0:
             return "the borrower has reached the per-member limit on agents there"
         pause = availability.pause(borrower, pool, now)

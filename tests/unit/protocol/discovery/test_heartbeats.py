@@ -99,7 +99,7 @@ def test_a_node_that_may_not_sign_for_its_swarm_yet_says_where_it_is() -> None:
     sim["beta"].files |= {FORGOTTEN_FILE: save_doubt(True)}
     sim.world.start(sim["beta"])
     alpha, beta, home = sim.node("alpha"), sim.node("beta"), sim["beta"]
-    sim.world.run_until(lambda: alpha.context.links.stands(home.peer))
+    sim.world.run_until(lambda: alpha.context.links.is_established(home.peer))
     home.address = "/ip4/192.0.2.7/tcp/4150"
     sim.world.deliver(home, AddressesChanged(addresses=(home.address,)))
     sim.world.run_until(lambda: home.address in alpha.context.dialer.addresses(home.peer), limit=SECOND)

@@ -6,10 +6,10 @@ import json
 
 import pytest
 
-from bootstrap.client.verify import NotProven, spelled, verify
+from bootstrap.client.verify import NotProven, serialize_decision, verify
 from consensus.chain import Chain
 from consensus.governance.proposals import Choice
-from consensus.history import Record
+from consensus.history import HistoryRecord
 from consensus.snapshot import encode
 from consensus.state import State
 from consensus.tickets import parse_ticket
@@ -128,7 +128,7 @@ def test_a_synced_node_keeps_its_state_after_a_restart_and_serves_state_sync(fol
 # lies
 
 
-def lie(sim: SimFederation, record: Record, by: str = "alpha") -> None:
+def lie(sim: SimFederation, record: HistoryRecord, by: str = "alpha") -> None:
     """Deliver `record` to delta, as the answer of `by` to a request for blocks."""
     tell(sim, BlockRecord(*record), by=by)
 
@@ -149,7 +149,7 @@ def test_a_lie_is_refused_counted_scored_and_the_node_goes_on() -> None:
     sim.world.run_until(sim.equal)
     (block, certificate) = chain.blocks(chain.height, 0)[0]
     node.context.chain = past(sim, before)
-    lie(sim, Record(block, certificate, b"\x80"))
+    lie(sim, HistoryRecord(block, certificate, b"\x80"))
     assert node.context.counters["leaps_refused"] == 1
     assert node.context.counters["offence_decode"] == 1
     assert node.context.scores.score(sim["alpha"].peer, sim.world.now) < 0
@@ -174,7 +174,7 @@ def begun(sim: SimFederation) -> tuple[Chain, Chain]:
     node.context.chain = past(sim, 7)
     height = 20
     light = encode(state_at(sim, height - 1), whole=False)
-    lie(sim, Record(*whole.blocks(height, 0)[0], light))
+    lie(sim, HistoryRecord(*whole.blocks(height, 0)[0], light))
     assert node.services.find(Handshake).state_sync.request(sim["alpha"].peer).leaps is StateSyncMode.WANTED
     return node.context.chain, whole
 
@@ -232,7 +232,7 @@ def test_what_was_decided_before_the_state_sync_is_listed_and_proven_elsewhere()
     said = refused(sim.world.ask(sim["delta"], GetDecisions(proposal=first.hex())))
     assert "caught up by a checkpoint" in said.message
     document = result(sim.world.ask(sim["delta"], GetDecisions(proposal=last.hex())))
-    genesis, text = chain.genesis.raw, spelled(document)
+    genesis, text = chain.genesis.raw, serialize_decision(document)
     assert verify(text.encode(), genesis).document == document
     assert any("state" in entry for entry in document["proof"])
     for entry in document["proof"]:
@@ -241,7 +241,7 @@ def test_what_was_decided_before_the_state_sync_is_listed_and_proven_elsewhere()
             at = document["proof"].index(entry)
             changed["proof"][at]["state"] = entry["state"][:-2] + ("00" if entry["state"][-2:] != "00" else "01")
             with pytest.raises(NotProven):
-                verify(spelled(changed).encode(), genesis)
+                verify(serialize_decision(changed).encode(), genesis)
     assert proofs.outcome_facts(chain, chain.standing.outcomes[first])["certificate"] is None
 
 

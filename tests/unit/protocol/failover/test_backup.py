@@ -9,7 +9,7 @@ import pytest
 from consensus.membership import Member, MemberState
 from mesh.protocol.commands import Failure, FailureKind, GetMembers, MemoryGet, MemoryPut, Success
 from mesh.protocol.config import NodeConfig
-from mesh.protocol.core.claims import are_many
+from mesh.protocol.core.claims import includes_honest_member
 from mesh.protocol.effects import Reply
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.lifecycle import Lifecycle
@@ -187,10 +187,10 @@ def test_claims_of_a_quarantined_queen_are_ignored_by_her_backup() -> None:
     """A quarantined queen's claims are ignored, or she could claim for ever that the backup lacks some of her log."""
     sim, gone, (spare,) = sim_with_backups(4)
     context, swarm = sim.node(spare).context, member_of(sim, gone).swarm
-    assert are_many(context, [swarm])
+    assert includes_honest_member(context, [swarm])
     sim.node("alpha").services.find(ReplicaDriver)._convict(swarm, *contradiction(sim, gone), sim.world.now, Outbox())
     sim.world.run_until(lambda: getattr(context.chain.member(swarm), "state", None) is MemberState.QUARANTINED)
-    assert not are_many(context, [swarm])
+    assert not includes_honest_member(context, [swarm])
 
 
 @pytest.mark.long

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from bootstrap.client.verify import NotProven, portable, spelled, verify
+from bootstrap.client.verify import NotProven, portable, serialize_decision, verify
 from consensus.governance import state
 from consensus.governance.proposals import Choice, Subject
 from mesh.protocol.commands import FollowDecisions, GetDecisions, GetProposals, Leave, Propose, Vote
@@ -92,7 +92,7 @@ def test_each_ballot_shows_its_reason_and_is_proven() -> None:
 
     document, genesis = ask(sim, "beta", GetDecisions(proposal=proposal)), sim.node("beta").context.chain.genesis.raw
     for form in (document, portable(document)):
-        proven = verify(spelled(form).encode(), genesis).document
+        proven = verify(serialize_decision(form).encode(), genesis).document
         assert [one["reason"] for one in proven["votes"]] == ["it is Friday", "tests pass", None]
     for changed in (json.dumps(document).replace("Friday", "Monday"), json.dumps(document | {"details": {}})):
         with pytest.raises(NotProven, match="its blocks say"):

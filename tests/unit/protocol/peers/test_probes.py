@@ -9,7 +9,7 @@ import pytest
 from mesh.protocol.config import NodeConfig
 from mesh.protocol.messages import Hello, Ping
 from mesh.protocol.peers.links import Link, Links
-from mesh.protocol.peers.relaying import through
+from mesh.protocol.peers.relaying import relayed_address
 from wire.ids import PeerId, SwarmId
 from wire.time import SECOND
 
@@ -121,7 +121,7 @@ def test_a_peer_that_missed_pings_is_pinged_again_once_it_is_heard_from() -> Non
 def test_a_carried_link_is_given_up_sooner_when_its_carrier_is_silent_too(carrier_answers: bool, misses: int) -> None:
     links = Links(CONFIG)
     carrier, link = established(links, "carrier"), established(links)
-    link.address = through(carrier.peer)
+    link.address = relayed_address(carrier.peer)
     for number in range(2 * CONFIG.profile.missed_probes + 1):
         asked, lost = links.due_pings(number * PERIOD)
         if carrier in asked and carrier_answers:

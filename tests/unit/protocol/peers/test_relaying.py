@@ -6,7 +6,14 @@ from mesh.protocol.config import NodeConfig
 from mesh.protocol.effects import Dial
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.dialer import Dialer
-from mesh.protocol.peers.relaying import MAX_PIPES, MOST_ASKED, PIPES_OF_ONE, RelayedLinks, carrier_of, through
+from mesh.protocol.peers.relaying import (
+    MAX_PIPES,
+    MOST_ASKED,
+    PIPES_OF_ONE,
+    RelayedLinks,
+    carrier_of,
+    relayed_address,
+)
 from wire.ids import PeerId
 from wire.rng import Rng
 
@@ -38,25 +45,30 @@ def next_dial(machine: Dialer, peer: PeerId) -> int:
 
 
 def test_an_address_names_its_carrier() -> None:
-    assert through(A) == "/p2p/a/p2p-circuit"
-    assert carrier_of(through(A)) == A
+    assert relayed_address(A) == "/p2p/a/p2p-circuit"
+    assert carrier_of(relayed_address(A)) == A
     assert carrier_of("/ip4/192.0.2.1/tcp/4150") is None
 
 
 def test_members_with_a_direct_link_are_asked_to_carry() -> None:
     machine = dialer()
     first, *ways = dialled(machine, HIDDEN, 0)
-    assert (first, set(ways)) == (HIDDEN, {through(A), through(B)})
-    machine.linked(C, through(A), inbound=True, now=0)
+    assert (first, set(ways)) == (HIDDEN, {relayed_address(A), relayed_address(B)})
+    machine.linked(C, relayed_address(A), inbound=True, now=0)
     machine.failed(HIDDEN, "refused", 0)
-    assert through(C) not in dialled(machine, HIDDEN, next_dial(machine, HIDDEN))
+    assert relayed_address(C) not in dialled(machine, HIDDEN, next_dial(machine, HIDDEN))
 
 
 def test_a_backup_with_a_direct_link_is_asked_to_carry() -> None:
     machine, backup = dialer(), PeerId("backup")
     machine.know_backups([backup])
     machine.linked(backup, backup, inbound=True, now=0)
-    assert set(dialled(machine, HIDDEN, 0)) == {HIDDEN, through(A), through(B), through(backup)}
+    assert set(dialled(machine, HIDDEN, 0)) == {
+        HIDDEN,
+        relayed_address(A),
+        relayed_address(B),
+        relayed_address(backup),
+    }
 
 
 def test_the_last_carrier_is_asked_again_among_many_others() -> None:
@@ -68,13 +80,13 @@ def test_the_last_carrier_is_asked_again_among_many_others() -> None:
     for _ in range(2):
         asked.update(dialled(machine, HIDDEN, now := next_dial(machine, HIDDEN)))
         machine.failed(HIDDEN, "refused", now)
-    assert through(A) in asked
+    assert relayed_address(A) in asked
 
 
 def test_a_carried_link_gives_way_to_a_direct_one() -> None:
     machine = dialer()
     dialled(machine, HIDDEN, 0)
-    machine.linked(HIDDEN, through(A), inbound=False, now=0)
+    machine.linked(HIDDEN, relayed_address(A), inbound=False, now=0)
     assert HIDDEN not in machine.unlinked()
     assert dialled(machine, HIDDEN, CONFIG.direct_again // 2) == ()
     again = next_dial(machine, HIDDEN)
@@ -102,22 +114,22 @@ def test_carriers_share_the_load_and_take_turns() -> None:
     assert len({first for first, *_ in ways.values()}) > 1
     machine.failed(hidden[0], "refused", 0)
     asked = {*ways[hidden[0]], *dialled(machine, hidden[0], next_dial(machine, hidden[0]))[1:]}
-    assert asked == set(map(through, carriers))
+    assert asked == set(map(relayed_address, carriers))
 
 
 def test_another_carrier_is_asked_at_once_when_a_carried_link_breaks() -> None:
     machine = dialer()
-    machine.linked(HIDDEN, through(A), inbound=False, now=0)
+    machine.linked(HIDDEN, relayed_address(A), inbound=False, now=0)
     machine.established(HIDDEN)
     machine.closed(HIDDEN, True, "the carrier went away", 0)
     soon = next_dial(machine, HIDDEN)
     assert soon <= CONFIG.dial_base * 1.25
-    assert dialled(machine, HIDDEN, soon) == (through(B), through(A), HIDDEN)
+    assert dialled(machine, HIDDEN, soon) == (relayed_address(B), relayed_address(A), HIDDEN)
 
 
 def test_a_carried_link_proves_no_address() -> None:
     machine = dialer()
-    machine.linked(HIDDEN, through(A), inbound=False, now=0)
+    machine.linked(HIDDEN, relayed_address(A), inbound=False, now=0)
     assert machine.addresses(HIDDEN) == (HIDDEN,)
 
 

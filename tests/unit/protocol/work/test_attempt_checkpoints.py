@@ -228,7 +228,7 @@ def test_a_run_that_moved_here_is_recovered_and_does_not_start_from_its_old_copy
     sim.restart("gamma")
     sim.world.run(SECOND // 10)
     lease = sim.node("alpha").services.find(TaskStore).get(task["id"]).on
-    sim.world.run_until(lambda: sim.node("gamma").context.links.stands(sim["alpha"].peer))
+    sim.world.run_until(lambda: sim.node("gamma").context.links.is_established(sim["alpha"].peer))
     forge(sim, "alpha", "gamma", MessageType.LEASE_RENEW, LeaseRenew(lease, name_of(moved)))
     assert ended(sim, task)["attempt"] == 2
     assert agents.runs[-2] is moved

@@ -12,7 +12,7 @@ from mesh.protocol.chunk_io import FindMissing
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.events import Notice
-from mesh.protocol.peers.relaying import through
+from mesh.protocol.peers.relaying import relayed_address
 from mesh.protocol.work.commands import (
     CancelMove,
     Drain,
@@ -202,7 +202,7 @@ def test_only_a_move_on_a_carried_link_begins_again(step: Step, carried: bool) -
     """A move restarts if its relayed link breaks, and the agent still runs only once."""
     sim, _, task = busy_sim()
     if carried:
-        sim.node("beta").context.links.get(sim["gamma"].peer).address = through(sim["alpha"].peer)
+        sim.node("beta").context.links.get(sim["gamma"].peer).address = relayed_address(sim["alpha"].peer)
     move_until(sim, step)
     sim.world.unlink(sim["beta"], sim["gamma"])
     done = wait(sim, task)
@@ -220,7 +220,7 @@ def test_a_move_begins_again_until_its_destination_reaches_the_borrower(
     """The links of a relay that has restarted come back one by one."""
     sim, agents, _ = busy_sim()
     agents.runs[0].life += 1  # cancel the run's callbacks, so that it never finishes
-    sim.node("beta").context.links.get(sim["gamma"].peer).address = through(sim["alpha"].peer)
+    sim.node("beta").context.links.get(sim["gamma"].peer).address = relayed_address(sim["alpha"].peer)
     move_until(sim, Step.VALIDATE)
     until = sim.world.now + apart_s * SECOND
     monkeypatch.setattr(Arrivals, "_conflict", lambda *_: "no link to alpha" if sim.world.now < until else "")

@@ -298,7 +298,7 @@ def test_a_task_waits_for_a_lender_that_starts_anew() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     sim.world.run(5 * SECOND)
     sim.restart("beta", after=SECOND)
-    sim.world.run_until(lambda: sim.node("alpha").context.links.stands(sim["beta"].peer))
+    sim.world.run_until(lambda: sim.node("alpha").context.links.is_established(sim["beta"].peer))
     sim.world.crash(sim["beta"])  # before it said what it offers
     sim.world.run(SECOND)
     task = submit(sim, wait_s=1)

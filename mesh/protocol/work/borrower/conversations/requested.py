@@ -52,7 +52,7 @@ def outcome_of(request: Task, turn: Task) -> dict[str, str]:
     return head | {name: escaped(text) for name, text in details.items() if text}
 
 
-def add_news(task: Task, earlier: Sequence[Task], store: TaskStore) -> None:
+def add_request_outcomes(task: Task, earlier: Sequence[Task], store: TaskStore) -> None:
     """Add the outcomes not yet reported to the agent to a new turn. `earlier` is newest first. Raises StoreError.
 
     Only a completed turn is certain to have reached the agent. After a rewind, all outcomes are reported again.

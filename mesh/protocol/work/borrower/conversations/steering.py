@@ -45,7 +45,7 @@ from mesh.protocol.work.messages import (
     MAX_REMARKS,
     MAX_REMARKS_BYTES,
     MAX_VALUE,
-    ONLY_WORDS,
+    TEXT_ONLY,
     Remark,
     TaskSteer,
 )
@@ -202,7 +202,7 @@ class Steering(Service):
                 FailureKind.REJECTED, f"{blocked}, so no more messages can be sent to task {short}: {cancel}"
             )
         if task.works_on and remark.attachments:
-            raise Refused(FailureKind.REJECTED, f"the agent of task {short} {ONLY_WORDS}")
+            raise Refused(FailureKind.REJECTED, f"the agent of task {short} {TEXT_ONLY}")
         if len(task.remarks) >= MAX_REMARKS or size > min(MAX_REMARKS_BYTES, room):
             limit = f"{MAX_REMARKS} messages and answers, or {MAX_REMARKS_BYTES // 1024} KiB in total"
             raise Refused(FailureKind.REJECTED, f"task {short} is limited to {limit}: {later}")

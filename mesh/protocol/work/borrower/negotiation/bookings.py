@@ -15,7 +15,7 @@ from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.notices import ClockSet, Departed
-from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, at_once
+from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, reply_immediately
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -51,7 +51,7 @@ class HeldBookings(Service):
         return self._direct.table(guarded(self._context, heard, {}))
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {ReleaseBooking: at_once(self._release)}
+        return {ReleaseBooking: reply_immediately(self._release)}
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return {ClockSet: lambda notice, now, out: self.begin(now, out), Departed: self._on_departed}

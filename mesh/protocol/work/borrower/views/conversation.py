@@ -67,7 +67,7 @@ class Turn:
         """Make it the first turn of a conversation, unless it belongs to one."""
         self._task.conversation = self._task.conversation or self._task.id
 
-    def stay_with(self, lender: str) -> None:
+    def pin_to_lender(self, lender: str) -> None:
         """Record that this lender stores the conversation."""
         self.open_conversation()
         self._task.keeper = lender
@@ -133,7 +133,7 @@ class Turn:
         elif result.value is not None and not result.error:  # an old lender sends no checkpoint, so ours is stale
             task.checkpoint = None
         if result.conversation_s and (result.checkpoint is not None or task.ended):
-            self.stay_with(attempt.lender)
+            self.pin_to_lender(attempt.lender)
 
     def progress_for(self, lender: str) -> Checkpoint | None:
         """Return the saved progress for the next attempt. Its number is 0 unless `lender` had the last one."""

@@ -20,12 +20,12 @@ from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.notices import ClockSet, Departed
-from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, at_once
+from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, reply_immediately
 from mesh.protocol.effects import RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
 from mesh.protocol.work.commands import CancelBooking
-from mesh.protocol.work.lender.availability import DRAINS
+from mesh.protocol.work.lender.availability import DRAINING_REASON
 from mesh.protocol.work.lender.negotiation.calendar import Booking, Use, fuller_than
 from mesh.protocol.work.lender.notices import BookingUsed, Reconfigured
 from mesh.protocol.work.lender.state import LenderState
@@ -76,7 +76,7 @@ class LentBookings(Service):
         return self._direct.table(guarded(self._context, heard, {}))
 
     def commands(self) -> Mapping[type, OnCommand]:
-        return {CancelBooking: at_once(self._cancel)}
+        return {CancelBooking: reply_immediately(self._cancel)}
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return {
@@ -244,7 +244,7 @@ class LentBookings(Service):
             return "the federation's policy does not allow your swarm to borrow agents"
         if len(self._of(swarm)) >= MAX_BOOKINGS:
             return f"your swarm has reached the limit of {MAX_BOOKINGS} bookings at this lender"
-        return DRAINS if self._lender.availability.draining else ""
+        return DRAINING_REASON if self._lender.availability.draining else ""
 
     def _on_release(self, peer: PeerId, release: BookingRelease, now: Instant, out: Outbox) -> None:
         swarm = self._entitlement.swarm_of(peer)

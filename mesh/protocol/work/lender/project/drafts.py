@@ -219,7 +219,7 @@ class Drafts(Service):
             self._save(replace(draft, base=packed.root, start=packed.start), out)
 
     def _get(self, borrower: PeerId, conversation: str) -> Draft | None:
-        return self._drafts.get((self._context.heir_of(borrower), conversation))
+        return self._drafts.get((self._context.successor_of(borrower), conversation))
 
     def _of(self, borrower: PeerId) -> list[Draft]:
         return [draft for draft in self._drafts.values() if draft.borrower == borrower]
@@ -250,7 +250,7 @@ class Drafts(Service):
         out.persist(RecordKind.DRAFT, cbor.encode_struct(draft))
 
     def _put(self, draft: Draft) -> None:
-        draft = replace(draft, borrower=self._context.heir_of(draft.borrower))
+        draft = replace(draft, borrower=self._context.successor_of(draft.borrower))
         self._drafts.pop(draft.key, None)
         if draft.ends_ms:
             self._drafts[draft.key] = draft

@@ -23,7 +23,7 @@ from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct, Heard
 from mesh.protocol.core.notices import QueenReplaced
 from mesh.protocol.core.sendable import clipped
-from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, at_once
+from mesh.protocol.core.service import Inbound, OnCommand, OnNotice, Service, reply_immediately
 from mesh.protocol.effects import Instruct, RecordKind
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
@@ -34,7 +34,7 @@ from mesh.protocol.work.lender.entitlement import Entitlement
 from mesh.protocol.work.lender.project.drafts import Draft, Drafts, Needed
 from mesh.protocol.work.lender.project.review import REVIEWS, Review, answer_of, digest_of, first_of
 from mesh.protocol.work.lender.roster import Covers, Roster
-from mesh.protocol.work.messages import ONLY_WORDS, ReviewAck, ReviewState, TaskOrder, TaskResult
+from mesh.protocol.work.messages import TEXT_ONLY, ReviewAck, ReviewState, TaskOrder, TaskResult
 from mesh.protocol.work.review_commands import AcceptReview, ListReviews, RejectReview, SendReviewBack, ShowReview
 from mesh.protocol.work.review_io import Based, BasesCompared, BranchMade, CompareBases, MakeBranch, NotifyReview
 from mesh.protocol.work.senders import Sender, guarded
@@ -79,8 +79,8 @@ class Reviews(Service):
             ListReviews: self._list,
             ShowReview: self._show,
             AcceptReview: self._accept,
-            RejectReview: at_once(partial(self._refuse, ReviewState.REJECTED)),
-            SendReviewBack: at_once(partial(self._refuse, ReviewState.SENT_BACK)),
+            RejectReview: reply_immediately(partial(self._refuse, ReviewState.REJECTED)),
+            SendReviewBack: reply_immediately(partial(self._refuse, ReviewState.SENT_BACK)),
         }
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
@@ -112,7 +112,7 @@ class Reviews(Service):
 
     # for runs
 
-    def instead(self, borrower: PeerId, order: TaskOrder, pool: Pool) -> TaskResult | None:
+    def refusal_or_stored_result(self, borrower: PeerId, order: TaskOrder, pool: Pool) -> TaskResult | None:
         """Return a refusal if the order must not run, or its task's stored result if there is one; else None."""
         me, later = self._context.me.name, partial(TaskResult, order.run, None, lost=True, trouble=True)
         if order.works_on != bool(pool.works_on):
@@ -122,7 +122,7 @@ class Reviews(Service):
         if not pool.works_on:
             return None
         if order.brings_files or not order.conversation:
-            return TaskResult(order.run, None, f"the {pool.type} agent of {me} {ONLY_WORDS}")
+            return TaskResult(order.run, None, f"the {pool.type} agent of {me} {TEXT_ONLY}")
         reviews = self._of(borrower)
         for review in reviews:
             if review.draft.task == order.task and review.result is not None:
@@ -438,7 +438,7 @@ class Reviews(Service):
         out.persist(RecordKind.REVIEW, cbor.encode_struct(review))
 
     def _of_heir(self, review: Review) -> Review:
-        if (heir := self._context.heir_of(review.draft.borrower)) == review.draft.borrower:
+        if (heir := self._context.successor_of(review.draft.borrower)) == review.draft.borrower:
             return review
         return replace(review, draft=replace(review.draft, borrower=heir), inherited=True)
 

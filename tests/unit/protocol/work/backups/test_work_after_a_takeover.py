@@ -238,7 +238,7 @@ def test_a_queen_that_is_alone_goes_on_once_the_tasks_of_her_backup_are_cancelle
 def test_a_first_parcel_that_comes_before_the_chain_is_soon_repeated():
     sim, _ = sim_of({"beta": (pool(),)})
     sim.certify_backups("alpha", sim.add_backup("alpha"))
-    sim.world.run_until(lambda: sim.node("alpha").context.links.stands(sim[SPARE].peer))
+    sim.world.run_until(lambda: sim.node("alpha").context.links.is_established(sim[SPARE].peer))
     sim.world.run(SECOND)
     assert copy_of(sim)["changes"] == 0
 
