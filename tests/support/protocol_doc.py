@@ -77,6 +77,7 @@ _CALLED: dict[type, str] = {  # structs that have another name in the documents
     ops._Entry: "StateEntry",
     batch.Header: "BatchHeader",
     sync.Hello: "SyncHello",
+    agent_io.SteeringMessage: "Words",
 }
 
 
@@ -93,8 +94,9 @@ STRUCTS: dict[str, type[msgspec.Struct]] = {
 } | {"Usage": spending.Usage, "Allowance": spending.Allowance}
 STRUCTS |= {
     name: getattr(agent_io, name)
-    for name in ("Project", "Service", "Check", "CheckedTree", "Reply", "After", "Earlier", "Chat", "Words")
+    for name in ("Project", "Service", "Check", "CheckedTree", "Reply", "After", "Earlier", "Chat")
 }
+STRUCTS["Words"] = agent_io.SteeringMessage
 
 _BLOCK = re.compile(r"^<!-- (table) (\S+) -->\n(.*?)^<!-- end -->$", re.MULTILINE | re.DOTALL)
 _FENCE = re.compile(r"^```layout\n(.*?)^```$", re.MULTILINE | re.DOTALL)
