@@ -275,14 +275,19 @@ MODULES = {
 # By current module: each old name and its new name, qualified if it moved to another module.
 NAMES = {
     "frontends.chat.view": {"Warnings": "StrayOutput"},
+    "frontends.cli.asking": {"hand_over": "print_result"},
+    "frontends.cli.console": {"harmless": "replace_control_chars"},
     "zenmesh.files.git.rules": {
         "EXCLUDED": "zenmesh._earlier_files.EXCLUDED",
         "IGNORED": "zenmesh._earlier_files.IGNORED",
         "HELD": "zenmesh._earlier_files.HELD",
     },
+    "zenmesh.files.trees.errors": {"explained": "as_directory_error"},
+    "zenmesh.files.trees.paths": {"LEADS_OUT": "ESCAPING_SYMLINK"},
     "mesh.protocol.work.plans.checks": {"NO_SANDBOX": "frontends._earlier.NO_SANDBOX"},
-    "mesh.protocol.agent_io": {"WAITS": "frontends._earlier.WAITS"},
-    "chaos.simulator.trace": {"type_name": "wire.frame.type_name"},
+    "mesh.protocol.agent_io": {"Words": "SteeringMessage", "WAITS": "frontends._earlier.WAITS"},
+    "mesh.protocol.core.claims": {"are_many": "includes_honest_member"},
+    "chaos.simulator.trace": {"Record": "TraceRecord", "type_name": "wire.frame.type_name"},
     "mesh.agents.acp.prompts": {"TITLE": "SESSION_TITLE"},
     "mesh.agents.presets": {
         "PRESETS": "zenmesh.presets.PRESETS",
@@ -290,6 +295,9 @@ NAMES = {
     },
     "frontends.cli.lending.lend_program": {"ASK_S": "mesh.agents.sandbox.tool_search.ASK_S"},
     "frontends.cli.lending.lend_tools": {"find_tools": "mesh.agents.sandbox.tool_search.find_tools"},
+    "frontends.cli.lending.lend_trial": {"PATIENCE_S": "TRIAL_TIMEOUT_S", "Ran": "TrialRun"},
+    "frontends.cli.lending.review_text": {"last_words": "footer_lines"},
+    "frontends.cli.misuse": {"misuse_of": "usage_failure"},
     "frontends.chat.commands": {
         "Completions": "frontends.chat.completions.Completions",
         "FILES": "frontends.chat.user.FILES",
@@ -297,16 +305,25 @@ NAMES = {
     },
     "mesh.protocol.work.borrower.reports": {"MAX_NESTING": "mesh.protocol.core.nesting.MAX_NESTING"},
     "frontends.cli.failures": {
-        name: f"frontends.text.complaints.{name}"
-        for name in ("DEBUG", "KINDS", "complaint_of", "is_foreseen", "unforeseen")
+        "Complaint": "FailureReport",
+        "complaint_of": "frontends.text.complaints.failure_report",
+        "is_foreseen": "frontends.text.complaints.is_expected_error",
+        "unforeseen": "frontends.text.complaints.internal_error_message",
+        **{
+            name: f"frontends.text.complaints.{name}"
+            for name in ("DEBUG", "KINDS", "complaint_of", "is_foreseen", "unforeseen")
+        },
     },
+    "frontends.cli.governance.deciding": {"Asked": "SubmittedProposal", "tell_decision": "print_decision"},
     "frontends.cli.work.conversations": {"ago": "frontends.text.times.ago"},
     "frontends.cli.work.task_questions": {"question_lines": "frontends.text.turns.question_lines"},
     "frontends.cli.work.task_reviews": {
-        name: f"frontends.text.turns.{name}" for name in ("review_text", "size_text")
+        "tell_review": "print_review_status",
+        **{name: f"frontends.text.turns.{name}" for name in ("review_text", "size_text")},
     },
     "frontends.cli.work.usage": {"cost_text": "frontends.text.costs.cost_text"},
     "frontends.cli.node.nodes": {"without_vote_text": "frontends.cli.node.status_text.without_vote_text"},
+    "frontends.cli.node.start_screen": {"Story": "StatusDiffer"},
     "frontends.cli.work.task_options": {
         f"{name}Option": f"frontends._earlier.{name}Option"
         for name in (
@@ -323,6 +340,8 @@ NAMES = {
         "TaskArgument": "frontends.cli.work.task_options.TaskArgument",
     },
     "bootstrap.client.directories": {"TOGETHER": "zenmesh.files.trees.node.TOGETHER"},
+    "bootstrap.client.verify": {"spelled": "serialize_decision"},
+    "bootstrap.daemon.renewal": {"renew_ended": "renew_when_expired"},
     "bootstrap.identity.identity": {"load_standing": "load_membership"},
     "chaos.live.cluster": {"Stage": "LiveCluster"},
     "chaos.live.conditions": {"Way": "LinkConditions"},
@@ -365,6 +384,7 @@ NAMES = {
         "Attaching": "KeepsDeadLink",
         "Shortsighted": "DirectVotesOnly",
     },
+    "chaos.canaries.patching": {"plant_again": "copy_injected_bugs"},
     "chaos.canaries.reliance": {"Sure": "BlamesUnknownBallot", "Meek": "ClaimsBindForever"},
     "chaos.canaries.state": {"Repeating": "DedupeMissing", "Forgetful": "MergeForgetsRemove"},
     "chaos.canaries.succession": {"Shy": "NoSuccessor", "Undead": "OldTermAfterFailover"},
@@ -390,8 +410,14 @@ NAMES = {
     "chaos.checkers.monotonic_views": {"Onward": "MonotonicViews"},
     "chaos.checkers.no_false_blame": {"Honour": "NoFalseBlame"},
     "chaos.checkers.progress": {"Prompt": "Progress"},
+    "chaos.checkers.statements": {
+        "said_in": "sent_statement",
+        "kept_in": "persisted_statement",
+        "wrong_with": "certificate_error",
+    },
     "chaos.checkers.view_change": {"Bound": "ViewChangeSafety"},
     "chaos.simulator.chunk_store": {"Shelf": "SimulatedChunks"},
+    "chaos.simulator.event_queue": {"Agenda": "EventQueue"},
     "chaos.workloads.governance": {"AFFAIRS": "GOVERNANCE_ACTIONS"},
     "chaos.scenarios.governance_schedule": {"Way": "GovernanceFields", "way_of": "governance_fields"},
     "chaos.faults.network": {"WAYS": "LINK_FAULTS"},
@@ -399,11 +425,16 @@ NAMES = {
     "chaos.twins.queens": {"Council": "TwinQueens"},
     "consensus.bft.pacemaker": {"Pace": "TimeoutBounds"},
     "consensus.bft.pool": {"Aside": "ParkedBallot"},
-    "consensus.bft.viewchange": {"Elections": "ViewChangeRules", "Beginning": "ValidNewView"},
+    "consensus.bft.viewchange": {
+        "Plan": "NewViewPlan",
+        "weakest": "lowest_requested_view",
+        "Elections": "ViewChangeRules",
+        "Beginning": "ValidNewView",
+    },
     "consensus.checkpoint": {"Saved": "SavedCheckpoint"},
     "consensus.epoch_ends": {"Turns": "EpochEnds", "Turn": "EpochEnd"},
     "consensus.governance.state": {"Standing": "GovernanceState"},
-    "consensus.state": {"Surplus": "TooManyVoterChanges"},
+    "consensus.state": {"Step": "BlockApplication", "Surplus": "TooManyVoterChanges"},
     "crdt.clock_corrections": {
         "mended": "correction_op",
         "read_mends": "read_corrections",
@@ -412,6 +443,7 @@ NAMES = {
     },
     "crdt.shared": {"Word": "SlotEntry"},
     "mesh.agents.acp.turn": {
+        "GO_ON": "CONTINUE",
         "EXIT_S": "mesh.agents.acp.process.EXIT_S",
         "LINGER_S": "mesh.agents.acp.process.LINGER_S",
         "LOG_BYTES": "mesh.agents.acp.process.LOG_BYTES",
@@ -423,7 +455,11 @@ NAMES = {
         "Trouble": "UpstreamError",
         "MAX_KEY_BYTES": "mesh.agents.gateway.keys.MAX_KEY_BYTES",
     },
-    "mesh.agents.gateway.failures": {"MEND_S": "REPAIR_S", "trouble_of": "upstream_error_of"},
+    "mesh.agents.gateway.failures": {
+        "words_of": "sanitize_message",
+        "MEND_S": "REPAIR_S",
+        "trouble_of": "upstream_error_of",
+    },
     "mesh.agents.gateway.hosts": {"CONNECT_S": "mesh.agents.gateway.way_out.CONNECT_S"},
     "mesh.agents.sandbox.packages": {"INDEXES": "mesh.agents.gateway.own_settings.INDEXES"},
     "mesh.agents.gateway.inference": {
@@ -434,12 +470,19 @@ NAMES = {
     "mesh.agents.gateway.server": {
         name: f"mesh.agents.gateway.client.{name}" for name in ("CONNECT_S", "KEEP_ALIVE_S", "SILENCE_S")
     },
+    "mesh.agents.gateway.tiers": {"remove_dearer_tiers": "remove_premium_tiers", "dearer_tier_in": "premium_tier_in"},
     "mesh.agents.gateway.requests": {
         "LONGEST_ANSWER": "mesh.agents.gateway.reservations.LONGEST_ANSWER",
         "LONGEST_PROMPT": "mesh.agents.gateway.reservations.UNSEEN_TOKENS",
         "PROMPT_OVERHEAD": "mesh.agents.gateway.reservations.PROMPT_OVERHEAD",
     },
     "bootstrap.home.home": {"DEFAULT_HOME": "bootstrap.home.format.DEFAULT_HOME"},
+    "bootstrap.home.ownership": {
+        "hand_to_owner": "chown_to_node_user",
+        "give_to_neighbours": "chown_to_parent_owner",
+        "out_of_reach": "inaccessible_files",
+    },
+    "bootstrap.identity.founding": {"keep_join": "save_pending_join"},
     "chaos.canaries": {
         "hunt": "chaos.fuzzing.bug_search.hunt",
         "noticed": "chaos.fuzzing.bug_search.noticed",
@@ -451,8 +494,10 @@ NAMES = {
     "chaos.twins.explored_states": {"Mind": "ProcessState", "Minds": "ExploredStates"},
     "consensus.bft.normal_case": {"Ordering": "NormalCase"},
     "consensus.bft.replica_state": {"Desk": "ReplicaState"},
-    "consensus.governance.actions": {"Scene": "ActionContext"},
-    "consensus.history": {"Landmarks": "CheckpointIndex"},
+    "consensus.bft.safety": {"Record": "VoteRecord"},
+    "consensus.governance.actions": {"left_out": "excluded_voter", "Scene": "ActionContext"},
+    "consensus.history": {"Record": "HistoryRecord", "Landmarks": "CheckpointIndex"},
+    "consensus.invitations": {"brought_in": "with_invitees"},
     "consensus.reader": {"Moment": "HistoricalState"},
     "consensus.snapshot": {
         "MAX_IMAGE": "MAX_SNAPSHOT",
@@ -469,6 +514,7 @@ NAMES = {
     "frontends.demo.story": {
         name: f"frontends.demo.stage.{name}" for name in ("NAMES", "STEP_S", "POLL_S", "LISTEN")
     },
+    "frontends.text.task_events": {"LastWords": "LatestResponse"},
     "consensus.takeover": {"draft": "consensus.chain.draft_takeover"},
     "mesh.agents.run.earlier": {"FILE": "mesh.agents.sandbox.program.AFTER_FILE"},
     "mesh.agents.run.lines": {
@@ -478,6 +524,7 @@ NAMES = {
         "EFFECT_CHARS": "mesh.agents.run.dialogue.EFFECT_CHARS",
         "HANDLERS": "mesh.agents.run.dialogue.HANDLERS",
     },
+    "mesh.agents.run.talk": {"Talk": "BorrowerInput"},
     "mesh.agents.context": {
         "Place": "AgentContext",
         "Shared": "PoolContext",
@@ -491,7 +538,7 @@ NAMES = {
     "mesh.agents.workspaces.workspace": {"Keeps": "Retention"},
     "mesh.protocol.lifecycle": {"Surroundings": "LifecycleInputs"},
     "mesh.protocol.messages": {"Leaps": "StateSyncMode"},
-    "mesh.protocol.peers.relaying": {"Pipes": "RelayedLinks"},
+    "mesh.protocol.peers.relaying": {"through": "relayed_address", "Pipes": "RelayedLinks"},
     "mesh.protocol.replication.writer": {"MEND_PAUSE": "CORRECTION_PAUSE"},
     "mesh.api.routes": {
         "MAX_LONG_TEXT": "frontends._earlier.MAX_LONG_TEXT",
@@ -501,8 +548,14 @@ NAMES = {
     "mesh.protocol.work.lender.conversations": {"Absent": "Unavailable"},
     "mesh.protocol.work.lender.runs": {"TROUBLE_PAUSE_S": "UPSTREAM_PAUSE_S"},
     "mesh.protocol.work.lender.state": {"Parts": "LenderState"},
-    "mesh.protocol.work.messages": {"MAX_TOKENS": "mesh.protocol.spending.MAX_TOKENS"},
-    "mesh.protocol.core.reachability": {"MEND": "REMEDY", "growing_pain": "quorum_loss"},
+    "mesh.protocol.work.messages": {"ONLY_WORDS": "TEXT_ONLY", "MAX_TOKENS": "mesh.protocol.spending.MAX_TOKENS"},
+    "mesh.protocol.core.reachability": {
+        "among_few": "is_randomly_selected",
+        "MEND": "REMEDY",
+        "growing_pain": "quorum_loss",
+    },
+    "mesh.protocol.core.service": {"at_once": "reply_immediately"},
+    "mesh.protocol.core.versions": {"beyond_us": "unsupported_version_reason"},
     "mesh.protocol.discovery.address_query": {"Seeking": "AddressQuery"},
     "mesh.protocol.discovery.handshake": {"Greeting": "Handshake"},
     "mesh.protocol.discovery.state_sync": {"Leaping": "StateSync"},
@@ -560,6 +613,7 @@ NAMES = {
         name: f"mesh.protocol.work.messages.{name}" for name in ("MoveOffer", "MoveOffers")
     },
     "mesh.protocol.work.lender.lending": {
+        "DRAINS": "DRAINING_REASON",
         "HEAD_START": "mesh.protocol.work.lender.offers.HEAD_START",
         "OFFERS_PAUSE": "mesh.protocol.work.lender.offers.OFFERS_PAUSE",
     },
@@ -581,8 +635,13 @@ NAMES = {
         "SAVE_WITHIN": "mesh.protocol.work.borrower.store.SAVE_WITHIN",
         "YEAR_S": "mesh.protocol.work.borrower.task.YEAR_S",
     },
+    "mesh.protocol.work.lender.availability": {"DRAINS": "DRAINING_REASON"},
     "mesh.protocol.work.plans.plans": {"LEAST_MICRO_USD": "mesh.protocol.work.plans.budgets.LEAST_MICRO_USD"},
+    "mesh.runtime.allocator": {"give_back": "release_free_memory"},
     "mesh.runtime.dialling": {name: f"frontends._earlier.{name}" for name in ("WAKE_UPS", "pause_between_dials")},
+    "mesh.runtime.hardening.tcp": {"place_of": "source_network_of"},
+    "mesh.runtime.hardening.yamux": {"hurry": "prioritize_stream"},
+    "mesh.runtime.interfaces": {"way_to": "source_address_for", "told": "announced_addresses"},
     "mesh.runtime.lanes": {"OPEN_S": "mesh.runtime.host.OPEN_S"},
     "mesh.runtime.loop": {"WALL_CLOCK_PERIOD_S": "frontends._earlier.WALL_CLOCK_PERIOD_S"},
     "mesh.runtime.names": {"HOPE_S": "REPLACE_AFTER_S"},
@@ -590,13 +649,20 @@ NAMES = {
         "ADDRESS_POLL_S": "frontends._earlier.ADDRESS_POLL_S",
         "DIAL_S": "mesh.runtime.dial_queue.DIAL_S",
     },
+    "mesh.runtime.words": {"say": "write_prefixed_text", "hear": "read_prefixed_text"},
     "wire.errors": {"Overtaken": "Stale"},
+    "zenmesh.conversation.offers": {"takes_only_words": "accepts_no_files"},
+    "zenmesh.conversation.opening": {"Wishes": "ConversationOptions"},
+    "zenmesh.files.borrower.admission": {"Admission": "ChangeFilter"},
     "frontends.chat.patches": {"MAX_WIDTH": "zenmesh.files.git.visible.MAX_LINE"},
+    "frontends.chat.talk": {"ONLY_WORDS": "LENDER_PROJECT_NOTE", "Talk": "ChatController"},
     "zenmesh.files.borrower.applying": {"place_of": "zenmesh.files.borrower.conversation.place_of"},
     "zenmesh.files.borrower.combining": {"safe_edits": "zenmesh._earlier_files.safe_edits"},
     "zenmesh.files.borrower.patch": {
         name: f"zenmesh.files.git.diffing.{name}" for name in ("MAX_DIFF", "count_lines", "diff_of")
     },
+    "zenmesh.files.borrower.survey": {"Survey": "DirectoryScan"},
+    "zenmesh.files.git.git": {"Known": "ListedPaths"},
 }
 
 
@@ -632,6 +698,17 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
         for step in ("isolate", "kill", "kill_all", "last", "partition", "pause", "start_all", "worsen")
     },
     "chaos.live.named": {"NamedRun.play": lambda _: _load("chaos.live._earlier.play_story")},
+    "chaos.simulator.disk": {"SimulatedDisk.holding": attrgetter("from_files")},
+    "chaos.simulator.world": {"World.settle_in": attrgetter("add_host")},
+    "chaos.twins.queens": {"TwinQueens.wish": attrgetter("transaction_of")},
+    "consensus.bft.replica_state": {
+        "ReplicaState.book": attrgetter("record_vote"),
+        "ReplicaState.hand_on": attrgetter("broadcast_certificate"),
+        "ReplicaState.place": attrgetter("check_height"),
+        "ReplicaState.place_vote": attrgetter("check_vote_height"),
+        "ReplicaState.say": attrgetter("persist_and_send"),
+    },
+    "consensus.bft.views": {"Views.show": attrgetter("send_new_view")},
     "consensus.chain": {
         "Chain.way_to": attrgetter("proof_of"),
         "Chain.landmarks": attrgetter("checkpoints"),
@@ -642,12 +719,19 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
         "CheckpointIndex.whole_image": attrgetter("whole_snapshot"),
     },
     "consensus.epoch_ends": {"EpochEnds.image": attrgetter("snapshot")},
+    "consensus.governance.state": {"GovernanceState.beyond_us": attrgetter("unsupported_rules_reason")},
     "consensus.reader": {
         "Reader.standing_of": attrgetter("member_state"),
     },
-    "crdt.shared": {"Shared.mends": attrgetter("corrections")},
+    "crdt.shared": {"Shared.waste": attrgetter("obsolete_entry_ops"), "Shared.mends": attrgetter("corrections")},
+    "frontends.chat.transcript": {"Transcript.take_as_read": attrgetter("mark_messages_read")},
+    "mesh.agents.log": {"AgentLog.now": attrgetter("current_line")},
     "mesh.agents.run.lines": {"LinesAgent.place": attrgetter("context")},
     "mesh.agents.run.once": {"OnceAgent.place": attrgetter("context")},
+    "mesh.agents.run.run_files": {
+        "RunFiles.goes_on": attrgetter("continues_conversation"),
+        "RunFiles.news": attrgetter("workspace_note"),
+    },
     "mesh.agents.ray.agent": {"RayAgent.place": attrgetter("context")},
     "mesh.agents.run.standby": {"Standby.place": attrgetter("context")},
     "mesh.agents.workspaces.interrupted": {
@@ -695,12 +779,14 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
         "Node.was_operational": _service("node.lifecycle_tracker.LifecycleTracker", "_was_operational"),
         "Node.writer": _service("replication.writer.Writer"),
     },
+    "mesh.protocol.peers.links": {"Links.stands": attrgetter("is_established")},
     "mesh.protocol.replication.anti_entropy": {"AntiEntropy.doubts": attrgetter("scheduler")},
     "mesh.protocol.work.borrower.borrowing": {
         "Borrowing.loan": attrgetter("find"),
         "Borrowing.loans_of": attrgetter("leases_of"),
         **{f"Borrowing.{name}": attrgetter(f"requests.{name}") for name in ("asked_for", "look_again", "wait")},
     },
+    "mesh.protocol.work.borrower.store": {"TaskStore.crowded": attrgetter("archive_full_message")},
     "mesh.protocol.work.borrower.task": {
         "Task.stay_of": attrgetter("attempt_of"),
         **{f"Task.{name}": attrgetter(f"budget.{name}") for name in ("micro_usd_left", "tokens_left", "used_up")},
@@ -720,7 +806,10 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     },
     "mesh.protocol.work.lender.availability": {"Availability.troubled": attrgetter("pause_after_error")},
     "mesh.protocol.work.lender.lending": {"Lending.loans": attrgetter("lease_rows")},
+    "mesh.protocol.work.lender.metering": {"Metering.book": attrgetter("record_usage")},
+    "mesh.protocol.work.lender.project.reviews": {"Reviews.instead": attrgetter("refusal_or_stored_result")},
     "mesh.protocol.work.lender.roster": {"Roster.loans": attrgetter("leases")},
+    "mesh.protocol.work.migration.departures": {"Departures.immobile": attrgetter("why_immobile")},
     "mesh.protocol.work.plans.plans": {"Plans.on_release": attrgetter("_budgets.assign")},
     "mesh.protocol.work.usage": {
         "Ledger.spent_today": lambda ledger: lambda *given, **named: ledger.usage_today(*given, **named).total

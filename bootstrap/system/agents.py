@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.request import getproxies_environment
 
-from mesh.agents.gateway.authorities import bundle, has_own_authorities
+from mesh.agents.gateway.authorities import bundle, has_custom_ca_certificates
 from mesh.agents.gateway.mirrors.names import NPM, PYPI
 from mesh.agents.gateway.own_settings import PROGRAMS, own_proxy, values_of
 from mesh.agents.gateway.price_table import PACKAGE, version_in
@@ -276,7 +276,7 @@ def _proxy_variables(host: str, scratch: Path) -> dict[str, str]:
     if proxy and not getproxies_environment().keys() - {"no"}:
         exempt = ",".join(filter(None, (getproxies_environment().get("no"), exempt)))
         variables |= {"https_proxy": proxy, "http_proxy": proxy, "no_proxy": exempt}
-    if has_own_authorities():
+    if has_custom_ca_certificates():
         (scratch / BUNDLE).write_bytes(bundle())
         variables |= dict.fromkeys(TRUST, str(scratch / BUNDLE))
     return variables

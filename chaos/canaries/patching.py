@@ -28,7 +28,7 @@ def plant(method: Callable[Arguments, Result], bug: Callable[Concatenate[Any, Ar
     setattr(method.__self__, method.__name__, _Planted(bug, method.__self__))
 
 
-def plant_again(original: object, copy: object) -> None:
+def copy_injected_bugs(original: object, copy: object) -> None:
     """Inject the bugs of `original` into `copy`."""
     for name, value in vars(original).items():
         if isinstance(value, _Planted):

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from chaos.checkers.base import Checker, PerProcess
-from chaos.checkers.statements import core_in, promised, voters_of, wrong_with
+from chaos.checkers.statements import certificate_error, core_in, promised, voters_of
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
 from consensus.bft.messages import CONTENT, CertificateNews, NewView, ViewChange
@@ -50,7 +50,7 @@ class Certified(Checker):
             core, voters = core_in(certificate), world.ledger.voters(seen[0])
             if (core.height, core.block_hash) != (seen[0], block_hash(block)):
                 yield f"block {seen[0]} has another block's certificate"
-            why = wrong_with(world, certificate, ContentType.COMMIT, voters)
+            why = certificate_error(world, certificate, ContentType.COMMIT, voters)
             if why:
                 yield f"block {seen[0]} is not certified: {why}"
             self._good[certificate] = None
@@ -72,7 +72,7 @@ class Certified(Checker):
             return
         core = core_in(raw)
         voters = voters_of(world, process, core.epoch)
-        why = "no node has reached its epoch" if voters is None else wrong_with(world, raw, content, voters)
+        why = "no node has reached its epoch" if voters is None else certificate_error(world, raw, content, voters)
         if why:
             yield f"the node sent an invalid certificate for height {core.height}: {why}"
         self._good[raw] = None

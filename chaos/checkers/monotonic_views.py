@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from chaos.checkers.base import Checker
-from chaos.checkers.statements import VOTES, kept_in
+from chaos.checkers.statements import VOTES, persisted_statement
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
 from mesh.protocol.effects import Persist
@@ -35,7 +35,7 @@ class MonotonicViews(Checker):
         self._places: dict[PublicKey, _Place] = {}
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
-        kept = kept_in(record)
+        kept = persisted_statement(record)
         if kept is None or not process.host.honest:
             return
         said, me = kept[1], process.node.context.me.queen_key.public

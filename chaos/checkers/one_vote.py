@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 
 from chaos.checkers.base import Checker
-from chaos.checkers.statements import STATEMENTS, said_in
+from chaos.checkers.statements import STATEMENTS, sent_statement
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
 from consensus.blocks import BallotTx, decode_tx
@@ -49,7 +49,7 @@ class OneVote(Checker):
                 if self._said.setdefault(asked, effect.message) != effect.message:
                     yield f"the node voted twice on proposal {ballot.proposal.hex()[:8]}"
             return
-        said = said_in(effect)
+        said = sent_statement(effect)
         if said is None or not said.is_of(process):
             return
         place = (me.swarm, said.slot)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from chaos.checkers.statements import kept_in
+from chaos.checkers.statements import persisted_statement
 from chaos.simulator.host import Host, Running
 from chaos.simulator.world import World
 from consensus.bft.pacemaker import TimeoutBounds
@@ -31,7 +31,7 @@ class Patience:
         name = process.host.name
         if record.kind is RecordKind.BLOCK:
             self._failed[name] = 0
-        kept = kept_in(record)
+        kept = persisted_statement(record)
         if kept is not None and kept[1].kind is MessageType.VIEW_CHANGE:
             self._failed[name] = self._failed.get(name, 0) + 1
 

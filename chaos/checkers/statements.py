@@ -53,7 +53,7 @@ class Statement(NamedTuple):
         return self.voter in (None, me.swarm) and self.key in (None, me.queen_key.public)
 
 
-def said_in(effect: Effect) -> Statement | None:
+def sent_statement(effect: Effect) -> Statement | None:
     """Return the statement that an effect sends, or None if it sends none."""
     if not isinstance(effect, Send):
         return None
@@ -61,7 +61,7 @@ def said_in(effect: Effect) -> Statement | None:
     return None if kind is None else read(kind, unpack_message(effect.message)[1])
 
 
-def kept_in(record: Persist) -> tuple[VoteRecord, Statement] | None:
+def persisted_statement(record: Persist) -> tuple[VoteRecord, Statement] | None:
     """Return the vote journal's record and its statement, or None for a record of another kind."""
     if record.kind is not RecordKind.VOTE:
         return None
@@ -100,7 +100,7 @@ def voters_of(world: World, process: Running, epoch: int) -> ValidatorSet | None
     return world.ledger.epoch(epoch)
 
 
-def wrong_with(world: World, raw: bytes, content: ContentType, voters: ValidatorSet) -> str:
+def certificate_error(world: World, raw: bytes, content: ContentType, voters: ValidatorSet) -> str:
     """Return why the certificate is not from a quorum of `voters`, or "" if it is valid."""
     try:
         keys = [voter.key for voter in voters.validators]

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from chaos.checkers.base import Checker
-from chaos.checkers.statements import Statement, kept_in, promised, read, said_in, voters_of
+from chaos.checkers.statements import Statement, persisted_statement, promised, read, sent_statement, voters_of
 from chaos.simulator.host import Running
 from chaos.simulator.reference_chain import quorum
 from chaos.simulator.world import World
@@ -50,7 +50,7 @@ class ViewChangeSafety(Checker):
         self._read: dict[bytes, None] = {}
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
-        said = said_in(effect)
+        said = sent_statement(effect)
         if said is not None and said.kind is MessageType.NEW_VIEW:
             self._shown(world, process, said)
         return iter(())
@@ -82,7 +82,7 @@ class ViewChangeSafety(Checker):
         self._begun.setdefault((epoch, view), []).append(_ViewStart(base, forced))
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
-        kept = kept_in(record)
+        kept = persisted_statement(record)
         if kept is None or not process.host.honest or not promised(world):
             return
         said = kept[1]

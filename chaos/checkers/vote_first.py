@@ -15,12 +15,12 @@ from chaos.checkers.one_vote import ballot_in
 from chaos.checkers.statements import (
     STATEMENTS,
     Statement,
+    certificate_error,
     core_in,
-    kept_in,
+    persisted_statement,
     promised,
-    said_in,
+    sent_statement,
     voters_of,
-    wrong_with,
 )
 from chaos.simulator.host import Running
 from chaos.simulator.world import World
@@ -65,7 +65,7 @@ class VoteFirst(Checker):
                 kept.height = max(kept.height, height)
         elif record.kind is RecordKind.BALLOT:
             kept.ballots[record.body] = None
-        vote = kept_in(record)
+        vote = persisted_statement(record)
         if vote is not None:
             kept.votes[vote[0].body] = None
             if vote[1].kind is MessageType.COMMIT and process.host.honest and promised(world):
@@ -80,7 +80,7 @@ class VoteFirst(Checker):
         if record.certificate is None or voters is None:
             yield f"{what} a certificate"
             return
-        why = wrong_with(world, record.certificate, ContentType.PREPARE, voters)
+        why = certificate_error(world, record.certificate, ContentType.PREPARE, voters)
         core = core_in(record.certificate)
         if why or (core.view, core.height, core.block_hash) != (said.view, said.height, said.block):
             yield f"{what} a valid prepare certificate: {why or 'the certificate is for another block'}"
@@ -102,7 +102,7 @@ class VoteFirst(Checker):
             if mine and unpack_message(effect.message)[1] not in kept.ballots:
                 yield "the node sent a ballot before it was durable"
         else:
-            said = said_in(effect)
+            said = sent_statement(effect)
             if said is not None and said.is_of(process):
                 if said.body not in kept.votes and said.body not in self._public:
                     yield f"the node sent {said.kind.name} before it was durable"

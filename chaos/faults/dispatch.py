@@ -87,7 +87,7 @@ def heal(world: World, core: Sequence[Host]) -> None:
         host.lag = 0
         world.rules.lies.pop(host.name, None)
         world.rules.deceivers.pop(host.name, None)
-        host.clocks.mend(world.now)
+        host.clocks.correct(world.now)
         host.disk.failing.clear()
         host.disk.capacity = host.disk.crash_at = None
         if host.process is not None:
@@ -215,7 +215,7 @@ def _clock(world: World, action: Clock) -> None:
 def _set_clock(world: World, host: Host, action: Clock) -> None:
     """Correct the clock, unless a later action has changed it."""
     if (host.clocks.wall_offset_ms, host.clocks.drift_ppm) == (action.skew_ms, action.drift_ppm):
-        host.clocks.mend(world.now)
+        host.clocks.correct(world.now)
         if host.process is not None:
             host.process.reschedule()
         world.trace.note(world.now, host.name, Kind.FAULT, "clock set", "")

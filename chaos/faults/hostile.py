@@ -24,7 +24,7 @@ def _twin(world: World, action: Twin) -> None:
     name = f"{action.host}'"
     if host is None or name in world.hosts:
         return
-    twin = world.settle_in(host.home, name)
+    twin = world.add_host(host.home, name)
     twin.disk = SimulatedDisk.from_files(host.disk.image(), twin.disk.rng)
     twin.boots, twin.archive = host.boots, copy(host.archive)
     twin.byzantine = host.byzantine = True

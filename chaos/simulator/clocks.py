@@ -44,7 +44,7 @@ class Clocks:
     def freeze(self, now: int) -> None:
         self.frozen_ms = self.wall_ms(now)
 
-    def mend(self, now: int) -> None:
+    def correct(self, now: int) -> None:
         """Set the wall clock to true time and remove the drift."""
         self.drift(now, 0)
         self.frozen_ms, self.wall_offset_ms = None, 0

@@ -15,7 +15,7 @@ _SLOT_BITS = 13  # a slot is 8,192 microseconds wide
 Entry = tuple[int, int, Callable[[], None]]  # time, number, callback
 
 
-class Agenda:
+class EventQueue:
     """A queue of entries, ordered by time and then by number."""
 
     def __init__(self) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from chaos.scenarios.actions import Roam
 from chaos.scenarios.scenario import Scenario
-from chaos.simulator.event_queue import Agenda
+from chaos.simulator.event_queue import EventQueue
 from chaos.simulator.host import Host
 from chaos.simulator.rules import Rules
 from chaos.simulator.trace import Trace
@@ -30,7 +30,7 @@ class Simulation:
         self.events = 0
         self._addresses: dict[str, Host] = {}
         self._peers: dict[PeerId, Host] = {}
-        self._agenda = Agenda()
+        self._agenda = EventQueue()
         self._numbers = 0
 
     def host_of(self, peer: PeerId) -> Host | None:

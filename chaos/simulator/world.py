@@ -112,9 +112,9 @@ class World(Simulation):
         )
         self.ledger = Ledger(self.colony.verified, self.verify)
         for home in self.colony.homes:
-            self.settle_in(home, home.name)
+            self.add_host(home, home.name)
 
-    def settle_in(self, home: Home, name: str) -> Host:
+    def add_host(self, home: Home, name: str) -> Host:
         """Create a host for a home. A twin is a second host with the same home."""
         address = self._new_address()
         disk = SimulatedDisk(rng=self.rng.split(f"{name}/disk"))

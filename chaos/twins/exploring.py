@@ -142,7 +142,7 @@ class _Exploration:
     def _begin(self) -> None:
         """Submit a transaction at every process."""
         states: State = tuple(map(self._states.begin, range(PROCESSES))), ()
-        wishes = [self._states.content(Submit(self._queens.wish(process))) for process in range(PROCESSES)]
+        wishes = [self._states.content(Submit(self._queens.transaction_of(process))) for process in range(PROCESSES)]
         self._layers = [{self._local_inputs(states, wishes): _Trail(1, None, OPEN)}]
 
     def _step(self, step: Step) -> None:

@@ -11,7 +11,7 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any
 
-from chaos.canaries.patching import plant_again
+from chaos.canaries.patching import copy_injected_bugs
 from chaos.simulator.federation import TERM, Home, found
 from chaos.simulator.rules import Rules
 from consensus.bft.replica import Replica
@@ -88,10 +88,10 @@ class TwinQueens:
     def copy_of(self, chain: Chain) -> Chain:
         """Copy a chain together with its injected bugs."""
         copy = chain.copy(self.verify)
-        plant_again(chain, copy)
+        copy_injected_bugs(chain, copy)
         return copy
 
-    def wish(self, process: int) -> bytes:
+    def transaction_of(self, process: int) -> bytes:
         """Return the transaction that this process submits."""
         action = "set_priority"
         subject = ACTIONS[action].subject

@@ -40,9 +40,9 @@ def at_most(characters: int) -> Meta:
     return rule(f"{{name}} exceeds the limit of {characters} characters: got {{length}}", max_length=characters)
 
 
-def seconds(most: int, note: str = "") -> Meta:
+def seconds(most: int, remark: str = "") -> Meta:
     """Return the rule for a duration of at least one second."""
-    return rule(f"{{name}} must be between 1 and {most}{note}, got {{value}}", ge=1, le=most)
+    return rule(f"{{name}} must be between 1 and {most}{remark}, got {{value}}", ge=1, le=most)
 
 
 _PEER = rule("peer must be a multiaddr such as /ip4/192.0.2.1/tcp/4001/p2p/12D3…", pattern=r"^/.*/p2p/[A-Za-z0-9]+\Z")

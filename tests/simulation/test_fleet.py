@@ -256,7 +256,7 @@ def test_a_wrong_clock_stops_no_join_and_gets_its_vote_once_it_is_set(wrong: str
     fleet.wait(15)
     fleet.up("s4")
     fleet.until(lambda: fleet.have_joined(*fleet.hosts))
-    clocks.mend(fleet.now)
+    clocks.correct(fleet.now)
     fleet.hosts[wrong].process.feed(WallClock(ms=clocks.wall_ms(fleet.now)))
     fleet.until(lambda: fleet.voters("s4") == ["s1", "s2", "s3"])
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.checkers.statements import VOTES, said_in
+from chaos.checkers.statements import VOTES, sent_statement
 from chaos.scenarios.actions import (
     AnyAction,
     Crash,
@@ -58,7 +58,7 @@ def witnessed(monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[list[Vote], lis
     release = World.release
 
     def heard(world: World, process: Process, effect: Effect) -> None:
-        said = said_in(effect)
+        said = sent_statement(effect)
         if said is not None and said.kind in VOTES:
             votes.append((world.now, process.host.name, said.kind.name, said.height))
         if world not in worlds:

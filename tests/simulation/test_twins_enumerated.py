@@ -72,8 +72,8 @@ def test_equal_states_are_merged_and_different_ones_are_not() -> None:
     states = ExploredStates(TwinQueens(0))
     begun = states.begin(1)
     assert begun == states.begin(1) != states.begin(2)
-    wish, tick = states.content(Submit(states.council.wish(1))), states.content(Tick())
-    assert (wish, tick) == (states.content(Submit(states.council.wish(1))), states.content(Tick()))
+    wish, tick = states.content(Submit(states.council.transaction_of(1))), states.content(Tick())
+    assert (wish, tick) == (states.content(Submit(states.council.transaction_of(1))), states.content(Tick()))
     asked, _ = states.react(begun, ((1, wish),), 0)
     assert asked != begun
     ticked, _ = states.react(begun, ((1, tick),), 0)

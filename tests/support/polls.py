@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from chaos.checkers.statements import kept_in
+from chaos.checkers.statements import persisted_statement
 from mesh.protocol.effects import Persist, RecordKind
 from mesh.storage.journal import scan
 from tests.support.processes import Home, patiently
@@ -30,7 +30,7 @@ def votes(home: Home) -> Iterator[tuple[tuple[object, ...], bytes]]:
     for raw in journal(home):
         for record in scan(raw, home.name).records:
             if record.kind == RecordKind.VOTE:
-                kept = kept_in(Persist(kind=RecordKind.VOTE, body=record.body))
+                kept = persisted_statement(Persist(kind=RecordKind.VOTE, body=record.body))
                 assert kept is not None
                 yield kept[1].slot, kept[1].body
 

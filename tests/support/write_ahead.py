@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from chaos.checkers.statements import kept_in
+from chaos.checkers.statements import persisted_statement
 from mesh.protocol.effects import Persist, RecordKind
 from wire.types import MessageType
 
@@ -12,7 +12,7 @@ from wire.types import MessageType
 def vote(kind: MessageType) -> Callable[[Persist], bool]:
 
     def is_one(record: Persist) -> bool:
-        kept = kept_in(record)
+        kept = persisted_statement(record)
         return kept is not None and kept[1].kind is kind
 
     return is_one

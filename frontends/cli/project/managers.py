@@ -15,7 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from mesh.agents.gateway.mirrors.names import NPM, answered
+from mesh.agents.gateway.mirrors.names import NPM, intercepted_hosts
 
 MAX_BYTES = 8 << 20  # the maximum number of bytes read from a file
 WORD = re.compile(r"\w[\w.-]*", re.ASCII)
@@ -230,5 +230,5 @@ def managers_in(here: Directory) -> Iterator[tuple[str, Manager]]:
     """Yield each language used in a directory, with its package manager."""
     for language, find in _LANGUAGES.items():
         if manager := find(here):
-            registry = answered("pypi") if language == "python" else _REGISTRIES[language]
+            registry = intercepted_hosts("pypi") if language == "python" else _REGISTRIES[language]
             yield language, manager._replace(hosts=(*registry, *manager.hosts))

@@ -37,7 +37,7 @@ UNKNOWN_OUTCOME = (
     "Your last turn was interrupted, and all processes that it started have been stopped. If a tool call was in"
     " progress, its outcome is unknown regardless of its result: check the files before you repeat it."
 )
-GO_ON = "Continue with this request, and keep the work that is already done:"
+CONTINUE = "Continue with this request, and keep the work that is already done:"
 UNHEARD = "The user sent this earlier, and it did not reach you. Act on it only if the new message asks for that:"
 DECIDE = "No user is available to answer. Decide for yourself, continue, and state your decision in your answer."
 APPROVED = "The plan is approved. Carry it out."
@@ -154,7 +154,7 @@ def _notes(agent: Agent, record: Record, task: str | None) -> list[str]:
     if record.unfinished:
         notes.append(UNKNOWN_OUTCOME)
     if task in (record.unfinished, record.last):
-        notes.append(GO_ON)
+        notes.append(CONTINUE)
     return notes
 
 
@@ -217,7 +217,7 @@ class _Turn:
         notes = list(dict.fromkeys((*record.notes, *notes)))
         text = await session.commands.message(prompt, notes)
         self._transcript.command = command = session.commands.used
-        record.notes = [note for note in notes if note != GO_ON and command]
+        record.notes = [note for note in notes if note != CONTINUE and command]
         before = {name[1:]: session.options.value(name[1:]) for name in CHOOSING}
         blocks = [text_block(text), *self._attached(attachments)]
         if session.agent.dialect.prompt_last:

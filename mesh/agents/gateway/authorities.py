@@ -22,12 +22,12 @@ _ADDED = (  # by an administrator to the system's store: on Debian, Red Hat, SUS
 )
 
 
-def named_authorities() -> list[bytes]:
+def configured_ca_certificates() -> list[bytes]:
     """Return the CA certificates referenced by the user's environment variables and package manager settings."""
     return _certificates_in(values_of("certificates"))
 
 
-def has_own_authorities() -> bool:
+def has_custom_ca_certificates() -> bool:
     """Return True if the user or an administrator has added custom CA certificates."""
     is_added = any(files for directory in _ADDED for _, _, files in os.walk(directory))
     return is_added or bool(os.environ.get("SSL_CERT_DIR") or values_of("certificates"))

@@ -16,8 +16,8 @@ import httpx
 import truststore
 from msgspec.structs import replace
 
-from mesh.agents.gateway.authorities import named_authorities
-from mesh.agents.gateway.failures import BAD_CERTIFICATE, CUT, NO_PROXY, SILENT, UNREACHABLE, words_of
+from mesh.agents.gateway.authorities import configured_ca_certificates
+from mesh.agents.gateway.failures import BAD_CERTIFICATE, CUT, NO_PROXY, SILENT, UNREACHABLE, sanitize_message
 from mesh.agents.gateway.messages import UpstreamError
 from mesh.agents.gateway.timeouts import SILENCE_S, is_local
 
@@ -60,8 +60,8 @@ def failure_of_transport(error: httpx.HTTPError, url: str, key: str) -> Upstream
     while cause is not None and not isinstance(cause, ssl.SSLError):
         cause = cause.__cause__ or cause.__context__
     if isinstance(cause, ssl.SSLCertVerificationError):
-        return replace(BAD_CERTIFICATE, words=words_of(getattr(cause, "verify_message", cause), key))
-    words = words_of(str(error) or cause or "", key)  # httpx has no text for an error of TLS
+        return replace(BAD_CERTIFICATE, words=sanitize_message(getattr(cause, "verify_message", cause), key))
+    words = sanitize_message(str(error) or cause or "", key)  # httpx has no text for an error of TLS
     if isinstance(error, httpx.ReadTimeout):
         return SILENT if is_local(url) else replace(CUT, words=f"no response for {SILENCE_S} s")
     if not isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.ProxyError):
@@ -87,7 +87,7 @@ def tls_context() -> ssl.SSLContext:
         raise ValueError(
             f"SSL_CERT_FILE must point to certificates in PEM format: {file}: {error.strerror}"
         ) from None
-    for certificate in named_authorities():
+    for certificate in configured_ca_certificates():
         with suppress(ssl.SSLError, UnicodeDecodeError):
             context.load_verify_locations(cadata=certificate.decode("ascii"))
     return context

@@ -212,14 +212,14 @@ def is_too_long(error: Mapping[str, Any]) -> bool:
 
 def failure_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str], key: str) -> UpstreamError:
     """Return the `UpstreamError` for a failed request, with the server's message."""
-    words = words_of(error.get("message") or error.get("code") or f"HTTP {status}", key)
+    words = sanitize_message(error.get("message") or error.get("code") or f"HTTP {status}", key)
     if failure := upstream_error_of(status, error, headers):
         return replace(failure, words=words)
     remedy = LARGER_CONTEXT if is_too_long(error) else ""
     return UpstreamError(reason=f"the model server refused the request: {words}", of_task=True, remedy=remedy)
 
 
-def words_of(message: object, key: str) -> str:
+def sanitize_message(message: object, key: str) -> str:
     """Return `message` as one short line with the key masked, also where only its start or end is quoted."""
     marks = (key[:8], key[-4:]) if len(key) > 12 else (key,) if key else ()
     words = str(message)[: 8 * MAX_WORDS].split()

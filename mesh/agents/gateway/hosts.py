@@ -56,7 +56,7 @@ class Unresolved(Refused):
     """This machine cannot resolve an allowed host name."""
 
 
-class Unproved(Refused):
+class TlsVerificationFailed(Refused):
     """TLS verification failed for a server reached through the lender's proxy."""
 
 
@@ -140,7 +140,7 @@ class Proxy:
         if proxy is not None and port not in _WITHOUT_TLS and _asks_by_name(proxy, host, addresses):
             try:
                 return Far(await self._prove(proxy, host, port), is_proved=True)
-            except Unproved:
+            except TlsVerificationFailed:
                 if not addresses or (has_login(proxy) and port == 443):  # the gateway could not read that tunnel
                     raise
         return Far(await _connect(proxy, host, addresses, port))
@@ -160,7 +160,7 @@ class Proxy:
         tls = self._tls
         secure = await way_out.secured(await way_out.tunnel(proxy, host, port), host, tls)
         if isinstance(secure, str):
-            raise Unproved(f"the lender's proxy connected to {host}, but {secure}", 502)
+            raise TlsVerificationFailed(f"the lender's proxy connected to {host}, but {secure}", 502)
         return secure
 
     async def _pass_on(self, request: h11.Request, connection: Connection, host: str, port: int, path: str) -> None:

@@ -17,7 +17,7 @@ from mesh.agents.gateway.client import failure_of_transport, parsed_proxy, proxy
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.endings import Ending
 from mesh.agents.gateway.error_pages import is_of_proxy, safe_body
-from mesh.agents.gateway.failures import REFUSES_ALL, REPAIR_S, error_in, failure_of, is_too_long, words_of
+from mesh.agents.gateway.failures import REFUSES_ALL, REPAIR_S, error_in, failure_of, is_too_long, sanitize_message
 from mesh.agents.gateway.keys import renewed
 from mesh.agents.gateway.litellm import unwrapped
 from mesh.agents.gateway.messages import Access, UpstreamError
@@ -205,7 +205,7 @@ class Inference:
         error = error_in(body)
         failure = failure_of(answer.status_code, error, answer.headers, upstream.key)
         if failure.of_task and not is_too_long(error) and await self._refuses_everything(upstream):
-            failure = replace(REFUSES_ALL, words=words_of(error.get("message"), upstream.key))
+            failure = replace(REFUSES_ALL, words=sanitize_message(error.get("message"), upstream.key))
         note(failure)
         if answer.status_code in (401, 403):  # such an answer quotes a part of the key
             raise Refused(failure.reason, answer.status_code)

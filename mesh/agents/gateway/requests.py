@@ -20,7 +20,7 @@ from mesh.agents.gateway.connection import Refused
 from mesh.agents.gateway.messages import Access
 from mesh.agents.gateway.omissions import Omission
 from mesh.agents.gateway.reservations import Size, longest_answer, size_of
-from mesh.agents.gateway.tiers import dearer_tier_in, remove_dearer_tiers
+from mesh.agents.gateway.tiers import premium_tier_in, remove_premium_tiers
 
 MAX_VALUES = 1_000_000  # in one body; decoded, each takes about 100 bytes
 
@@ -92,7 +92,7 @@ def check_request(
     answer = longest_answer(path, body, _check_options(body, access, on_omitted))
     _check_content(body, access, on_omitted)
     if not access.premium_tiers:
-        for tier in remove_dearer_tiers(body):
+        for tier in remove_premium_tiers(body):
             on_omitted(Omission.TIER, tier)
     hide_usage = False
     if path.endswith("/chat/completions") and _fields(body).get("stream"):
@@ -122,7 +122,7 @@ def check_request(
         body=encoded,
         most_tokens=0 if counting else size.prompt + size.answer,
         size=size,
-        tier=dearer_tier_in(body),
+        tier=premium_tier_in(body),
         hide_usage=hide_usage,
         model=str(model or ""),
         offers_tools=_offers_tools(body),

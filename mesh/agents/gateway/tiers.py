@@ -14,7 +14,7 @@ _NOT_DEARER = ("default", "standard", "standard_only", "flex", "global")
 _ROUTING = "provider"  # OpenRouter has several sellers of one model, each with its own price
 
 
-def remove_dearer_tiers(body: dict[str, Any]) -> list[str]:
+def remove_premium_tiers(body: dict[str, Any]) -> list[str]:
     """Remove the fields of a request that may raise its price, and return their names."""
     names = [name for name, value in body.items() if name == _ROUTING or (_choice(name) and value not in _NOT_DEARER)]
     for name in names:
@@ -22,7 +22,7 @@ def remove_dearer_tiers(body: dict[str, Any]) -> list[str]:
     return names
 
 
-def dearer_tier_in(body: Mapping[str, Any]) -> dict[str, str]:
+def premium_tier_in(body: Mapping[str, Any]) -> dict[str, str]:
     """Return the premium tiers that a request asks for. A cheaper tier counts only if the answer confirms it."""
     return {choice: value for choice, value in tier_in(body).items() if value not in _NOT_DEARER}
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import trio
 
 from mesh.agents.context import AgentContext
-from mesh.agents.sandbox.images.manifests import BadImage, NotHere
+from mesh.agents.sandbox.images.manifests import BadImage, ImageUnavailable
 from mesh.protocol.agent_io import RunProgress, RunTask
 from zenmesh.images.names import parse
 
@@ -31,7 +31,7 @@ async def enter_image(context: AgentContext, order: RunTask, name: str, say: Cal
 
     try:
         await context.use_image(name, tell)
-    except (BadImage, NotHere) as error:
+    except (BadImage, ImageUnavailable) as error:
         raise type(error)(f"cannot use the image {short}: {error}") from None
     finally:
         if stage:

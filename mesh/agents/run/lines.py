@@ -156,7 +156,7 @@ class LinesAgent:
                 continue
             self.ready = None
             if self._gives_way:
-                await in_thread(context.workspace.mend)
+                await in_thread(context.workspace.repair)
                 continue
             # A crash during a run may be the fault of the task, so it resets the backoff.
             proved = self._was_ready() and (self.run is not None or trio.current_time() - began > PROVED_S)
@@ -167,7 +167,7 @@ class LinesAgent:
                 told = context.log.without_quotes(failure)
                 LOGGER.warning("agent %s: %s; restarting in %.1f s", context.name, told, pause)
                 context.report(AgentGone(agent=context.name, reason=failure))
-            await in_thread(context.workspace.reset if self.run is None else context.workspace.mend)
+            await in_thread(context.workspace.reset if self.run is None else context.workspace.repair)
             if failure:
                 await context.pause(pause)
 

@@ -213,7 +213,7 @@ class Run:
             context.workspace.baseline, run._files.about = noted.baseline, noted.about
             run._filled(Start.RECOVERED)
             run.talk.planning = recovery.was_planning(context.workspace.side)
-            await in_thread(context.workspace.mend)
+            await in_thread(context.workspace.repair)
             noted = await run._with_files(RunEnded(run=noted.order.run, error="the lender's node stopped", lost=True))
             run._enter(RunState.ENDED)
         elif left := await in_thread(recovery.take_left, context.workspace.side):

@@ -101,10 +101,10 @@ class Workspace:
         for path in (*notes, *self._discarded, self._arriving, self.kept):
             self._trash.take(path)
         self.baseline, self.has_guest = files.Baseline(), False
-        self.mend()
+        self.repair()
         self.owner = ""
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         """Recreate missing or replaced directories, and create new temporary ones for the next process."""
         self._trash.take(self._scratch)
         self._use(self.side / f"scratch-{os.urandom(4).hex()}")  # a new name: a standby keeps its own
@@ -148,7 +148,7 @@ class Workspace:
         if _is(stat.S_ISREG, baseline) and baseline.stat().st_size <= _MAX_BASELINE:
             baseline.rename(self._baseline_file)
         self._trash.take(self._arriving)
-        self.mend()
+        self.repair()
 
     def set_aside(self, ignored: list[bytes], installed: list[bytes]) -> None:
         """Move these paths of `task` and of `state` to `kept`."""

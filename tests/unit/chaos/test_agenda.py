@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from chaos.simulator.event_queue import Agenda, Entry
+from chaos.simulator.event_queue import Entry, EventQueue
 
 STEP = 5_000  # microseconds: a slot is some 8,000 wide
 
@@ -18,7 +18,7 @@ def nothing() -> None:
 
 @given(plans)
 def test_entries_are_returned_by_time_and_then_by_number(story: list[tuple[int, list[int]]]) -> None:
-    agenda, waiting, number, now = Agenda(), list[Entry](), 0, 0
+    agenda, waiting, number, now = EventQueue(), list[Entry](), 0, 0
     for steps, delays in story:
         for delay in delays:
             number += 1
@@ -38,4 +38,4 @@ def test_entries_are_returned_by_time_and_then_by_number(story: list[tuple[int, 
 
 
 def test_an_empty_agenda_has_nothing() -> None:
-    assert Agenda().due(1_000_000_000) is None
+    assert EventQueue().due(1_000_000_000) is None

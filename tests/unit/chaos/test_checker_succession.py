@@ -99,7 +99,7 @@ def test_a_queen_without_a_vote_needs_no_successor(palace: Palace, state: Member
 
 
 def test_a_queen_is_not_gone_as_long_as_a_twin_answers_for_her(palace: Palace) -> None:
-    twin = palace.world.settle_in(palace.queen.home, "s2'")
+    twin = palace.world.add_host(palace.queen.home, "s2'")
     twin.process = palace.world.hosts["s1"].process
     palace.after(0)
     assert palace.after(100) == []

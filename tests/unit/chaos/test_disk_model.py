@@ -316,7 +316,7 @@ def test_a_corrected_clock_is_right_and_never_went_back() -> None:
     perform(world, Clock(at_ms=0, host="s1", skew_ms=-7_000, drift_ppm=10_000, frozen=True))
     world.run(10 * SECOND)
     before = clocks.monotonic(world.now)
-    clocks.mend(world.now)
+    clocks.correct(world.now)
     assert clocks.wall_ms(world.now) == WALL_START_MS + 10_000
     assert clocks.wall_ms(20 * SECOND) == WALL_START_MS + 20_000
     assert clocks.monotonic(world.now) == before

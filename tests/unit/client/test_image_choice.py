@@ -163,7 +163,7 @@ def test_a_list_of_platforms_gives_the_image_that_every_processor_runs(monkeypat
     listed = manifests.Manifest(manifests=(attestation, newer, plain))
     assert listed.for_this_machine() == NOW
     monkeypatch.setattr("platform.machine", lambda: "aarch64")
-    with pytest.raises(manifests.NotHere, match="is for linux/amd64, and this lender needs linux/arm64"):
+    with pytest.raises(manifests.ImageUnavailable, match="is for linux/amd64, and this lender needs linux/arm64"):
         listed.for_this_machine()
 
 

@@ -48,7 +48,7 @@ def _without_pip(why: str) -> ZenmeshError:
     )
 
 
-def answered(kind: str) -> tuple[str, ...]:
+def intercepted_hosts(kind: str) -> tuple[str, ...]:
     """Return the hosts that serve a public index and its files. Raises ZenmeshError."""
     return (PYPI, pypi_files()) if kind == "pypi" else INDEX_HOSTS.get(kind, ())
 
@@ -66,7 +66,7 @@ def mirrors_in(indexes: Iterable[str]) -> dict[str, str]:
 
 def public_hosts(kind: str) -> tuple[str, ...]:
     """Return the hosts that a task need not reach if its pool has a mirror of this kind. Raises ZenmeshError."""
-    return *answered(kind), *_NOT_ASKED.get(kind, ())
+    return *intercepted_hosts(kind), *_NOT_ASKED.get(kind, ())
 
 
 def replaced_by(indexes: Iterable[str]) -> list[str]:

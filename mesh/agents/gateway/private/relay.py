@@ -18,7 +18,7 @@ from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.hosts import Proxy, joined, path_of, target_of
 from mesh.agents.gateway.messages import Access, PrivateIndex, UpstreamError
 from mesh.agents.gateway.mirrors import npm, pypi
-from mesh.agents.gateway.mirrors.names import answered
+from mesh.agents.gateway.mirrors.names import intercepted_hosts
 from mesh.agents.gateway.mirrors.pages import Mirror, Page
 from mesh.agents.gateway.private.certificates import identity_for
 from mesh.agents.gateway.private.index import MAX_REDIRECTS, Headers, Index, address_of, port_of, send
@@ -55,7 +55,7 @@ class Relay:
         for kind, url in access.mirrors.items():
             private = (one for one in access.indexes if (one.kind, one.url.rstrip("/")) == (kind, url.rstrip("/")))
             index = Index(next(private, PrivateIndex(kind=kind, url=url, user=None, secret="")), self._blank, proxy)
-            self._mirrors |= {f"{host}:443": (_MIRRORS[kind], index) for host in answered(kind)}
+            self._mirrors |= {f"{host}:443": (_MIRRORS[kind], index) for host in intercepted_hosts(kind)}
         self._servers = {address: httpx.URL(f"https://{address}") for address in self._mirrors}
         self._with_tokens = [str(httpx.URL(url)) for url in access.with_tokens]
         self._in_paths = {token.encode() for url in self._with_tokens for token in tokens_in(url)}

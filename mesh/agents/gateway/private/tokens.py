@@ -9,7 +9,7 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from mesh.agents.gateway.addresses import is_loopback
-from mesh.agents.gateway.authorities import has_own_authorities
+from mesh.agents.gateway.authorities import has_custom_ca_certificates
 from mesh.agents.gateway.keys import MAX_KEY_BYTES
 from mesh.agents.gateway.messages import PrivateIndex
 from mesh.agents.gateway.mirrors.names import mirrors_in
@@ -105,4 +105,4 @@ def trust_variables(
     if hosts and not is_remote and has_proxy():
         store = f"-Djavax.net.ssl.trustStore={directory}/{JAVA_BUNDLE}"
         return variables | {"_JAVA_OPTIONS": f"{store} -Djavax.net.ssl.trustStorePassword={JAVA_PASSWORD}"}
-    return variables if has_tls or (hosts and (is_remote or has_own_authorities())) else {}
+    return variables if has_tls or (hosts and (is_remote or has_custom_ca_certificates())) else {}

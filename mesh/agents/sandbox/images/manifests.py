@@ -16,7 +16,7 @@ _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "i686"
 Document = TypeVar("Document", bound=Struct)
 
 
-class NotHere(ZenmeshError):
+class ImageUnavailable(ZenmeshError):
     """This lender cannot provide the image, but another one may."""
 
 
@@ -95,7 +95,7 @@ def check_platform(offered: list[Platform]) -> None:
     names = dict.fromkeys(one.name for one in offered if one.os not in ("", "unknown"))  # attestations have none
     if _here() not in names:
         has = f"is built for {', '.join(list(names)[:8])}" if names else "does not specify a platform"
-        raise NotHere(f"it {has}, but this lender requires {_here()}: build it for that platform too")
+        raise ImageUnavailable(f"it {has}, but this lender requires {_here()}: build it for that platform too")
 
 
 def _here() -> str:

@@ -16,7 +16,7 @@ import trio
 from msgspec import Struct
 
 from mesh.agents.sandbox.images import manifests
-from mesh.agents.sandbox.images.manifests import BadImage, Blob, Configuration, Manifest, NotHere
+from mesh.agents.sandbox.images.manifests import BadImage, Blob, Configuration, ImageUnavailable, Manifest
 from mesh.agents.sandbox.images.root import Root, prepare
 from mesh.agents.sandbox.processes import Launcher, Program
 from mesh.agents.sandbox.sandbox import Mount, Sandbox
@@ -117,7 +117,7 @@ class Pull:
         )
         output, why = await self._watched(command, {**os.environ, "TMPDIR": here}, progress)
         if why:
-            raise NotHere(f"skopeo failed to download it: {why}")
+            raise ImageUnavailable(f"skopeo failed to download it: {why}")
         return output
 
     async def _unpack(self, progress: Callable[[int], str]) -> None:
@@ -165,7 +165,7 @@ class Pull:
             nonlocal excess
             try:
                 await self._watch(progress)
-            except (NotHere, OSError) as error:
+            except (ImageUnavailable, OSError) as error:
                 excess = error
                 process.kill()
 

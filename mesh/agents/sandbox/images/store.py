@@ -20,7 +20,7 @@ from pathlib import Path
 import msgspec
 import trio
 
-from mesh.agents.sandbox.images.manifests import NotHere
+from mesh.agents.sandbox.images.manifests import ImageUnavailable
 from mesh.agents.sandbox.images.pulling import INSTALL, ROOT, Pull, missing_programs
 from mesh.agents.sandbox.images.root import Root
 from mesh.agents.sandbox.processes import Launcher
@@ -97,9 +97,9 @@ class ImageStore:
         """
         image = parse(name)
         if not (image.digest and allows(pool.images, name)):
-            raise NotHere("the lender does not allow this image")
+            raise ImageUnavailable("the lender does not allow this image")
         if sandbox.program is None:
-            raise NotHere(f"it requires the closed sandbox, but {sandbox.problem or 'none is available'}")
+            raise ImageUnavailable(f"it requires the closed sandbox, but {sandbox.problem or 'none is available'}")
         if self._find(image) is None:
             if self._pulling.locked():
                 tell("waiting for another pull")
@@ -126,7 +126,7 @@ class ImageStore:
 
     async def _pull(self, image: Reference, pool: Pool, sandbox: Sandbox, tell: Callable[[str], None]) -> None:
         if missing := missing_programs():
-            raise NotHere(f"{missing} on this machine ({INSTALL})")
+            raise ImageUnavailable(f"{missing} on this machine ({INSTALL})")
         self._directory.mkdir(mode=0o700, exist_ok=True)
         if self._reached[0] != image.exact:
             self._reached = image.exact, 0
@@ -152,14 +152,14 @@ class ImageStore:
         in_use = sum(stored.size for path, stored in self._stored.items() if path in self._held.values())
         if used + in_use > most:
             beside = f", of which running tasks use {in_use >> 20:,}" * bool(in_use)
-            raise NotHere(
+            raise ImageUnavailable(
                 f"it does not fit in the image limit of {pool.images_mib:,} MiB{beside}: use a smaller image, or ask"
                 f" the lender to run `zenmesh lend {pool.type} --images-mib N`"
             )
         disk = os.statvfs(self._directory)
         free = shutil.disk_usage(self._directory).free - SPARE_DISK
         if free < 0 or (disk.f_files and disk.f_favail < SPARE_INODES):
-            raise NotHere("the lender does not have enough disk space for it")
+            raise ImageUnavailable("the lender does not have enough disk space for it")
         return min(free, most - used - self._evict(most - used))
 
     def _evict(self, most: int) -> int:
