@@ -311,7 +311,7 @@ NAMES = {
         "unforeseen": "frontends.text.complaints.internal_error_message",
         **{
             name: f"frontends.text.complaints.{name}"
-            for name in ("DEBUG", "KINDS", "complaint_of", "is_foreseen", "unforeseen")
+            for name in ("DEBUG", "KINDS")
         },
     },
     "frontends.cli.governance.deciding": {"Asked": "SubmittedProposal", "tell_decision": "print_decision"},
@@ -698,6 +698,7 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
         for step in ("isolate", "kill", "kill_all", "last", "partition", "pause", "start_all", "worsen")
     },
     "chaos.live.named": {"NamedRun.play": lambda _: _load("chaos.live._earlier.play_story")},
+    "chaos.simulator.clocks": {"Clocks.mend": attrgetter("correct")},
     "chaos.simulator.disk": {"SimulatedDisk.holding": attrgetter("from_files")},
     "chaos.simulator.world": {"World.settle_in": attrgetter("add_host")},
     "chaos.twins.queens": {"TwinQueens.wish": attrgetter("transaction_of")},
@@ -725,6 +726,7 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     },
     "crdt.shared": {"Shared.waste": attrgetter("obsolete_entry_ops"), "Shared.mends": attrgetter("corrections")},
     "frontends.chat.transcript": {"Transcript.take_as_read": attrgetter("mark_messages_read")},
+    "mesh.agents.workspaces.workspace": {"Workspace.mend": attrgetter("repair")},
     "mesh.agents.log": {"AgentLog.now": attrgetter("current_line")},
     "mesh.agents.run.lines": {"LinesAgent.place": attrgetter("context")},
     "mesh.agents.run.once": {"OnceAgent.place": attrgetter("context")},
