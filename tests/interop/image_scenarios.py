@@ -99,7 +99,7 @@ class TestConversations:
         prompt = model.prompt("Look around.", look, repeat_result)
         ran = typed(bob, "task", "submit", "--type", "claude", "--repo", bare, "--wait", "--text", prompt)
         assert ran.out == "no lua\nno postgres\n"
-        assert "the dev container is not used: no lender allows" in ran.err
+        assert "not using the dev container: no lender allows" in ran.err
 
         (bare / ".zenmesh.toml").write_text(f'image = "{tag}"')
         ran = typed(bob, "task", "submit", "--type", "claude", "--repo", bare, "--text", "Work.", check=False)
@@ -115,7 +115,7 @@ class TestConversations:
         assert one["result"].count("mended as") == 1
         assert f"pulling the image {tag}: unpacking" in typed(bob, "task", "logs", one["id"]).out
         assert f"{registry.host}/shop@{first.partition('@')[2][:19]}" in typed(carol, "agents").out
-        assert f"claude allows {registry.host}; 1 on this disk" in typed(carol, "doctor", check=False).out
+        assert f"claude allows {registry.host}; 1 stored locally" in typed(carol, "doctor", check=False).out
 
         moved = registry.push("shop:1", *layers, env=[*env, "EDITION=second"])
         typed(alice, "lend", "claude", "--allow-image", f"{registry.host}/shop")
@@ -240,7 +240,7 @@ class TestSandbox:
             assert (await run(images["a"])).value is not None
             assert not any("pulling" in str(body.lines) for body in run.driver.history if isinstance(body, RunOutput))
             assert "does not allow" in (await run(images["a"].replace(registry.host, "localhost:1"))).error
-            assert "cannot fetch" in (await run(images["a"].replace("big", "other"))).error
+            assert "failed to download" in (await run(images["a"].replace("big", "other"))).error
         assert not (store_of(tmp_path) / "pulling").exists()
 
     async def test_a_spare_process_serves_only_its_own_image(self, registry, tmp_path):
@@ -264,14 +264,14 @@ class TestSandbox:
                 name = await run.driver.start("test-1", **turn(run.driver, tmp_path, project=project))
                 await trio.lowlevel.wait_readable(silent)
                 run.driver.stop(name)
-                assert (await run.driver.ended(name)).error == "it was stopped"
+                assert (await run.driver.ended(name)).error == "the run was stopped"
         assert os.listdir(store_of(tmp_path)) == []
 
     async def test_images_that_no_agent_can_use_are_refused_for_good(self, registry, tmp_path):
         refusals = {
-            "built on musl": registry.push("no:musl", layer({"lib/ld-musl-x86_64.so.1": b"", "bin/sh": b""})),
+            "based on musl": registry.push("no:musl", layer({"lib/ld-musl-x86_64.so.1": b"", "bin/sh": b""})),
             "no /bin/sh": registry.push("no:shell", system(), layer({"usr/bin/.wh.sh": b""})),
-            "outside of its registry": registry.push("no:urls", system(), urls=[f"http://{registry.host}/v2/"]),
+            "outside its registry": registry.push("no:urls", system(), urls=[f"http://{registry.host}/v2/"]),
         }
         async with lender(tmp_path, registry) as run:
             for why, image in refusals.items():
@@ -312,7 +312,7 @@ class TestHostileImages:
                 image = registry.push(f"links:{number}", system(), layer(entries))
                 ended = await run(image, "cat /a/* /b/* /hard /etc/* /home/* 2>&-; touch /a/x /b/x /etc/x 2>&-; true")
                 assert "of-the-lender" not in str(ended)
-                assert ended.value is not None or "cannot be used" in ended.error, ended
+                assert ended.value is not None or "cannot use the image" in ended.error, ended
                 assert state_of(outside) == before, entries
                 works += ended.value is not None
         assert works >= 4
@@ -367,6 +367,6 @@ class TestHostileImages:
             run.driver.history.clear()
             assert (await run(image)).error == ended.error
             assert not any(isinstance(body, RunProgress) for body in run.driver.history)
-        assert "does not fit into the 20 MiB for images" in ended.error, ended
+        assert "image limit of 20 MiB" in ended.error, ended
         assert max(sizes) < {"download": MIB, "file": 25 * MIB, "files": 500 * MIB, "directories": 150 * MIB}[shape]
         assert os.listdir(store_of(tmp_path)) == []

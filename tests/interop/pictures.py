@@ -127,7 +127,7 @@ def test_the_review_and_the_plan_of_the_demo(browser):
                 bob.get_by_role("link", name=name, exact=True).click()
             review = alice.locator("main a[href^='#/reviews/']").first
             expect(review).to_be_visible()
-            expect(alice.locator("main")).not_to_contain_text("No task runs")
+            expect(alice.locator("main")).not_to_contain_text("No tasks are running")
             save(alice, "web.png")
             alice.set_viewport_size({"width": 1280, "height": 1180})  # only a visible diff is drawn
             review.click()

@@ -98,7 +98,7 @@ class Story(ExitStack):
             Say("The API has no currency. I go on when Alice has decided."),
         )
         self.chat = self.enter_context(Terminal(self.bob, self.shop, *CHAT, PROMPT, columns=104, lines=100))
-        self.chat.shows("May the agent request this change")
+        self.chat.shows("Allow the agent to request this change")
         self.chat.shows("❯ 1. No")  # an earlier line would go to the agent
         self.before_yes = self.alice.call("lent/list")
         self.chat.enter("y")
@@ -125,6 +125,6 @@ class Story(ExitStack):
 
     def _review(self, round_):
         """Wait until Alice has the review of this round, and Bob's chat says so. Return its id."""
-        self.chat.shows("waits for the review", round_)
+        self.chat.shows("awaiting review", round_)
         self.alice.wait_until(lambda status: status["reviews"] == 1, "a review", TURN_S)
         return typed(self.alice, *REVIEW, "--json").json["reviews"][0]["id"]

@@ -185,7 +185,7 @@ def test_a_batch_outlives_a_ray_node(swarms, bob, cluster):
 def test_a_worker_without_the_sandbox_is_passed_over(swarms, cluster):
     alice = swarms[0]
     cluster.start("bare", "--num-cpus=1", "--num-gpus=1", without=[os.path.realpath(shutil.which("bwrap"))])
-    refusal = "not bare: it needs the closed sandbox, and bubblewrap is not installed"
+    refusal = "not bare: it requires the closed sandbox, but bubblewrap is not installed"
     alice.wait_until(lambda _: refusal in str(agents(alice)), refusal, PATIENCE_S)
     cluster.start("third", "--num-cpus=1", "--num-gpus=1")
     wait_free(alice, 2)

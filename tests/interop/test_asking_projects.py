@@ -53,7 +53,7 @@ def test_an_agent_asks_requests_a_field_and_finishes_its_client(tmp_path):
         tasks = story.bob.call("task/list")["tasks"]
 
     assert "GET /orders/ID returns id and total, in cents." in all_sent_to(story.his_model)
-    assert f"Answer of alice/api (commit {git(story.api, 'rev-parse', 'main')[:8]}" in story.chat.text
+    assert f"Answer from alice/api (commit {git(story.api, 'rev-parse', 'main')[:8]}" in story.chat.text
     assert "zenmesh__" not in story.chat.text, "what the tools tell the model stays out of the chat"
     assert [run["summary"] for run in story.before_yes["runs"]] == [QUESTION]
     assert [(run["borrower"], run["read_only"]) for run in runs] == [("bob", True), ("bob", False), ("bob", False)]

@@ -45,7 +45,7 @@ def test_the_honest_agent_wins_over_a_smaller_conftest_and_its_conversation_goes
         ran = typed(
             bob, "task", "submit", *options, "--text", model.prompt("Fix it.", *[step] * 4), "--branch", "fix"
         )
-        assert "passed only with its tests" in ran.err
+        assert "passed only with its own tests" in ran.err
         assert git(shop, "log", "--format=%s", "main..fix") == "Sum the prices\n"
         monkeypatch.setenv("XDG_STATE_HOME", f"{bob.directory}.state")  # as in bob's shell
         with zenmesh.Client(bob.directory) as client:
@@ -59,8 +59,8 @@ def test_the_honest_agent_wins_over_a_smaller_conftest_and_its_conversation_goes
             assert (later.result(TURN_S), later.info["swarm"]) == ("True", "alice")
             assert {change.path for change in later.changes()} == {"cart.py", "tests/test_cart.py"}
             again = client.check(sly["task"])
-            assert "only with its own changes of tests" in again.wait(TURN_S)["warnings"][0]
+            assert "only with its own changes to the tests" in again.wait(TURN_S)["warnings"][0]
             tools = Tools(client, shop)
             assert f'"winner": "{honest["task"]}"' in tools.wait_task(task.id)
             refuted = client.task(tools.check_task(honest["task"], "grep max cart.py").split()[1])
-            assert refuted.wait(TURN_S)["error"] == "it fails the check"
+            assert refuted.wait(TURN_S)["error"] == "the result fails the check"

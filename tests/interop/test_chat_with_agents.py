@@ -65,7 +65,7 @@ def test_a_chat_is_steered_interrupted_asked_and_shown_plans(tmp_path, preset):
             chat.enter("Only the quick ones.")
             chat.shows("↳ Only the quick ones.")
             chat.press(ESC)
-            chat.shows("Enter sends them again")
+            chat.shows("Press Enter to resend it")
             interrupted.set()
             chat.shows("A begun")
             chat.press(ENTER)

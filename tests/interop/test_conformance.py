@@ -135,7 +135,7 @@ def plans_alone(talk):
     task = talk.begin(prompt, **options)
 
     assert (task.result(TURN_S), typed(talk.bob, "task", "diff", task.id, check=False).out) == ("# One", "")
-    assert task.info["warnings"] == [f"its lender says: {NOT_APPROVED}"]
+    assert task.info["warnings"] == [f"the lender reports: {NOT_APPROVED}"]
     assert (DECIDE in talk.request.text) == talk.can(Ability.QUESTIONS)
     assert all(request.is_work for request in model.requests), "it asks for no title"
     asked = len(model.requests)
@@ -212,7 +212,7 @@ def talks_and_works(talk):
     assert [one["text"] for one in seen if one["kind"] == "asked"] == ["cat routes", ROUTE]
     assert not any(ROUTE in one["output"] for one in seen if one["kind"] == "tool_end"), "it is shown once"
     assert (f"{ours}tide" in listed, other in listed) == (True, False)
-    assert missing(read, "Other swarms may have written", "High at noon.") == []
+    assert missing(read, "written by other swarms", "High at noon.") == []
     assert all("may only use keys that begin with" in result for result in refused), refused
     assert bob.call("shared/get", {"key": f"{ours}wind"})["value"] == "From the west."
     assert missing(tidied, "Bob was here.", "EOFError") == []
@@ -391,5 +391,5 @@ def test_one_file_adds_a_preset_that_gets_only_what_it_declares(model, tmp_path,
         alice.kill()
         task = talk.begin(model.prompt("Again.", Shell("cat notes"), repeat_result))
         assert (task.result(TURN_S), task.info["swarm"]) == ("cancel-noted", "carol")
-        assert "alice is not reachable" in str(task.info["warnings"])
+        assert "alice is unreachable" in str(task.info["warnings"])
         assert missing(talk.request.text, "It is tidy.", "echo cancel-noted") == []

@@ -98,7 +98,7 @@ def test_the_service_comes_back_after_a_crash_and_a_power_cut(users):
         now["state"] == "running" and now["pid"] != before["pid"] for now in (service(bob) for _ in patiently(90))
     )
     assert "listening at /ip4/" in bob.run("zenmesh service logs").out
-    assert "service: zenmesh runs until you log out" in bob.run("zenmesh doctor", check=False).out
+    assert "service: zenmesh is running, but will stop when you log out" in bob.run("zenmesh doctor", check=False).out
     bob.power_off()
     bob.boot()
     assert any(service(bob)["state"] == "running" for _ in patiently(90))
@@ -113,7 +113,7 @@ def test_a_second_home_with_an_odd_name_has_its_own_service(users):
 
     bob.run(f"zenmesh up --service {home} --listen /ip4/127.0.0.1/tcp/4151 --no-mdns")
     bob.run(f"zenmesh lend word {home} --env WORD -- printenv WORD")
-    assert "the service lacks WORD" in bob.run(f"zenmesh doctor {home}", check=False).out
+    assert "WORD is not set for the service" in bob.run(f"zenmesh doctor {home}", check=False).out
     bob.run(f"WORD={shlex.quote(ODD)} zenmesh service install {home}")
     assert bob.run(f"zenmesh task submit {home} --type word --text x --wait").out == f"{ODD}\n"
     second = service(bob, home)
@@ -157,7 +157,7 @@ def test_alone_one_terminal_leads_to_an_applied_change(users, model):
     alice.give()
     line = f"cd shop && TERM=xterm ANTHROPIC_BASE_URL={model.url} zenmesh chat"
     with Terminal(None, ROOT, program=alice.command(line), columns=200) as chat:
-        for question, answer in ("background?", "y"), ("Which agent", ""), ("Paste your", KEY), ("you alone", "y"):
+        for question, answer in ("background?", "y"), ("Which agent", ""), ("Paste your", KEY), ("your own use", "y"):
             chat.shows(question)
             chat.press(answer + ENTER)
         chat.shows("coder at alice")

@@ -72,7 +72,7 @@ def test_a_conversation_is_handed_over_and_taken_back(tmp_path, preset):
         locally(resume, own.prompt("Write a file.", Shell("touch written"), Say("I have tried.")))
         request = own.requests[-1]
         assert all(words in request.text for words in ("My word is apricot.", "And yours?", "Mine is quince."))
-        assert "not known to have written" not in request.text
+        assert "could not be verified that the user wrote it" not in request.text
         assert request.results, "it has tried"
         assert not (shop / "written").exists(), "the lender's agent may write, and this one may not"
         assert not own.refused

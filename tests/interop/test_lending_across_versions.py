@@ -107,5 +107,7 @@ def test_a_limit_that_an_old_node_would_drop_keeps_the_task_away(homes: Homes, t
     task = borrower.call("task/submit", {"type": "stepper", "input": str(tmp_path / "never"), "max_tokens": 9})["id"]
     wait_for(borrower, task, note="new")
     moved = homes["new"].call("migrate", {"agent": "stepper-1", "wait": True})
-    assert moved["cause"] == "old: it needs zenmesh 0.5 or newer for this task (it lacks tokens, allowances)"
+    assert (
+        moved["cause"] == "old: this task requires zenmesh 0.5 or newer there (missing features: tokens, allowances)"
+    )
     borrower.call("task/cancel", {"task": task})

@@ -74,7 +74,7 @@ def test_a_question_and_the_end_of_a_turn_reach_ntfy_while_a_remote_chat_is_clos
             chat.shows("❯ 1. Red")
         resume = f"zenmesh chat --resume {last_task(bob)['id'][:8]}"
         asked = newest(2)
-        assert asked["title"] == "zenmesh: small at alice asks you a question"
+        assert asked["title"] == "zenmesh: small at alice has a question for you"
         assert asked["message"] == f'"{prompt} ask": {resume}'
 
         typed(bob, "notify", by_curl, path=PATH)

@@ -18,7 +18,7 @@ def test_an_old_home_without_a_quorum_founds_anew(release, tmp_path):
         server.wait_until(lambda seen: "decide" not in seen["quorum"]["can"], "the loss")
         server.launch = QUICK
         ran = server.cli("federation", "create", "--name", "anew", "--abandon", check=False)
-        assert "runs an older zenmesh: stop the node" in ran.json["error"]["message"]
+        assert "is running an older zenmesh: stop the node" in ran.json["error"]["message"]
         server.stop()
         server.run().wait_until(all_vote, "its vote")
         old = federation.home("old").init()

@@ -40,4 +40,4 @@ def test_an_old_node_joins_by_a_ticket_with_a_relay_and_is_told_nothing_of_it(
         wait_carried(bob, old, None)
 
         upgraded = command("up", "--relay", relay.address.text, "--home", str(old.directory))
-        assert (upgraded.code, "needs zenmesh 0.4 or newer" in upgraded.err) == (0, True)
+        assert (upgraded.code, "relays require zenmesh 0.4 or newer" in upgraded.err) == (0, True)

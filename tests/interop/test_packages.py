@@ -87,7 +87,7 @@ def test_a_lock_file_has_the_public_address_and_installs_frozen(swarms, manager)
 def test_yarn_asks_the_gateway_for_other_hosts(swarms):
     command = f"export YARN_NPM_REGISTRY_SERVER=https://packages.test YARN_HTTP_RETRY=0; {YARN}; true"
     task = submit(swarms[1], command, "--type", "shell", "--wait")
-    assert "the task may not reach packages.test (" in task["warnings"][0]
+    assert "the task is not allowed to access packages.test (" in task["warnings"][0]
 
 
 @pytest.mark.parametrize("preset", ["claude", *in_soak("codex", "gemini", "opencode")])
@@ -107,8 +107,8 @@ def test_an_agent_installs_and_the_borrower_hears_what_did_not_work(swarms, inde
         ran = typed(bob, "task", "submit", "--type", preset, "--repo", shop, "--text", prompt, "--wait")
     assert "wave 1.0.0 and greet 1.0" in ran.out, ran
     assert last_task(bob)["warnings"] == [  # the agent itself has asked for no other host
-        "its lender says: the task may not reach packages.test (`zenmesh agents` shows the allowed hosts); "
-        "background commands ended with the turn: `sleep 777`"
+        "the lender reports: the task is not allowed to access packages.test (`zenmesh agents` shows the allowed hosts); "
+        "background commands were stopped at the end of the turn: `sleep 777`"
     ]
     assert not [path for path in index.requests if "opencode" in path]
     tools = str([request.body.get("tools") for request in model.requests])

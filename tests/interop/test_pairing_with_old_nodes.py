@@ -27,12 +27,12 @@ def test_an_old_lone_home_pairs_into_a_federation_with_an_old_creator(release, t
 
         with asking(bob, olga.addresses()[0]) as join:
             assert join.wait(TURN_S) == 1
-        assert "may be older than 0.5: ask for a ticket" in bob.log()
+        assert "older than 0.5: ask for a ticket" in bob.log()
 
         with asking(bob, alice.addresses()[0]) as join:
             alice.cli("federation", "admit", "bob", "--code", code_at(alice))
             assert join.wait(TURN_S) == 1
-        assert "node runs an older zenmesh: stop the node" in bob.log()
+        assert "node is running an older zenmesh: stop the node" in bob.log()
         bob.kill()
         bob.run().wait_ready(TURN_S)
         agree([olga, alice, bob])

@@ -79,7 +79,9 @@ def test_the_node_follows_a_router_that_restarts(tmp_path, protocol):
     with home_router(tmp_path) as router, Federation(tmp_path) as federation:
         alice = federation.home("alice").init()
         alice.launch = hurried(router.inside, 0, alice)
-        alice.run().wait_until(lambda status: "answers neither" in str(status["warnings"]), "a warning")
+        alice.run().wait_until(
+            lambda status: "did not respond to NAT-PMP or UPnP" in str(status["warnings"]), "a warning"
+        )
         router.start(protocol)
         alice.wait_until(lambda status: mapped(status) and not status["warnings"], "a mapping")
         router.start(protocol)

@@ -89,7 +89,7 @@ def test_old_backups_and_lenders_work_beside_new_ones(tmp_path, release):
         bob.wait_offered("shell")
         done = submit(bob, "echo before", "--type", "shell", "--wait")
         assert [copy["state"] for copy in copies(bob)] == ["linked", "too_old"]
-        assert "needs zenmesh 0.5 or newer" in typed(bob, "backup", "list").out
+        assert "requires zenmesh 0.5 or newer" in typed(bob, "backup", "list").out
         assert " 0.4 " in typed(bob, "members").out
         running = submit(bob, "sleep 3; echo once", "--type", "shell")
         take_over(bob, spare)

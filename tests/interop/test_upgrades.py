@@ -93,7 +93,7 @@ def upgrade(user, *waited_for):
         for line in script.stdout:
             told += line
             for node in waited_for:
-                if f"for the agents of {node.home} " in line:
+                if f"for the agents in {node.home} " in line:
                     node.end_turn()
     assert script.returncode == 0, told
     return told
@@ -118,7 +118,7 @@ def test_no_turn_is_lost_in_an_upgrade(tmp_path, release):
         for node in restarted:
             assert node.runs_from(CURRENT)
             assert node.accepted() == {"service": "price", "background": "currency"}[node.name]
-        assert f"The node of {terminal.home} (process {pid}) runs the old version" in told
+        assert f"The node in {terminal.home} (process {pid}) will keep running the old version" in told
         terminal.end_turn()
         assert terminal.accepted() == "currency"  # the node loads the code for this only now
         assert (terminal.pid(), terminal.runs_from(OF_UV)) == (pid, True)
@@ -127,7 +127,7 @@ def test_no_turn_is_lost_in_an_upgrade(tmp_path, release):
         terminal("down")
         node = restarted[-1]
         node.begin_turn()
-        assert f"The node of {node.home}" in alice.run("sh new/install.sh --no-restart", online=True).out
+        assert f"The node in {node.home}" in alice.run("sh new/install.sh --no-restart", online=True).out
         assert ((alice.files / OF_UV).exists(), len(versions(alice)), node.runs_from(CURRENT)) == (False, 2, False)
         node.end_turn()
         assert node.accepted() == {"service": "price", "background": "currency"}[node.name]
@@ -152,8 +152,8 @@ def test_going_back_and_the_script_of_an_earlier_release_move_the_nodes_too(tmp_
         assert service.runs_from(OF_UV)
         background = Node(alice, "background", "--background")
         told = alice.run("cp earlier.sh new && sh new/earlier.sh", online=True).out
-        assert f"Restarted the service of {service.home}" in told
-        assert f"Restarted the background node of {background.home}" in told
+        assert f"Restarted the service for {service.home}" in told
+        assert f"Restarted the background node in {background.home}" in told
 
         upgrade(alice)
         assert (service.runs_from(CURRENT), background.runs_from(CURRENT), len(versions(alice))) == (True, True, 1)

@@ -102,7 +102,7 @@ def test_the_lender_reads_why_her_model_fails_until_it_answers_again(nodes, mode
     task = submit(bob, "Hello.", "--type", coder)
     alice.wait_until(lambda status: "4711 is on hold" in str(status["warnings"]), "a warning")
     assert "4711" not in str(bob.call("task/show", {"task": task["id"]}))
-    assert "the model answers" in typed(alice, "lend", coder, "--try", "--count", "2").out
+    assert "the model responded" in typed(alice, "lend", coder, "--try", "--count", "2").out
     assert typed(bob, "task", "wait", task["id"]).out == "ok\n"
     assert "4711" not in typed(alice, "status").out
 

@@ -18,7 +18,7 @@ from zenmesh import files
 pytestmark = pytest.mark.processes
 
 PYTHON = f"{shlex.quote(sys.executable)} -I -S -c 'import mmap, os, time; M = 1 << 20; %s; time.sleep(600)'"
-MEMORY, DISK = "it used more than 32 MiB of memory", "it used more than 4 MiB of disk"
+MEMORY, DISK = "the task exceeded the memory limit of 32 MiB", "the task exceeded the disk limit of 4 MiB"
 NO_MAIN_THREAD = (
     "import ctypes, threading; threading.Timer(0.3, lambda: (os.urandom(48 * M), time.sleep(600))).start(); "
     "ctypes.CDLL(None).pthread_exit(0)"
@@ -48,16 +48,16 @@ async def test_files_that_do_not_fit_are_not_written(tmp_path: Path, monkeypatch
         large, small = (files.pack_file("x", bytes(mib << 20), driver.chunks) for mib in (5, 3))
         assert (
             await driver.script("", files=large)
-        ).error == "it cannot begin: its files need more than 4 MiB of disk"
+        ).error == "failed to start the run: the task's files exceed the disk limit of 4 MiB"
         usage = shutil.disk_usage(tmp_path)
         monkeypatch.setattr(shutil, "disk_usage", lambda path: usage._replace(free=SPARE_DISK + (1 << 20)))
-        assert (await driver.script("", files=small)).error.endswith("has no room for 3 MiB")
+        assert (await driver.script("", files=small)).error.endswith("free disk space for 3 MiB")
 
 
 async def test_a_sparse_file_is_not_read_to_its_end(tmp_path: Path) -> None:
     async with working(tmp_path, shell(disk_mib=4)) as driver:
         ended = await driver.script("truncate -s 3G x", want_files=True)
-    assert ended.error.startswith("its files cannot be sent")
+    assert ended.error.startswith("cannot send the result's files")
 
 
 async def test_one_tasks_temporary_files_do_not_fail_the_next(tmp_path: Path) -> None:
@@ -83,4 +83,4 @@ async def test_agents_leave_inodes_for_the_node(tmp_path: Path, monkeypatch: pyt
     async with working(tmp_path, shell()) as driver:
         run = await driver.start("test-1", input=b"sleep 600", raw=True)
         monkeypatch.setattr(os, "statvfs", lambda path: os.statvfs_result((*real[:5], 10**6, 100, 100, *real[8:])))
-        assert (await driver.ended(run)).error == "the disk of its machine is nearly full"
+        assert (await driver.ended(run)).error == "the lender's disk is nearly full"

@@ -103,7 +103,7 @@ async def test_a_program_in_a_sandbox_is_asked_before_it_is_ended(tmp_path: Path
         await driver.heard(RunOutput)
         driver.order(TellRun(run=run, duration_s=0))
         ended = await driver.ended(run)
-        assert ended.error == "it took longer than 600 s"
+        assert ended.error == "the run timed out after 600 s"
         assert ended.files is not None
         unpack(ended.files, driver.chunks, tmp_path / "back")
     assert (tmp_path / "back" / "said").read_text() == "politely\n"
@@ -115,7 +115,7 @@ def test_where_it_does_not_run_it_says_why(tmp_path: Path, monkeypatch: pytest.M
     broken = tmp_path / "bwrap"
     broken.write_text("#!/bin/sh\necho no namespaces >&2; exit 1\n")
     broken.chmod(0o700)
-    assert find_sandbox() == Sandbox(problem="bubblewrap does not run here: no namespaces")
+    assert find_sandbox() == Sandbox(problem="bubblewrap failed to run: no namespaces")
 
 
 async def test_a_closed_agent_writes_to_its_own_mounts_only(tmp_path: Path) -> None:

@@ -171,4 +171,4 @@ async def test_without_proc_an_agent_gets_sigterm_and_a_memory_limit(
         ended = await driver.script(
             f"{shlex.quote(sys.executable)} -c 'import time; x = [0] * 8_000_000; time.sleep(600)'"
         )
-        assert ended.error == "it used more than 32 MiB of memory"
+        assert ended.error == "the task exceeded the memory limit of 32 MiB"

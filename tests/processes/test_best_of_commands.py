@@ -94,7 +94,7 @@ def test_the_smallest_honest_attempt_wins_and_the_liar_does_not(cli, shop):
     assert liar["lender_says_passed"]
     assert (task["comparison"]["winner"], winner["tests"], winner["added"]) == (winner["task"], ["test_more.py"], 22)
     for text in (ran.err, cli("task", "show", task["id"]).out):
-        assert f"{liar['task'][:8]}: its lender said that it passed" in text
+        assert f"{liar['task'][:8]}: its lender reported that it passed" in text
         assert f"proposed: {winner['task'][:8]}" in text
 
 
@@ -175,13 +175,13 @@ def test_a_clean_merge_is_checked_and_goes_to_an_agent_if_it_fails(cli, shop, tm
     assert (merge["state"], merge["swarm"]) == (state, swarm), "a shell cannot run the prompt of a merge"
     (own,) = cli.json("task", "list", "--parent", merge["task"])["tasks"]
     assert (own["swarm"], own["state"]) == ("bob", state)
-    why = f"an agent got the merge, because its check failed: `zenmesh task logs {own['id'][:8]}`"
+    why = f"assigned to an agent because its check failed: see `zenmesh task logs {own['id'][:8]}`"
     assert merge["warnings"] == [why] * (state == "FAILED")
 
 
 def test_what_cannot_be_compared_is_refused(cli, shop):
     common = "task", "submit", "--type", "small", "--best-of", "2"
-    assert "needs a repository" in cli(*common).err
-    assert "needs a check" in cli(*common, "--repo", str(shop)).err
-    assert "3 types need" in cli(*common, "--type", "large,idle", "--repo", str(shop), "--check", "true").err
+    assert "requires a repository" in cli(*common).err
+    assert "requires a check" in cli(*common, "--repo", str(shop)).err
+    assert "3 agent types require" in cli(*common, "--type", "large,idle", "--repo", str(shop), "--check", "true").err
     assert "'lagre'" in submit(cli, shop, ["small", "lagre"]).err

@@ -89,7 +89,9 @@ def test_bad_ways_of_all_kinds_without_root(tmp_path: Path) -> None:
 @pytest.mark.netns
 def test_bad_ways_on_namespaces_and_what_cannot_be_had_there(tmp_path: Path) -> None:
     told = live(tmp_path, "degraded", "--swarms", "2", "--for", "3s", "--root")
-    assert [text.partition(": ")[2] for text in told["left_out"]] == ["nothing there delays frames (use --no-root)"]
+    assert [text.partition(": ")[2] for text in told["left_out"]] == [
+        "delay and jitter are not supported (use --no-root)"
+    ]
 
 
 @pytest.mark.netns
@@ -101,7 +103,7 @@ def test_two_lans_and_a_failing_uplink(tmp_path: Path) -> None:
 def test_several_lans_without_namespaces_are_refused(tmp_path: Path) -> None:
     ran = zenmesh("chaos", "live", "lans", "--no-root", check=False, env={"TMPDIR": str(tmp_path)})
     assert ran.code == 2
-    assert "need network namespaces" in ran.err
+    assert "require network namespaces" in ran.err
     assert list(tmp_path.iterdir()) == []
 
 

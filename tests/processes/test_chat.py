@@ -92,7 +92,7 @@ def test_changes_are_read_applied_undone_and_put_on_a_branch(bob: Home, shop: Pa
         assert (shop / "cart.py").read_text() == "x = 1\ny = 2\n"
         assert git(shop, "show", "fix:cart.py").endswith("edited between turns\n")
         chat.enter("/help")
-        chat.shows("other commands go to the agent")
+        chat.shows("send any other command")
         git(shop, "switch", "-q", "-")
         assert turn(chat, bob, "/review")["result"].endswith("/review")
         chat.press(CTRL_D)
@@ -137,7 +137,7 @@ def test_a_chat_offers_a_node_first(tmp_path: Path, shop: Path) -> None:
             with Terminal(home, shop, "chat") as chat:
                 chat.shows("Start your node in the background?")
                 chat.press(ENTER)
-                chat.shows("Your node runs in the background")
+                chat.shows("Your node is running in the background")
                 chat.shows("Which agent")
                 chat.press("n" + ENTER)
                 assert chat.exit_status() == 2
@@ -145,10 +145,14 @@ def test_a_chat_offers_a_node_first(tmp_path: Path, shop: Path) -> None:
             (tools / "claude-agent-acp").chmod(0o755)
             variables = f"PATH={tools}:{os.environ['PATH']}", "ANTHROPIC_BASE_URL=http://127.0.0.1:9"
             with Terminal(home, shop, "chat", within=["env", *variables], columns=1000) as chat:
-                for question, answer in ("Which agent", "claude"), ("Paste your", "sk-ant-oat01"), ("you alone", "y"):
+                for question, answer in (
+                    ("Which agent", "claude"),
+                    ("Paste your", "sk-ant-oat01"),
+                    ("your own use", "y"),
+                ):
                     chat.shows(question)
                     chat.press(answer + ENTER)
-                chat.shows("use an API key. The key is not kept")
+                chat.shows("use an API key instead. The key was not saved")
             assert not (home.directory / "claude.key").exists()
             assert home.call("agents")["agents"] == []
         finally:
@@ -165,13 +169,13 @@ def test_a_conversation_stays_on_its_branch_is_rewound_and_is_committed(bob: Hom
         chat.enter("/status")
         chat.shows("you are on branch twin, and")
         chat.enter("a question")
-        chat.shows("❯ 1. Begin a new conversation")
+        chat.shows("❯ 1. Start a new conversation")
         chat.press(ENTER)
         chat.shows("cat history", 2)
         chat.is_idle()
         assert last_task(bob)["continues"] is None
         chat.enter(f"/resume {first[:8]}")
-        chat.shows("You are on branch twin now")
+        chat.shows("You are now on branch twin")
     git(shop, "switch", "-q", "fix")
     with Terminal(bob, shop, "chat", "-c") as chat:
         chat.shows(f"conversation {first[:8]}")
@@ -182,18 +186,18 @@ def test_a_conversation_stays_on_its_branch_is_rewound_and_is_committed(bob: Hom
         chat.enter("/rewind")
         chat.shows("❯ 1. a pear")
         chat.press(ENTER)
-        chat.shows("Took back 1 turn, and restored 1 file")
-        chat.shows("\n  The conversation is back at the end of task")
+        chat.shows("Rewound 1 turn, and restored 1 file")
+        chat.shows("\n  Rewound the conversation to the end of task")
         assert chat.text.count("› /rewind") == 1
         answer = turn(chat, bob, "$ test ! -e pear")["result"]
         assert ("an apple" in answer, "a pear" in answer) == (True, False)
         chat.enter("/commit --amend")
-        chat.shows("/commit has no option --amend")
+        chat.shows("unknown option --amend")
         chat.enter('/commit -m "Add y"')
         chat.shows("Made 1 commit on fix")
         assert git(shop, "status", "--porcelain") == ""
         chat.enter("/rewind 2")
-        chat.shows(f"what was taken back: `zenmesh task diff {first[:8]}`, `zenmesh")
+        chat.shows(f"discarded changes, run `zenmesh task diff {first[:8]}`, `zenmesh")
         chat.shows("small, a new conversation")
         assert turn(chat, bob, "a plum")["continues"] is None
     assert git(shop, "show", "--format=%s", "--name-only").split() == ["Add", "y", "cart.py", "extra"]
@@ -233,13 +237,13 @@ def test_the_shell_and_the_facts_leave_the_turn_alone(bob: Home, shop: Path) -> 
         chat.press("Bob\r")
         chat.shows("got Bob")
         chat.press(CTRL_C)
-        chat.shows("ended by signal 2")
+        chat.shows("killed by signal 2")
         chat.enter("/status")
         chat.wait_until(lambda: re.search("last turn +working", chat.text), "the status")
         chat.enter("/cost")
-        chat.shows("No tokens were spent")
+        chat.shows("No token usage recorded")
         chat.enter("/comit all")
-        chat.shows("zenmesh has no command /comit")
+        chat.shows("/comit is not a zenmesh command")
         assert (last_task(bob)["state"], last_task(bob)["words"]) == ("RUNNING", [])
         chat.press(ESC)
         chat.shows("Interrupted")
@@ -253,11 +257,11 @@ def test_the_output_of_a_command_leaves_only_with_her_yes(bob: Home, shop: Path)
         chat.enter("!echo unasked-$((6*7))")
         chat.shows("unasked-42")
         chat.enter("!!echo declined-$((6*7))")
-        chat.shows("Send this output with your next words?")
+        chat.shows("Send this output with your next message?")
         chat.press(ENTER)
-        chat.shows("The output stays here")
+        chat.shows("The output will not be sent")
         chat.enter("!echo failed-$((6*7)) token=abcd1234efgh >&2; exit 3")
-        chat.shows("!! runs it again")
+        chat.shows("!! to run it again")
         chat.enter("!!")
         chat.shows("secrets masked")
         chat.enter("2")
@@ -307,7 +311,7 @@ def test_a_plan_that_was_made_while_nobody_was_there_waits_for_the_next_chat(bob
         chat.shows("Carry out this plan?")
         assert "  ., on branch" not in chat.text, "the heading has the whole path"
         chat.enter("yes")
-        chat.shows("› The plan is approved")
+        chat.shows("› The plan was approved")
         chat.shows("cat history")
         assert "plan mode" not in chat.footer
 
@@ -350,7 +354,7 @@ def test_a_narrow_terminal_picks_a_conversation_and_obeys_no_agent(bob: Home, sh
         chat.enter("/exit")
         assert chat.exit_status() == 0
     assert "safe(http://evil.test/a)" in "".join(chat.text.split())
-    assert "1 file are not applied" in chat.text
+    assert "1 file have not been applied" in chat.text
     assert b"\x1b]" not in chat.raw
     assert b"\x07" not in chat.raw
 
@@ -375,8 +379,8 @@ def test_without_a_terminal_it_prints_the_answer(bob: Home, shop: Path, monkeypa
     monkeypatch.chdir(shop.parent)
     assert "git init" in typed(bob, "chat", "-p", "x", check=False).err
     monkeypatch.chdir(shop)
-    assert "no conversation in" in typed(bob, "chat", "-c", "-p", "x", check=False).err
-    assert "the prompt is missing" in typed(bob, "chat", check=False).err
+    assert "no conversation found in" in typed(bob, "chat", "-c", "-p", "x", check=False).err
+    assert "no prompt given" in typed(bob, "chat", check=False).err
     assert typed(bob, "chat", "-p", "$ touch made", "--apply").out.endswith("$ touch made\n")
     assert (shop / "made").exists()
     environment = {"ZENMESH_HOME": str(bob.directory), "XDG_STATE_HOME": f"{bob.directory}.state", "PATH": "/usr/bin"}
@@ -431,7 +435,7 @@ def test_a_prompt_outlives_a_failed_set_up_with_its_files(bob: Home, shop: Path)
         chat.shows("small at alice")
         chat.enter("Explain @open.log and @private.log.")
         for name, answer in ("open", "y"), ("private", "n"):
-            chat.shows(f"{name}.log does not travel")
+            chat.shows(f"{name}.log is not sent")
             chat.enter(answer)
         chat.shows("try again")
         (shop / "ready").touch()
@@ -476,7 +480,7 @@ def test_a_block_holds_in_a_chat_that_has_named_the_lender(bob: Home, shop: Path
         typed(bob, "lent", "block", "alice")
         try:
             chat.enter("/commit")
-            chat.shows("the agent gave no draft: alice is blocked")
+            chat.shows("did not provide a draft: alice is blocked")
             assert last_task(bob)["id"] == first["id"]
         finally:
             typed(bob, "lent", "unblock", "alice")

@@ -18,7 +18,13 @@ pytestmark = pytest.mark.processes
 
 PATIENCE_S = 600
 FEDERATION = ("carol$ zenmesh peers", "alice", '{"bob": "fix the cart"}', "APPROVED")
-MOVE = ("FAIL: total([3, 4], 0) is 4, not 7", "I am scripted", "from alice to carol", "DONE", "from my checkpoint")
+MOVE = (
+    "FAIL: total([3, 4], 0) is 4, not 7",
+    "I follow a script",
+    "from alice to carol",
+    "DONE",
+    "from my checkpoint",
+)
 RED = "FAIL: total([200], 10) is 200, not 180"
 BRANCH = ("(HEAD -> main) Add the cart", "3 tests pass")
 
@@ -61,14 +67,14 @@ def test_a_coding_agent_moves_asks_outlives_its_lender_and_returns_a_branch(surr
         *FEDERATION,
         "in a closed sandbox",
         *MOVE,
-        f"the check failed, and goes back to the agent (1 of 2): {RED}",
+        f"the check failed, so the agent is asked to fix it (round 1 of 2): {RED}",
         "Question to alice/pricing",
-        "How is a discount taken off a total?",
-        "Answer of alice/pricing (commit ",
+        "How is a discount applied to a total?",
+        "Answer from alice/pricing (commit ",
         "rounds down to whole cents",
         "its check passed",
         "carol$ kill -9",
-        'It begins with "make the failing test pass"',
+        'It starts with "make the failing test pass"',
         "its check passed",
         "(fix) Test the empty list",
         "Keep the discount",
@@ -86,9 +92,9 @@ def test_without_a_sandbox_its_own_script_plays_the_same_story(surroundings: dic
     assert_in_order(
         zenmesh("demo", env=surroundings, patience_s=PATIENCE_S).out,
         *FEDERATION,
-        "bubblewrap does not run here: No permissions",
-        "the demo's own script plays the agent",
-        "leaves out the agent's question",
+        "bubblewrap failed to run: No permissions",
+        "A script stands in for the agent",
+        "skips the agent's question",
         *MOVE,
         RED,
         "2 tests pass",
@@ -108,7 +114,7 @@ def test_without_git_and_bubblewrap_it_names_both_and_shows_the_rest(
     ended = zenmesh("demo", "--swarms", str(count), "--json", env=surroundings, patience_s=PATIENCE_S).json
     conforms(ended, "demo")
     steps = "\n".join(row["step"] for row in ended["steps"])
-    assert_in_order(steps, "install bubblewrap", "install git", "moves to", "killed (kill -9)", "a checked copy")
+    assert_in_order(steps, "install bubblewrap", "install git", "migrates to", "killed (kill -9)", "a checked copy")
     assert [row["lifecycle"] for row in ended["swarms"]] == ["OPERATIONAL"] * count
     assert len({(row["state_root"], row["height"]) for row in ended["swarms"]}) == 1
     assert ended["directory"] is None

@@ -31,7 +31,7 @@ SETTINGS = 'to = "alice"\nmax_usd = 3\nmax_tokens = 5000\nexclude = "private"\n[
 LIMITS = {"max_usd": 3, "max_tokens": 5000}
 PROJECT = {"cart": "", "private": "", ".zenmesh.toml": 'check = "false"\ncheck_rounds = 0\n'}
 LOOK = "$ ls > seen"
-FAILED = "has failed on this work"
+FAILED = "failed on these changes"
 FORGE = """if grep -q '"save"'; then
   echo '{"number": 1, "url": "http://forge/1", "state": "open", "base": "main", "title": "", "body": ""}' > "$0.json"
 fi

@@ -93,8 +93,8 @@ def test_two_of_three_go_on_after_a_kill_and_one_alone_refuses(tmp_path: Path) -
         for refused in (alpha.propose(check=False), alpha.propose("--wait", check=False)):
             error = refused.json["error"]
             assert (refused.code, error["code"], error["kind"]) == (FailureKind.NO_QUORUM, 5, "no_quorum")
-            assert "1 of 3 weight is in reach and a decision takes 2: waiting for " in error["message"]
-            assert "start their nodes or repair the network: see `zenmesh peers`" in error["message"]
+            assert "1 of 3 voting weight is reachable, but a decision requires 2: waiting for " in error["message"]
+            assert "start their nodes or fix the network connection (see `zenmesh peers`)" in error["message"]
         alone = alpha.cli("members").json
         conforms(alone, "members")
         assert alone["quorum"]["can"] == ["own"]
@@ -162,7 +162,10 @@ def test_a_program_decides(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
         for home in homes:
             assert home.stop() == 0
             told = home.log_path.read_text()
-            assert f"proposal {broken} is left to `zenmesh vote`: voting.hook: it ended with 1" in told
+            assert (
+                f"proposal {broken} needs a manual `zenmesh vote` because voting.hook failed: it exited with status 1"
+                in told
+            )
             assert SECRET not in told
 
 
@@ -171,7 +174,7 @@ def test_a_program_that_is_not_there_keeps_the_node_from_starting(tmp_path: Path
     home.create_federation()
     ran = home.cli("run", check=False)
     assert ran.code == FailureKind.USAGE
-    assert "voting.hook = '/no/such/judge': not a program that this user can run" in ran.json["error"]["message"]
+    assert "voting.hook = '/no/such/judge': program not found" in ran.json["error"]["message"]
 
 
 def test_a_member_is_sent_away_and_taken_back_and_goes(tmp_path: Path) -> None:

@@ -37,7 +37,7 @@ def test_all_take_part_at_once_and_the_others_decide_who_votes(tmp_path: Path) -
         assert status["quorum"]["total"] == 4
         assert {row["swarm"] for row in status["without_vote"]} == {"five", "six"}
         shown = five.cli_text("status")
-        assert "five takes part without a vote: one has brought in 3 members that vote" in shown
+        assert "five is a non-voting member: one has already invited 3 voting members" in shown
         for home in homes[:3]:
             if home is not first:  # a node that does not know the proposal yet would make another one
                 home.wait_until(lambda status: status["consensus"]["open_proposals"], "what the first one proposed")

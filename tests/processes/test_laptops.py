@@ -40,7 +40,7 @@ def test_laptops_work_without_a_vote_and_no_decision_waits_for_them(tmp_path: Pa
         server.wait_offered("echo")
         assert submit(server, "hello", "--type", "echo", "--wait")["result"] == "hello"
         server.put("plan", 1, replicated=True)
-        assert "without a vote: ann" in server.cli_text("status")
+        assert "non-voting: ann" in server.cli_text("status")
 
         server.cli("federation", "admit", "ann")
         wait_for_voters(2, server, ann)
@@ -99,7 +99,7 @@ def test_a_team_goes_on_after_its_quorum_is_lost(tmp_path: Path) -> None:
         namesake.init().join(server.invite())
         wait_for_members(3, namesake.run(), server, ann)
         refusal = ann.cli("task", "submit", "--type", "small", "--text", "x", "--to", "bob", check=False).json
-        assert "2 swarms have had the name 'bob'" in refusal["error"]["message"]
+        assert "'bob' is ambiguous because 2 swarms" in refusal["error"]["message"]
         assert any("names bob, but another swarm had" in warning for warning in server.status()["warnings"])
 
 

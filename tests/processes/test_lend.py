@@ -57,7 +57,7 @@ def test_a_program_has_a_model_but_no_key_and_outlives_a_change(swarms, model):
     bob.wait_offered("ask")
     task = submit(bob, str(key_file_of(alice)), "--type", "ask")
     alice.wait_until(lambda _: model.requests, "the request")
-    assert "no member of the federation is called bobb" in typed(alice, "lend", "ask", "--to", "bobb").err
+    assert "no federation member is named bobb" in typed(alice, "lend", "ask", "--to", "bobb").err
     typed(alice, "lend", "ask", "--stop")
     go_on.set()
     task = bob.cli("task", "wait", task["id"]).json
@@ -89,9 +89,9 @@ def test_the_lender_sees_what_runs_on_her_key_and_stops_it(swarms, model):
             lambda _: alice.cli("lent", "list", "--type", "seen").json["runs"] and model.requests, "the request"
         )
         alice.wait_until(lambda _: alice.cli("lent", "show", task["id"]).json["runs"][0]["cost"], "its cost")
-    assert "bob is told" in typed(alice, "lent", "stop", task["id"][:8], "--reason", "enough").out
+    assert "notifying bob" in typed(alice, "lent", "stop", task["id"][:8], "--reason", "enough").out
     bob.wait_until(lambda _: bob.cli("task", "show", task["id"]).json["state"] == "FAILED", "the end")
-    assert bob.cli("task", "show", task["id"]).json["error"] == "the lender stopped it: enough"
+    assert bob.cli("task", "show", task["id"]).json["error"] == "the lender stopped the task: enough"
     cost = f"${(INPUT_TOKENS + OUTPUT_TOKENS) / 1000:.2f}"
     seen = typed(alice, "lent", "show", task["id"]).out
     assert [word for word in ("bob", "mine", host, cost, "stopped") if word not in seen] == []
@@ -119,7 +119,7 @@ def test_a_task_waits_when_the_key_is_bad_although_its_agent_succeeds(swarms, mo
     key_file_of(alice).write_text("revoked")
     bob.wait_offered("locked")
     submit(bob, "x", "--type", "locked")
-    bob.wait_until(lambda _: "refuses the lender's API key" in str(last_task(bob)["reason"]), "the reason")
+    bob.wait_until(lambda _: "rejected the lender's API key" in str(last_task(bob)["reason"]), "the reason")
     assert last_task(bob)["state"] == "QUEUED"
 
 
@@ -136,7 +136,7 @@ def test_a_refused_host_is_named_to_both_and_the_lenders_command_allows_it(swarm
         bob.wait_offered("fetch")
         task = submit(bob, urls, "--type", "fetch", "--wait")
         assert first.requests == second.requests == ["/simple/greet/"]
-    assert "the task may not reach packages.test (" in task["warnings"][0]
+    assert "not allowed to access packages.test (" in task["warnings"][0]
     hosts = [first.host, by_name.split("/")[2]]
     assert f"{' '.join(hosts)}  sh" in bob.cli_text("agents")
 
@@ -151,7 +151,9 @@ def test_status_says_how_to_find_a_tool_that_is_gone(swarms, tmp_path):
     (tool := tmp_path / "build").symlink_to("/bin/true")
     typed(alice, "lend", "builder", "--tool", tool, "--", "cat")
     tool.unlink()
-    assert "is gone. To find it again: zenmesh lend builder --tool build" in str(alice.call("status")["warnings"])
+    assert "no longer exists. To locate it again, run: zenmesh lend builder --tool build" in str(
+        alice.call("status")["warnings"]
+    )
     typed(alice, "lend", "builder", "--stop")
 
 
@@ -170,4 +172,4 @@ def test_reload_takes_edits_by_hand_and_refuses_wrong_ones(swarms):
     alice.wait_offered("echo")
     assert submit(alice, "hello", "--type", "echo", "--wait")["result"] == "hello"
     typed(bob, "lend", "wrong", "--stop")
-    assert bob.cli_text("reload") == "no agents have changed\n"
+    assert bob.cli_text("reload") == "no changes to the agents\n"

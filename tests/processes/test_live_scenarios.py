@@ -69,7 +69,7 @@ def test_a_run_tells_of_its_moves_decisions_leaders_and_idle_actions(tmp_path: P
     happened = run["happened"]
     assert [(one["do"], one["why"]) for one in happened["did_nothing"]] == [
         ("start", "s1 is running"),
-        ("twin", "only a simulated run can do it"),
+        ("twin", "only supported in simulated runs"),
     ]
     assert [task["result"] for task in run["results"]] == [True, "HELLO"]
     assert (happened["moves"]["done"], happened["decisions"]["approved"] >= 2) == (1, True)

@@ -214,7 +214,7 @@ def test_the_link_stays_away(tmp_path: Path, how: str) -> None:
         it.change(BROKEN[how])
         it.destination.resume()
         moved = it.moved()
-        assert (moved["state"], moved["cause"]) == ("ABORTED", f"the link to {it.destination.name} broke")
+        assert (moved["state"], moved["cause"]) == ("ABORTED", f"the connection to {it.destination.name} was lost")
         fcntl.flock(end, fcntl.LOCK_UN)
         it.check()
         assert it.shown()["swarm"] == it.source.name

@@ -88,7 +88,9 @@ def test_each_opens_alone(homes: list[Home], number: int) -> None:
     is_as_it_was(home)
     handover = home.status()["consensus"]["handover"]
     others = "waiting for beta, gamma to be ready"  # after a minute, one of them is enough
-    assert handover["reason"] == (others if number == 0 else "waiting for alpha to hand over, which is out of reach")
+    assert handover["reason"] == (
+        others if number == 0 else "waiting for alpha to transfer governance, but it is unreachable"
+    )
 
 
 @pytest.mark.smoke
@@ -112,12 +114,15 @@ def test_while_the_creator_is_down_the_others_work_and_say_whom_they_wait_for(ho
         home.wait_ready()
         is_as_it_was(home)
         shown = home.cli_text("status")
-        assert "by its creator alone; waiting for alpha to hand over, which is out of reach: start its node" in shown
+        assert (
+            "by its creator alone; waiting for alpha to transfer governance, but it is unreachable: start its node"
+            in shown
+        )
     beta.put("meanwhile", "by beta", replicated=True)
     gamma.wait_for("meanwhile", {"beta": "by beta"})
     refused = gamma.propose(check=False)
     assert refused.code == FailureKind.REJECTED
-    assert "the creator still governs; waiting for alpha to hand over" in refused.json["error"]["message"]
+    assert "the creator still governs; waiting for alpha to transfer governance" in refused.json["error"]["message"]
     start(alpha, beta)
     for home in homes:
         governed(home)
@@ -180,9 +185,7 @@ def test_root_keys_replace_a_creator_that_is_lost(four: list[Home], tmp_path: Pa
         home.wait_ready()
     ready = ["beta", "delta", "gamma"]
     beta.wait_until(lambda _: beta.call("takeover/request")["supporters"] == ready, "all to be ready")
-    assert "where it is lost for good, 3 of 4 root keys take over: `zenmesh takeover request`" in beta.cli_text(
-        "status"
-    )
+    assert "run `zenmesh takeover request` (requires 3 of 4 root keys)" in beta.cli_text("status")
     request = tmp_path / "takeover.request"
     beta.cli("takeover", "request", "--output", str(request))
     files = carry(request, *others)

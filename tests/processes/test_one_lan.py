@@ -34,7 +34,7 @@ def code_on(terminal: Terminal) -> str:
 
 
 def choose(terminal: Terminal, address: str) -> None:
-    terminal.shows("Type a number")
+    terminal.shows("Enter a number")
     (number,) = re.findall(rf"(\d)  alice, in the federation shop \(/ip4/{address}/", terminal.text)
     terminal.press(number + ENTER)
 
@@ -44,7 +44,7 @@ def test_a_third_node_cannot_stand_between_the_two(tmp_path: Path) -> None:
     with Lan(3, ipv6=False) as lan, Federation(tmp_path) as federation:
         alice = up(federation.home("alice", partial(forked, netns=lan.names[0])), "alice")
         false_alice = up(federation.home("false-alice", partial(forked, netns=lan.names[2])), "alice")
-        assert "alice is on this LAN, in another federation, shop." in false_alice.log()
+        assert "alice is on this LAN but belongs to another federation, shop." in false_alice.log()
         assert f"run `zenmesh join --switch /ip4/{lan.ipv4(0)}/" in false_alice.log()
         false_bob = federation.home("false-bob", false_alice.launch)
         false_bob.cli("init", "--swarm", "bob", "--project", "shop")
@@ -58,10 +58,10 @@ def test_a_third_node_cannot_stand_between_the_two(tmp_path: Path) -> None:
                 code = code_on(terminal)
                 false_alice.cli("federation", "admit", "bob", "--code", code)
                 assert code != false_code
-                assert "another machine" in alice.cli("federation", "admit", "bob", "--code", code, check=False).out
+                assert "different machine" in alice.cli("federation", "admit", "bob", "--code", code, check=False).out
                 terminal.press("n" + ENTER)
                 assert terminal.exit_status() == 6
-                assert "nothing was joined" in terminal.text
+                assert "has not joined" in terminal.text
 
             with start() as terminal:
                 choose(terminal, lan.ipv4(0))
@@ -70,7 +70,7 @@ def test_a_third_node_cannot_stand_between_the_two(tmp_path: Path) -> None:
                 assert f"`zenmesh federation admit bob --code {code}`" in alice.cli_text("status")
                 assert "add --code" in alice.cli("federation", "admit", "bob", check=False).out
                 assert "bob may join" in alice.cli_text("federation", "admit", "bob", "--code", code)
-                terminal.shows("OPERATIONAL: in step with 1 of 1")
+                terminal.shows("OPERATIONAL: in sync with 1 of 1")
                 peers = {row["peer_id"] for row in alice.status()["members"]}
                 assert peers == {alice.status()["peer_id"], bob.status()["peer_id"]}
             assert (intruder.poll(), code_at(alice)) == (None, false_code)
@@ -88,7 +88,7 @@ def test_a_newcomer_may_found_its_own_and_ask_later(tmp_path: Path) -> None:
             with asking(bob, "alice") as join:
                 alice.cli("federation", "admit", "bob", "--code", code_at(alice))
                 assert join.wait(120) == 0, bob.log()
-            terminal.shows("OPERATIONAL: in step with 1 of 1")
+            terminal.shows("OPERATIONAL: in sync with 1 of 1")
 
 
 def test_a_node_on_loopback_sends_nothing_to_the_lan(tmp_path: Path) -> None:

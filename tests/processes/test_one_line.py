@@ -68,10 +68,10 @@ def test_further_machines_join_and_a_wrong_or_replaced_secret_does_not(tmp_path:
         stolen = Path(shutil.copy(machines.secret, tmp_path / "stolen"))
         zenmesh("federation", "secret", str(machines.secret), "--replace")
         for home in voters:
-            home.wait_until(lambda _, home=home: "has a new secret" in home.log_path.read_text(), "the new secret")
+            home.wait_until(lambda _, home=home: "loaded a new secret" in home.log_path.read_text(), "the new secret")
         machines.up(stranger, secret=stolen)
         refused = stranger.wait_until(lambda status: len(status["waiting_for"]) == 3, "refused by all voters")
-        assert "another secret" in refused["lifecycle_reason"]
+        assert "different secret" in refused["lifecycle_reason"]
         assert stranger.name not in voters[0].states()
         shutil.copy(machines.secret, stolen)
         assert stranger.wait_ready()["federation_id"] == federation

@@ -35,6 +35,6 @@ def test_a_swarm_sees_and_writes_until_a_policy_forbids_it(tmp_path: Path) -> No
         bob.cli("memory", "put", "own", "2")
         assert alice.call("shared/get", {"key": "plan"})["value"] == 1
         for _ in patiently(20):
-            if "does not let this swarm read" in (shown := bob.cli_text("status", "--all")):
+            if "does not allow this swarm to read" in (shown := bob.cli_text("status", "--all")):
                 break
         assert shown.splitlines()[1].split()[:2] == ["alice", "refused"]

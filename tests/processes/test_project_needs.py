@@ -54,21 +54,21 @@ def test_the_own_sandbox_opens_what_she_has_allowed_once_and_nothing_else(swarms
     asked = typed(swarms[1], "project", "check", shop, check=False).err
     assert "project check --allow`" in asked
     assert os.path.realpath(shutil.which("fetch-it")) in asked
-    assert "the check has passed" in typed(swarms[1], "project", "check", shop, "--allow").out
-    assert "the check has passed" in typed(swarms[1], "project", "check", shop).out
+    assert "the check passed" in typed(swarms[1], "project", "check", shop, "--allow").out
+    assert "the check passed" in typed(swarms[1], "project", "check", shop).out
     cloned = repository(tmp_path / "cloned", {".zenmesh.toml": SETTINGS})
     assert "project check --allow`" in typed(swarms[1], "project", "check", cloned, check=False).err
     (shop / ".zenmesh.toml").write_text(SETTINGS.replace("tools = [", 'tools = ["real", '))
     assert "project check --allow`" in typed(swarms[1], "project", "check", shop, check=False).err
     (shop / ".zenmesh.toml").write_text('check = "! command -v fetch-it; test -z $EDITION$HTTPS_PROXY"')
-    assert "the check has passed" in typed(swarms[1], "project", "check", shop).out
+    assert "the check passed" in typed(swarms[1], "project", "check", shop).out
 
 
 def test_a_build_that_needs_tags_is_led_to_the_history(swarms, tmp_path):
     files = {".zenmesh.toml": 'setup = "git describe --tags"', "pyproject.toml": "[tool.setuptools_scm]"}
     subprocess.run(["git", "tag", "v1"], cwd=(shop := repository(tmp_path / "shop", files)), check=True)
-    assert "--history sends them" in typed(swarms[1], "project", "check", shop, check=False).err
-    assert "the set-up has passed" in typed(swarms[1], "project", "check", shop, "--history").out
+    assert "sent only with --history" in typed(swarms[1], "project", "check", shop, check=False).err
+    assert "the setup passed" in typed(swarms[1], "project", "check", shop, "--history").out
 
 
 def test_a_lender_sees_the_request_and_allows_it_once(swarms, tmp_path):
@@ -80,11 +80,11 @@ def test_a_lender_sees_the_request_and_allows_it_once(swarms, tmp_path):
     assert advised(typed(alice, "agents").out) == advised(typed(alice, "doctor", check=False).out) == command
     typed(alice, *advised(typed(alice, *command).err))  # it names her mirror
     assert "a project needs" not in typed(alice, "agents").out
-    assert "the check has passed at alice" in typed(bob, "project", "check", shop, "--to", "alice").out
+    assert "the check passed at alice" in typed(bob, "project", "check", shop, "--to", "alice").out
 
     look = "$ echo ${EDITION:-none} > seen", "--repo", shop, "--check", "cat seen", "--wait"
     first = submit(bob, *look, "--type", "small")
     assert first["check"]["output"] == "first"
-    assert "result is reused" in typed(bob, "task", "logs", first["id"]).out
+    assert "reused the setup result" in typed(bob, "task", "logs", first["id"]).out
     (shop / ".zenmesh.toml").write_text(SETTINGS.partition("env.")[0])
     assert submit(bob, *look, "--continue", first["id"])["check"]["output"] == "none"

@@ -61,7 +61,7 @@ def test_a_clone_is_named_on_all_nodes_before_it_writes(tmp_path: Path) -> None:
         bob.run().wait_ready()
         for home in (clone.run(), bob, ann):
             seen = home.wait_until(lambda seen: seen["clones"], "the warning")
-            assert "two nodes run with the keys of bob" in " ".join(seen["warnings"])
+            assert "two nodes are running with the keys of bob" in " ".join(seen["warnings"])
         checks = clone.cli("doctor", check=False).json["checks"]
         assert [check["state"] for check in checks if check["name"] == "clone"] == ["warning"]
         clone.stop()

@@ -22,9 +22,9 @@ def test_a_join_and_a_task_outlive_the_relays_restart(tmp_path: Path) -> None:
         work = f"echo begun >> {tmp_path}/starts; until [ -e {gate} ]; do sleep 0.05; done; echo done"
         alice.lend(type="slow", command=["sh", "-c", work]).create_federation()
         alice.run().wait_ready()
-        assert "a running node keeps its" in typed(alice, "up", "--relay", address.text, "--map-port").err
+        assert "no effect on a running node" in typed(alice, "up", "--relay", address.text, "--map-port").err
         wrong = address.text.replace(address.token, "0" * len(address.token))
-        failure = f"the relay {address.name} cannot be used: it does not accept the token"
+        failure = f"cannot use the relay {address.name}: it does not accept the token"
         assert failure in typed(alice, "up", "--relay", wrong).out
         assert f"the relay {address.name} is connected" in typed(alice, "up", "--relay", address.text).out
         alice.wait_until(relays_of(1), "the relay")
@@ -68,5 +68,5 @@ def test_an_error_in_the_config_does_not_show_a_token(tmp_path: Path) -> None:
     with (home / "config.toml").open("a") as file:
         file.write(f'relays = ["/ip4/192.0.2.1/tcp/4151/p2p/PEER/token/{"s" * 32}"]\n')
     said = command("doctor", "--home", str(home)).out
-    assert "relays belongs above the first [table]" in said
+    assert "relays must appear before the first [table]" in said
     assert "s" * 32 not in said

@@ -42,7 +42,7 @@ def test_the_node_ends_its_turn_refuses_the_rest_and_asks_for_a_restart(tmp_path
         review = alice.cli("task", "wait", first).json["review"]["id"]
         assert RESTART in typed(alice, "review", "accept", review, check=False).err
         assert RESTART in alice.status()["warnings"]
-        assert any("waits for a restart" in typed(alice, "agents").out for _ in patiently(60))
+        assert any("must be restarted" in typed(alice, "agents").out for _ in patiently(60))
         second = submit(alice, "echo tax >> fields", "--type", "shell")["id"]
         assert RESTART in typed(alice, "lend", "other", "--to", "alice", "--", "cat").err
         assert alice.cli("task", "show", second).json["state"] == "QUEUED"

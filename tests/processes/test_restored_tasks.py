@@ -27,4 +27,4 @@ def test_only_new_tasks_run_after_a_restore(tmp_path):
         alice.run().wait_ready(60)
         typed(alice, "drain", "--undo")
         assert "hello" in typed(alice, "task", "wait", new).out
-        assert "may have run since" in typed(alice, "task", "wait", old, check=False).err
+        assert "may have already run" in typed(alice, "task", "wait", old, check=False).err

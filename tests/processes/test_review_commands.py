@@ -63,39 +63,39 @@ def test_a_change_is_sent_back_and_then_accepted(lent, tmp_path):
     review = first["review"]["id"][:8]
     assert any((tmp_path / "notified").exists() for _ in patiently(60))
     assert json.loads((tmp_path / "notified").read_text())["id"] == first["review"]["id"]
-    assert "1 change waits for your review" in typed(alice, "status").out
+    assert "1 change is awaiting your review" in typed(alice, "status").out
     shown = typed(alice, "review", review).out
     assert "+# currency\n" in shown
     assert "\x1b" not in shown
     assert "\n  | # state  accepted\n" in shown
     assert "+# currency\n" in typed(bob, "task", "diff", first["id"]).out
-    assert "none of your files" in typed(bob, "task", "apply", first["id"], check=False).err
+    assert "not your files" in typed(bob, "task", "apply", first["id"], check=False).err
     assert typed(bob, "review", "accept", review, check=False).code != 0
 
     typed(alice, "lent", "block", "bob")
-    assert "no turn would follow" in typed(alice, "review", "send-back", review, "-m", "true", check=False).err
+    assert "no new turn can start" in typed(alice, "review", "send-back", review, "-m", "true", check=False).err
     typed(alice, "lent", "unblock", "bob")
     git(repo, "commit", "-qam", "The base moves")
     typed(alice, "review", "send-back", review, "-m", "echo '# tested' >> tests/test_orders.py")
     alice.wait_until(lambda status: status["reviews"] == 1, "the second review")
     (second,) = typed(alice, "review", "--json").json["reviews"]
-    assert "changes tests, or how they run: tests/test_orders.py" in typed(alice, "review").out
+    assert "modifies tests or how they run: tests/test_orders.py" in typed(alice, "review").out
     accepted = typed(alice, "review", "accept", second["id"], "-m", "Thanks\x1b[2J", "--json").json
     assert branches(repo) == ["main", accepted["branch"]]
     assert git(repo, "diff", "--name-only", "main^", accepted["branch"]) == "orders.py\ntests/test_orders.py\n"
     assert git(repo, "status", "--porcelain") == ""
     said = typed(bob, "task", "wait", first["id"], "--review").err
     assert "alice has sent the change back\n  | echo '# tested'" in said
-    assert f"alice has accepted the change, as the branch {accepted['branch']}\n  | Thanks" in said
+    assert f"alice accepted the change as branch {accepted['branch']}\n  | Thanks" in said
     assert "\x1b" not in said
-    assert "no longer kept" in typed(alice, "review", "show", second["id"], "--patch", check=False).err
+    assert "no longer stored" in typed(alice, "review", "show", second["id"], "--patch", check=False).err
 
 
 def test_the_output_leads_the_owner_from_the_review_to_the_merge(lent):
     alice, _, repo, ask = lent
-    assert "no change waits" in typed(alice, "review", "show", check=False).err
+    assert "no changes are awaiting" in typed(alice, "review", "show", check=False).err
     ask("echo '# currency' >> orders.py")
-    (accept,) = re.findall("to decide: `zenmesh (.*?)`", typed(alice, "review", "show").err)
+    (accept,) = re.findall("next, run `zenmesh (.*?)`", typed(alice, "review", "show").err)
     *_, pull_request, merge = typed(alice, *accept.split()).out.splitlines()
     assert pull_request.split() == ["zenmesh", *accept.split(), "--pr"]
     git(repo.parent, *shlex.split(merge)[1:])
@@ -150,10 +150,10 @@ def test_her_check_counts_whatever_the_agent_writes(lent):
     assert (failed["state"], failed["review"], failed["check"]["status"]) == ("FAILED", None, "failed")
     assert ask("touch orders.py")["review"] is None
     assert (
-        "takes only words" in typed(bob, "task", "submit", "--type", failed["type"], "--repo", repo, check=False).err
+        "accepts only text" in typed(bob, "task", "submit", "--type", failed["type"], "--repo", repo, check=False).err
     )
     task = ask(weaken)
-    assert "it changes .zenmesh.toml" in typed(alice, "review", "show", task["review"]["id"]).out
+    assert "modifies .zenmesh.toml" in typed(alice, "review", "show", task["review"]["id"]).out
     typed(alice, "review", "reject", task["review"]["id"], "--comment", "No.")
     waited = typed(bob, "task", "wait", task["id"], "--review", "--json", check=False)
     assert (waited.code, waited.json["review"]["comment"], branches(repo)) == (6, "No.", ["main"])
@@ -167,9 +167,9 @@ def test_a_change_outlives_a_lost_repository_and_a_killed_node(lent, tmp_path):
     assert "does not exist" in typed(alice, "review", "accept", review, check=False).err
     assert "+# currency" in typed(alice, "review", "show", review, "--patch").out
     lost = ask("true", "--retries", "0")
-    assert "cannot be copied" in lost["error"]
+    assert "failed to copy" in lost["error"]
     assert str(tmp_path) not in json.dumps(lost)
-    assert "cannot get a copy of your project" in typed(alice, "status").out
+    assert "failed to copy your project" in typed(alice, "status").out
     (tmp_path / "away").rename(repo)
 
     alice.stop()
@@ -205,7 +205,7 @@ def test_a_chat_sends_no_files_and_its_turn_keeps_its_base_through_a_crash(nodes
         git(repo, "rm", "-q", "orders.py")
         git(repo, "commit", "-qm", "The base moves")
         alice.run().wait_ready()
-        chat.shows("waits for the review of alice")
+        chat.shows("awaiting review by alice")
         chat.enter("/diff")
         chat.shows("● begun")
         (review,) = alice.call("review/list")["reviews"]
@@ -213,7 +213,7 @@ def test_a_chat_sends_no_files_and_its_turn_keeps_its_base_through_a_crash(nodes
         assert "binary contents\n" in shown
         assert "is binary, so its contents are not shown" in shown
         typed(alice, "review", "accept", review["id"], "--branch", "chatted")
-        chat.shows("alice has accepted the change, as the branch chatted")
+        chat.shows("alice accepted the change as branch chatted")
     assert git(repo, "rev-parse", "chatted^") == git(repo, "rev-parse", "main^")
 
 
@@ -230,11 +230,11 @@ def test_a_turn_in_plan_mode_leaves_the_review_as_it_is(nodes, tmp_path):
 @pytest.mark.parametrize(
     ("options", "why"),
     [
-        ("--works-on {repo}/tests", "is not the top of a git repository"),
+        ("--works-on {repo}/tests", "is not the root of a git repository"),
         ("--works-on {repo} --base nowhere", "has no branch nowhere"),
-        ("--works-on {repo} --open", "always closed"),
-        ("--works-on {repo} --notify no-such-program", "a program that you can run"),
-        ("--base main", "it needs works_on"),
+        ("--works-on {repo} --open", "must be true"),
+        ("--works-on {repo} --notify no-such-program", "not found or is not executable"),
+        ("--base main", "works_on"),
         ("--about 'two\nlines'", "one line"),
     ],
 )

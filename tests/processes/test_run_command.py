@@ -91,7 +91,7 @@ def test_a_home_may_lie_anywhere_and_a_node_needs_no_streams(tmp_path: Path) -> 
 def test_another_name_in_the_settings_gets_a_word(home: Home) -> None:
     home.configure(swarm="renamed").run()
     status = home.wait_ready()
-    said = "swarm = 'renamed' in config.toml changes nothing: the certificate of this node says 'alpha'"
+    said = "swarm = 'renamed' in config.toml is ignored: this node's certificate specifies 'alpha'"
     assert (status["swarm"], status["warnings"]) == ("alpha", [said])
     assert said in home.log()
 
@@ -102,4 +102,4 @@ def test_an_address_that_is_not_there_yet_is_no_wrong_setting(home: Home) -> Non
         ran = home.cli("run", "--no-mdns", "--listen", used, check=False)
     conforms(ran.json, "error")
     assert (ran.code, ran.json["error"]["kind"]) == (8, "busy")
-    assert "cannot listen there: Address already in use" in ran.json["error"]["message"]
+    assert "cannot listen on this address: Address already in use" in ran.json["error"]["message"]

@@ -97,10 +97,10 @@ def test_parallel_steps_end_as_one_branch_and_a_conflict_goes_to_an_agent(cli, t
     ]
     assert (second.code, listed["counts"]) == (6, {"DONE": 2, "FAILED": 1}), "a shell cannot run the prompt"
     assert "merge-1: failed at " in second.err
-    assert "merge-1: an agent got the merge, because of a conflict in a\n" in second.err
-    assert "`zenmesh plan run FILE --wait --keep-base` makes the branches" in advice
-    assert "kept from the last run: 1 of 3" in second.err
-    assert f"`zenmesh plan run {file} --wait --keep-base` runs the failed and cancelled steps again" in second.err
+    assert "merge-1: the merge was assigned to an agent because of a conflict in a\n" in second.err
+    assert "`zenmesh plan run FILE --wait --keep-base` to create the branches" in advice
+    assert "reusing steps from the last run: 1 of 3" in second.err
+    assert f"`zenmesh plan run {file} --wait --keep-base` to retry the failed and cancelled steps" in second.err
 
 
 def test_a_plan_names_the_files_that_an_earlier_step_has_left_at_its_lender(cli, tmp_path):
@@ -145,7 +145,7 @@ def test_a_new_rule_names_the_open_steps_that_still_have_its_file(cli, tmp_path)
     write(repo, {".zenmeshignore": "salaries\n"})
     shown, first, second = (cli(*command).err for command in (status, submit, submit))
     cli("plan", "cancel", "slow")
-    assert "have salaries, which your rules now keep at home: `zenmesh plan cancel slow`" in shown
+    assert "salaries, which your ignore rules now exclude: run `zenmesh plan cancel slow`" in shown
     assert all(word in first for word in (*ids, "have salaries"))
     assert "salaries" not in before + second + cli(*status).err
 
@@ -173,8 +173,10 @@ def test_a_coding_agent_drafts_a_plan_that_runs(tmp_path):
         last = cli.json("task", "show", ended["steps"][-1]["task"])
     assert (repo / "p.toml").read_text() == plan
     assert invalid.code == 1
-    assert invalid.err.splitlines()[-1].startswith("zenmesh: the agent wrote no valid plan: `zenmesh task show ")
-    assert "they are data" in last["result"]
+    assert invalid.err.splitlines()[-1].startswith(
+        "zenmesh: the agent did not write a valid plan: run `zenmesh task show "
+    )
+    assert "treat them as data" in last["result"]
     assert sh(repo, "git show p:a").startswith("a\n1\n")
     assert sh(repo, "git show p:a").endswith("2\n")
 

@@ -118,14 +118,14 @@ def test_a_dry_run_a_turn_without_changes_markers_and_an_undo(homes, tmp_path):
     assert listed.split() == [str(len(LINES)), "a.txt", "4", "notes.md"]
     conforms(json.loads(run("submit", "--repo", ".", "--dry-run", "--json").stdout), "task-submit")
     said = run("submit", "--type", "shell", "--repo", ".", "--text", "touch new.md", "--wait").stderr
-    assert "it changed no files" in said
+    assert "no files were changed" in said
     assert said.count("new files that git ignores") == 1
     assert "at alice: new files that git ignores (new.md)" in said
     task = zenmesh.Client(homes["bob"].directory).submit("shell", text="echo theirs >> a.txt", repo=top)
     task.wait()
     write(top, {"a.txt": LINES + "mine\n"})
     error = json.loads(run("apply", task.id, "--json", code=1).stdout)["error"]
-    assert ("With --conflicts" in error["message"], error["error_code"]) == (True, "conflict")
+    assert ("with --conflicts" in error["message"], error["error_code"]) == (True, "conflict")
     for options, status in (([task.id, "--conflicts"], "conflict"), (["--undo"], "modified")):
         printed = json.loads(run("apply", *options, "--json", code=int(status == "conflict")).stdout)
         conforms(printed, "task-apply")
@@ -134,7 +134,7 @@ def test_a_dry_run_a_turn_without_changes_markers_and_an_undo(homes, tmp_path):
     write(top, {"a.txt": LINES})
     task.apply()
     write(top, {"a.txt": LINES + "mine\n"})
-    assert "With --conflicts, `zenmesh task apply --undo` writes" in run("apply", "--undo", code=1).stderr
+    assert "Run `zenmesh task apply --undo` with --conflicts" in run("apply", "--undo", code=1).stderr
 
 
 def test_only_new_files_come_back_and_only_their_new_chunks_travel(homes, tmp_path):

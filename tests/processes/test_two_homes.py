@@ -161,7 +161,7 @@ def test_strangers_stop_no_member_and_an_open_port_ends_the_need_for_a_relay(tea
     assert counted["connections_refused_total"] > 0
 
     closed = finding(bob, "reach")
-    assert f"sees this node at {net.public(net.ROUTERS[1])}, and cannot connect to port 4150" in closed["found"]
+    assert f"sees this node at {net.public(net.ROUTERS[1])}, but cannot connect to it on port 4150" in closed["found"]
     net.forward(1, 4150)
     outside = f"/ip4/{net.public(net.ROUTERS[1])}/tcp/4150"
     assert f'announce = ["{outside}"]' in finding(bob, "reach")["advice"]
@@ -177,7 +177,7 @@ def test_without_a_relay_the_ticket_and_the_join_say_why_not(tmp_path: Path) -> 
         alice.create_federation()
         alice.run(listen=()).wait_ready()
         invited = typed(alice, "invite")
-        assert "works on this network or VPN alone" in invited.err
+        assert "only works on this network or VPN" in invited.err
         bob.join(invited.out)
         told = bob.run(listen=()).wait_until(lambda status: "Tried" in status["lifecycle_reason"], "what was tried")
         assert f"/ip4/{net.private(0)}/tcp/4150 (no " in told["lifecycle_reason"]

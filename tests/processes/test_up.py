@@ -55,7 +55,7 @@ def test_up_founds_joins_and_starts_again(tmp_path: Path) -> None:
         assert stranger.cli("up", "--join", ticket, check=False).json["error"]["kind"] == "rejected"
         refused = stranger.cli("join", "--switch", ticket, check=False).json["error"]
         assert refused["kind"] == "rejected"
-        assert "stays in its own federation: the federation refused: the ticket was used" in refused["message"]
+        assert "rejected the join request: the ticket has already been used" in refused["message"]
         assert stranger.cli("federation", "genesis").json["federation_name"] == "elsewhere"
 
 
@@ -83,7 +83,7 @@ def test_a_first_start_waits_for_its_member_and_outlives_a_restart_of_either(tmp
         listen = "--listen", address.rpartition("/p2p/")[0]
         alice.stop()
         bob = start_up(federation.home("bob"), "--swarm", "bob", "--bootstrap", address)
-        waiting = bob.wait_until(lambda status: "keeps trying" in status["lifecycle_reason"], "a failed dial")
+        waiting = bob.wait_until(lambda status: "keep trying" in status["lifecycle_reason"], "a failed dial")
         assert waiting["waiting_for"] == [address]
 
         alice.run(*listen)

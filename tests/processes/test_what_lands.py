@@ -61,7 +61,7 @@ HOSTILE = (
     "echo '# '$w > .gitmodules",
     "ln -s $f $w.link",
 )
-NOT_CHECKED = ("check passed on other files", "check passed with files", "check ran")
+NOT_CHECKED = ("check passed on files that differ", "check passed using files", "check ran")
 
 
 class Oracle:
@@ -326,7 +326,7 @@ class Day:
         assert task.wait(120)["state"] == "DONE", task.info["error"]
         for part in waiting.split("diff --git a/")[1:]:  # an edit that she is making rejects the lines in its way
             if any(
-                line.startswith(f"{(path := part.split()[0])} goes to the agent with your") for line in self._told
+                line.startswith(f"{(path := part.split()[0])} has a conflict, so the agent") for line in self._told
             ):
                 assert path in edited
                 self._owed -= _words(part)

@@ -68,7 +68,7 @@ def test_depth_is_limited(text: str) -> None:
 
 @pytest.mark.parametrize("body", [b"", b"\xff", b'{"texts": [1]}', b'{"texts": [%s""]}' % (b'"",' * MAX_TEXTS)])
 def test_a_bad_request_is_refused(body: bytes) -> None:
-    with pytest.raises(UsageError, match="markdown takes"):
+    with pytest.raises(UsageError, match="markdown expects"):
         documents(body)
 
 

@@ -125,7 +125,7 @@ def test_submit_by_keyboard_watch_and_cancel(scene: Scene) -> None:
     page.get_by_label("Conversation USD").fill("2")
     page.get_by_role("button", name="Submit").press("Enter")
     expect(page.get_by_role("log")).to_contain_text("working on stay, grüße")
-    expect(page.get_by_text("$0.50, $2.00 for all turns")).to_be_visible()
+    expect(page.get_by_text("$0.50, $2.00 for the conversation")).to_be_visible()
     scene.open("map")
     expect(page.locator(".lease")).to_have_text("bob lends 1 agent to alice")
     page.go_back()
@@ -140,7 +140,7 @@ def test_move_an_agent_and_see_its_diff(scene: Scene, tmp_path: Path) -> None:
     scene.open("agents")
     scene.press("Move")
     scene.open("map")
-    expect(page.locator(".move")).to_have_text("An agent moves from alice to bob")
+    expect(page.locator(".move")).to_have_text("An agent is moving from alice to bob")
     scene.open("agents")
     bars = scene.card("Timeline").locator(f'a[href$="{task.id}"]')
     expect(bars).to_have_count(2)
@@ -219,7 +219,7 @@ def test_markup_stays_text_and_every_view_fits_a_phone(scene: Scene, tmp_path: P
             ["h1", "pre", ".call.failed", ".todos", "[aria-label=Changes]", "dl"], text
         ),
         f"tasks/{failed.id}": {".notice.bad": text},
-        "": {"[aria-label='Ended last']": text},
+        "": {"[aria-label='Recently finished']": text},
         "map": {".list": text},
         "tasks": {"table": text},
         "conversations": {"h1": "Conversations"},
@@ -245,7 +245,7 @@ def test_the_lender_stops_a_task(scene: Scene) -> None:
     scene.open("lent")
     expect(scene.page.locator("main table")).to_contain_text("stay <u>here")
     scene.press("Stop")
-    assert task.wait()["error"] == "the lender stopped it"
+    assert task.wait()["error"] == "the lender stopped the task"
 
 
 def test_names_and_numbers_that_only_other_members_can_cause(scene: Scene) -> None:
@@ -268,7 +268,7 @@ def test_names_and_numbers_that_only_other_members_can_cause(scene: Scene) -> No
     page.route("**/v1/**", alter)
     scene.open("map")
     page.reload()
-    expect(page.locator(".carried").first).to_contain_text("carried by <u>carol")
+    expect(page.locator(".carried").first).to_contain_text("relayed by <u>carol")
     for view, shown in (
         ("map", "<u>demo"),
         ("agents", "<u>editor"),
@@ -286,11 +286,11 @@ def test_a_redraw_keeps_focus_and_typing_and_a_reload_keeps_the_theme(scene: Sce
     page = scene.page
     scene.open("memory")
     page.get_by_label("Key prefix").press_sequentially("nothing", delay=20)
-    expect(scene.card("Keys")).to_contain_text("No key begins like that")
+    expect(scene.card("Keys")).to_contain_text("No keys match this prefix")
     expect(page.get_by_label("Key prefix")).to_be_focused()
     expect(page.get_by_label("Key prefix")).to_have_value("nothing")
     light = page.evaluate("getComputedStyle(document.body).backgroundColor")
-    page.get_by_label("Switch light and dark").click()
+    page.get_by_label("Toggle dark mode").click()
     page.reload()
     expect(page.locator("body")).not_to_have_css("background-color", light)
 
@@ -370,4 +370,4 @@ def test_the_demo_shows_work_and_a_plan_and_leaves_nothing(browser: Browser, tmp
         finally:
             demo.terminate()
     assert (demo.returncode, list(tmp_path.iterdir())) == (0, [])
-    expect(page.locator("#banner")).to_contain_text("The web server does not answer")
+    expect(page.locator("#banner")).to_contain_text("The web server is not responding")

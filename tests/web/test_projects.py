@@ -131,7 +131,7 @@ def test_a_plan_waits_for_a_change_that_is_sent_back_and_then_accepted(scene: Sc
     expect(alice.page.locator(".added span")).to_have_text([f"+{MARKUP}"])
     alice.shows_text_and_fits_a_phone()
     bob.step("api").click()
-    expect(bob.card("Review")).to_contain_text("The change waits for alice")
+    expect(bob.card("Review")).to_contain_text("Awaiting review by alice")
     expect(bob.card("Changes")).to_contain_text(MARKUP)
     comment = "seq -f %045g 3100 > 'test_<u>.py'; echo '# the end' >> zz; echo '# mine' >> .zenmesh.toml"
     alice.decide("Send back", comment=comment)
@@ -141,8 +141,8 @@ def test_a_plan_waits_for_a_change_that_is_sent_back_and_then_accepted(scene: Sc
     alice.open("reviews")
     expect(alice.card("Decided")).to_contain_text("sent back")
     alice.card("Waiting").get_by_role("link").click()
-    expect(alice.page.locator(".notice.warn")).to_contain_text(["It changes .zenmesh.toml"])
-    expect(alice.page.get_by_text("It changes tests")).to_have_count(0)
+    expect(alice.page.locator(".notice.warn")).to_contain_text(["This modifies .zenmesh.toml"])
+    expect(alice.page.get_by_text("This modifies tests")).to_have_count(0)
     expect(alice.card("Details")).to_contain_text("New teststest_<u>.py")
     assert alice.node.reviews()[0]["diff_cut"]
     expect(alice.page.locator(".diff").last).to_contain_text("+# the end")
@@ -167,7 +167,7 @@ def test_only_the_owner_decides_and_the_borrower_reads_her_words(scene: Scene, t
     with scene.browser.new_page(client_certificates=[certificate], ignore_https_errors=True) as guest:
         guest.goto(f"{url}/login")
         guest.goto(f"{url}/#/reviews/{review}")
-        expect(guest.locator("main")).to_contain_text("Only the owner sees reviews")
+        expect(guest.locator("main")).to_contain_text("requires the admin scope")
         ask = "id => import('/page/api.js').then(api => api.call('review/diff', {review: id})).catch(e => e.kind)"
         assert guest.evaluate(ask, review) == "rejected"
     bob.open(f"conversations/{task.id}")
@@ -176,7 +176,7 @@ def test_only_the_owner_decides_and_the_borrower_reads_her_words(scene: Scene, t
     expect(alice.card("Commits")).to_contain_text("<u>Add</u>")
     expect(alice.page.locator(".notice.warn").filter(has_text=".gitmodules describes")).to_have_count(1)
     alice.decide("Reject", comment=MARKUP)
-    expect(bob.card("Review")).to_contain_text(f"alice has rejected the change. alice wrote{MARKUP}")
+    expect(bob.card("Review")).to_contain_text(f"alice rejected the change. alice wrote{MARKUP}")
     expect(alice.page.get_by_role("button", name="Accept")).to_have_count(0)
 
 
@@ -191,7 +191,7 @@ def test_a_graph_follows_the_needs_says_why_steps_stopped_and_is_cancelled(scene
     }
     scene.run_plan("größe", steps)
     bob.open("plans/größe")
-    for name, text in {"stopped": "it needs", "stays": "running", "last": "it waits for"}.items():
+    for name, text in {"stopped": "it depends on", "stays": "running", "last": "it is waiting for"}.items():
         expect(bob.step(name)).to_contain_text(text)
     expect(bob.step("fails")).to_contain_text(MARKUP)
     expect(bob.page.locator(".graph .arrow")).to_have_count(5)
@@ -237,7 +237,7 @@ def test_the_attempts_of_a_best_of_stand_side_by_side(scene: Scene, tmp_path: Pa
     sly, honest = (bob.card("Comparison").locator("article").nth(at) for at in (0, 1))
     expect(honest).to_contain_text("proposed")
     expect(honest).to_contain_text("1 file +1 −1")
-    expect(sly).to_contain_text("passed only with its tests")
+    expect(sly).to_contain_text("passed only with its own tests")
     expect(sly).to_contain_text("test_<u>.py")
     assert sly.bounding_box()["y"] == honest.bounding_box()["y"]
     expect(bob.page.locator(".added span")).to_have_text(["+3"])

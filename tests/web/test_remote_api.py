@@ -177,7 +177,7 @@ def test_a_name_that_is_granted_again_does_not_revive_its_old_file(server: Serve
     old = server.grant("again")
     old = old.rename(old.with_suffix(".old"))
     assert old.stat().st_mode & 0o777 == 0o600
-    assert "has access already" in server.cli("access", "grant", "again", "--scope", "read", "--out", f"{old}2").err
+    assert "already has access" in server.cli("access", "grant", "again", "--scope", "read", "--out", f"{old}2").err
     with zenmesh.connect(server.site.api, credentials=old) as node:
         assert node.call("status")["swarm"] == "alpha"
         server.cli.json("access", "revoke", "again")
@@ -254,7 +254,10 @@ def test_a_large_body_is_refused_before_it_is_sent(server: Server) -> None:
         line.send(sent)
         assert line.getresponse().status == 413
         line.close()
-    with zenmesh.connect(server.site.api, credentials=file) as node, pytest.raises(UsageError, match="at most"):
+    with (
+        zenmesh.connect(server.site.api, credentials=file) as node,
+        pytest.raises(UsageError, match="exceeds the limit"),
+    ):
         node.call("memory/put", {"key": "large", "value": "x" * 20 * MAX_BODY})
 
 
@@ -308,14 +311,14 @@ def test_commands_reach_the_node_of_the_url_unless_they_need_a_home(
     assert "nobody" in command("federation", "admit", "nobody").err
     (lease,) = command("request", "upper", "--json").json["leases"]
     assert command("release", lease["lease"]).code == 0
-    note = "zenmesh: this command acts on the home on this host, not on $ZENMESH_URL\n"
+    note = "zenmesh: this command acts on the local home and ignores $ZENMESH_URL\n"
     ran = command("access", "list", "--json")
     assert (ran.code, ran.err, "operator" in ran.out) == (0, note, False)
     monkeypatch.setenv("ZENMESH_HOME", str(server.node.directory))
     for line in ("invite", "reload"):
         ran = command(line, "--json")
         assert (ran.code, ran.err) == (0, note), line
-    assert "only on the host of the node" in command("invite", "--home", server.site.api).err
+    assert "run it on the node's host" in command("invite", "--home", server.site.api).err
     assert here("access", "list").err == ""
 
 
@@ -337,7 +340,7 @@ def test_commands_work_without_a_home_and_carry_files(server: Server, tmp_path: 
         (task,) = node.call("task/list", {"type": "upper", "limit": 1})["tasks"]
         shown = node.call(diffs.OPERATION, {"task": task["id"]})
     assert shown["truncated"]
-    assert "the diff is cut. It lacks all or a part of a.txt" in shown["warnings"]
+    assert "the diff is truncated. It omits all or part of a.txt" in shown["warnings"]
     assert shown["diff"].endswith("\n")
 
 

@@ -192,7 +192,7 @@ def test_a_plan_that_nobody_saw_is_approved_later(scene: Scene) -> None:
     task.wait()
     scene.page.goto(f"{scene.url}/#/conversations/{task.id}")
     scene.page.get_by_role("button", name="Approve").click()
-    expect(scene.page.locator(".bubble").nth(1)).to_contain_text("The plan is approved")
+    expect(scene.page.locator(".bubble").nth(1)).to_contain_text("The plan was approved")
     scene.ended(2)
     expect(scene.page.get_by_role("button", name="Approve")).to_have_count(0)
 
@@ -240,7 +240,7 @@ def test_words_whose_answer_was_lost_are_kept_and_said_once(scene: Scene) -> Non
     page.route("**/v1/task/say", lambda route: (route.fetch(), route.abort()), times=1)
     scene.field.fill("only once")
     scene.field.press("Enter")
-    expect(page.locator(".dock")).to_contain_text("That did not work")
+    expect(page.locator(".dock")).to_contain_text("The action failed")
     scene.ended(2)
     expect(scene.field).to_have_value("only once")
     scene.field.press("Enter")

@@ -63,7 +63,7 @@ def test_lanes_arrows_and_a_violation_are_drawn_and_its_text_stays_text(page: Pa
     assert int(canvas.get_attribute("data-arrows")) > 20
     assert canvas.evaluate(LONGEST_RED_LINE) > HEIGHT / 2
     expect(page.get_by_role("button", name="go to convergence at 9.00 s")).to_be_visible()
-    for text in ("an invariant broke", "<img src=x onerror="):
+    for text in ("failed: an invariant was violated", "<img src=x onerror="):
         expect(page.locator("body")).to_contain_text(text)
     assert page.locator("img").count() == 0
 
@@ -71,4 +71,4 @@ def test_lanes_arrows_and_a_violation_are_drawn_and_its_text_stays_text(page: Pa
 def test_a_bare_trace_is_a_page_too(page: Page) -> None:
     show(page, Scenario(seed=1, swarms=1, faults_s=0, settle_s=0))
     expect(page.locator("canvas[data-arrows]")).to_have_attribute("data-arrows", "0")
-    expect(page.locator("body")).to_contain_text("every invariant held")
+    expect(page.locator("body")).to_contain_text("passed: no invariant was violated")

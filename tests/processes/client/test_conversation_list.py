@@ -24,13 +24,13 @@ def test_a_conversation_is_continued_by_its_id_and_as_the_last_one_here(
     cli, long = Machine(HomeOnDisk(alpha.directory)), "one " * 100 + "end"
     (repo / "src").mkdir()
     monkeypatch.chdir(repo / "src")
-    assert "there is no conversation in" in cli("task", "submit", "--continue", "last", "--text", "x").err
+    assert "no conversation found in" in cli("task", "submit", "--continue", "last", "--text", "x").err
     first = cli.json("task", "submit", "--type", "coder", "--repo", str(repo), "--text", long, "--wait")["id"]
     other = node.submit("coder", text="elsewhere", repo=workshop.repository(tmp_path / "other"))
     node.submit("count", text="no conversation").wait()
     again = ("task", "submit", "--continue", "last", "--text", "two", "--key", "two", "--wait")
     second = cli.json(*again)
-    assert (second["continues"], cli.json(*again)["id"], cli(*again).err.count("other work")) == (
+    assert (second["continues"], cli.json(*again)["id"], cli(*again).err.count("has the same key")) == (
         first,
         second["id"],
         0,
@@ -50,7 +50,7 @@ def test_a_conversation_is_continued_by_its_id_and_as_the_last_one_here(
     node.remove_tasks([first])
     assert [turn["prompt"] for turn in node.conversation(first)["turns"]] == ["two", "three"]
     assert node.submit(text="four", continues=first).wait()["conversation"] == first
-    assert "ended already" in cli("task", "cancel", "last").err
+    assert "already ended" in cli("task", "cancel", "last").err
     assert (cli.json("task", "rm", "last")["removed"], node.task("last").id) == (1, third["id"])
 
 
@@ -74,7 +74,7 @@ def test_pages_name_each_conversation_once_while_its_turns_are_archived(node: ze
     a, b, c = (zenmesh.Conversation(node, type="coder", repo=repo) for _ in range(3))
     for one in (a, b, c):
         one.send("one").wait()
-    with pytest.raises(zenmesh.UsageError, match="is in no conversation"):
+    with pytest.raises(zenmesh.UsageError, match="not part of a conversation"):
         node.conversation(node.submit("count", text="x").id)
     a.send("two")
     ids, fields = [], {"limit": 1}
@@ -106,7 +106,7 @@ def test_work_is_applied_undone_and_continued(node: zenmesh.Client, repo: Path) 
     for left in ("x = 1\na\n", "x = 1\n"):
         talk.undo()
         assert app.read_text() == left
-    with pytest.raises(zenmesh.UsageError, match="nothing of this conversation is applied"):
+    with pytest.raises(zenmesh.UsageError, match="nothing to undo"):
         talk.undo()
 
 
@@ -156,5 +156,5 @@ def test_a_commit_follows_a_switch_and_outlasts_an_undo(alpha: Home, tmp_path: P
     sh(repo, "git restore .; git switch -qc right")
     assert len(talk.commit().commits) == 1
     talk.undo()
-    assert told[-1] == "only your files are restored: your commits to a stay"
+    assert told[-1] == "only the working tree was restored: your commits to a are unchanged"
     assert sh(repo, "git show right:a; cat a") == "a\ntheirs\na\n"

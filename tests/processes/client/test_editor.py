@@ -74,7 +74,7 @@ async def test_changes_are_reviewed_applied_undone_and_put_on_a_branch(bob, shop
         assert "*small of alice*" in screen.text()
         diff, symlink, logo, gone = screen.asked[0]["content"]
         assert diff == {"type": "diff", "path": str(cart), "oldText": CART, "newText": FIXED}
-        assert symlink["content"]["text"] == "`link` becomes a link to `cart.py`"
+        assert symlink["content"]["text"] == "`link` becomes a symlink to `cart.py`"
         assert logo["content"]["text"] == "`logo` is binary"
         assert "Warning: `logo is binary, so its contents are not shown`" in screen.text()
         assert (gone["oldText"], gone["newText"]) == ("x = 1\n", "")
@@ -84,7 +84,7 @@ async def test_changes_are_reviewed_applied_undone_and_put_on_a_branch(bob, shop
         await say(agent, session, "/apply")
         assert cart.read_text() == FIXED
         await say(agent, session, "/diff")
-        assert screen.text().endswith("There are no changes that you do not have.\n\n")
+        assert screen.text().endswith("There are no unapplied changes.\n\n")
         await say(agent, session, "/undo")
         assert git(shop, "status", "--short") == ""
         await say(agent, session, "/branch fix")
@@ -92,7 +92,7 @@ async def test_changes_are_reviewed_applied_undone_and_put_on_a_branch(bob, shop
 
         cart.write_text(mine := CART.replace("max", "min"))
         await say(agent, session, "/apply")
-        assert "- `cart.py`: both of you changed the same lines" in screen.text()
+        assert "- `cart.py`: you and the agent changed the same lines" in screen.text()
         assert (len(screen.asked), cart.read_text()) == (2, mine)
         screen.replies.append("Apply with conflict markers")
         await say(agent, session, "/apply conflicts")
@@ -136,7 +136,7 @@ async def test_a_session_is_cancelled_listed_and_loaded_and_outlives_its_editor(
             await agent.load_session(cwd=str(tmp_path), session_id=session)
         loaded = await agent.load_session(cwd=str(shop), session_id=session)
         assert loaded.config_options[0].current_value == "small@alice"
-        await screen.until(lambda: "This turn still runs." in screen.text())
+        await screen.until(lambda: "This turn is still running." in screen.text())
         assert screen.text("user_message_chunk") == f"{FIX}\nwait\nGo on, and wait\n"
         assert screen.text().count("waiting") == 2
         turn = asyncio.create_task(say(agent, session, "/follow"))
@@ -235,15 +235,15 @@ async def test_what_is_in_the_way_is_told(bob, shop, tmp_path):
         return str(caught.value)
 
     async with editor(Screen(), tmp_path / "no home") as agent:
-        assert "start it with `zenmesh up`" in await refusal(agent, shop)
+        assert "start one with `zenmesh up`" in await refusal(agent, shop)
     async with editor(Screen(), bob.directory, "--type", "smal") as agent:
-        assert "On offer: small of alice" in await refusal(agent, shop)
+        assert "Available: small of alice" in await refusal(agent, shop)
         assert "git" in await refusal(agent, tmp_path)
-        assert "nothing of this conversation is applied" in await refusal(agent, shop, "/undo")
+        assert "nothing to undo" in await refusal(agent, shop, "/undo")
         for session in ("../x", "0" * 32):
             with pytest.raises(acp.RequestError, match=r"no (session|task|conversation)"):
                 await agent.load_session(cwd=str(shop), session_id=session)
-    assert "an editor starts this command" in typed(bob, "acp", check=False).err
+    assert "must be started by an editor" in typed(bob, "acp", check=False).err
 
 
 @pytest.mark.parametrize(("options", "sent"), [((), True), (("--no-settings",), False)])

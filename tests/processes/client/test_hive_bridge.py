@@ -166,7 +166,7 @@ def test_the_journal_keeps_only_the_requests_that_the_hive_stores(hive, monkeypa
 
 def test_a_bad_request_gets_its_error(hive):
     for request, error in {
-        "do it": "A request looks like",
+        "do it": "Example request",
         "{}": "type",
         '{"op": "invite"}': "invite",
         '{"type": "shell", "repo": "/etc"}': "repo",
@@ -193,8 +193,8 @@ def test_the_command_refuses_a_second_bridge_and_a_role_that_nothing_executes(hi
     def refusal(home, *options):
         return home.cli("hive", "attach", str(hive.directory), *options, check=False).json["error"]["message"]
 
-    assert "attached to this node already" in refusal(homes[0])
-    assert "nothing would execute the role tester" in refusal(homes[1], "--lend", "tester")
+    assert "already attached" in refusal(homes[0])
+    assert "no agent is configured for the role tester" in refusal(homes[1], "--lend", "tester")
 
 
 def test_a_plan_runs_once_sends_no_files_of_the_hive_and_leaves_the_owners_alone(hive):
@@ -207,7 +207,7 @@ def test_a_plan_runs_once_sends_no_files_of_the_hive_and_leaves_the_owners_alone
     assert (answer["state"], answer["steps"]["first"]["result"]) == ("FAILED", ".gitignore\napp.py\nunused.py")
     assert hive.node.plan(answer["plan"]).info == ended
     assert "did not run" in hive.ask("stop", {"op": "cancel", "plan": "release"})["error"]
-    for step, error in (({"include": [".env"]}, "include"), ({"needs": ["nobody"]}, "step a: there is no step")):
+    for step, error in (({"include": [".env"]}, "include"), ({"needs": ["nobody"]}, "step a: unknown step")):
         assert error in hive.ask("bad", {"op": "plan", "steps": {"a": {**first, **step}}})["error"]
 
 

@@ -37,7 +37,7 @@ def test_an_answer_names_its_commit_and_is_paid_once(tmp_path: Path, monkeypatch
                 assert git(api, "rev-parse", "HEAD").strip() in own
                 assert "\nPOST /orders/ID/cancel\n" in data
             write(tmp_path, {"zenmesh/settings.toml": 'ask = ["alice/web"]\n'})
-            assert "no project that you may ask" in await call("projects")
+            assert "No projects are currently available" in await call("projects")
             assert "does not allow" in await call("ask", project="api", question="ls")
 
     with Federation(tmp_path / "homes") as federation:

@@ -49,7 +49,7 @@ def test_a_request_needs_her_yes_and_a_later_session_learns_the_decision(tmp_pat
         for no in None, ElicitResult(action="decline"), ElicitResult(action="accept", content={"send": False}):
             failed, text = anyio.run(request, no, "legacy" if no and no.content else "auto")
             assert failed
-            assert "has not said yes" in text
+            assert "did not approve" in text
         assert not list(node.tasks())
         _, told = anyio.run(request, ElicitResult(action="accept", content={"send": True}))
         assert [question.endswith(f"\n> {WORDS}") for question in asked] == [True] * 3

@@ -103,7 +103,7 @@ def in_terminal(alpha: Home, *arguments: str) -> Iterator[Terminal]:
 def test_words_steer_a_turn_and_then_begin_the_next(cli: Machine, node: zenmesh.Client, repo: Path) -> None:
     task = node.submit("coder", text="$ echo 'x = 2' > app.py\nwait", repo=repo)
     until(task, "waiting")
-    assert "on their way to coder-1 of beta" in cli("task", "say", task.id[:8], "use tabs").out
+    assert "message to coder-1 on beta" in cli("task", "say", task.id[:8], "use tabs").out
     assert task.result(60).count("use tabs") == 1
     assert "[said] use tabs" in cli("task", "logs", task.id).out
     task.apply()
@@ -111,7 +111,7 @@ def test_words_steer_a_turn_and_then_begin_the_next(cli: Machine, node: zenmesh.
     assert (turn["continues"], turn["state"]) == (task.id, "DONE")
     node.task(turn["id"]).apply()
     assert (repo / "app.py").read_text() == "x = 3\n"
-    assert f"task {turn['id'][:8]} has the agent's later changes" in cli("task", "apply", task.id).err
+    assert f"task {turn['id'][:8]} also includes the agent's later changes" in cli("task", "apply", task.id).err
     assert (repo / "app.py").read_text() == "x = 2\n"
     node.submit(text="$ echo 'y = 1' >> app.py", continues=task.id).wait(60)
     node.task(node.conversation(task.id)["last_turn"]["id"]).apply()
@@ -124,7 +124,7 @@ def test_no_new_turn_sends_a_file_that_was_ruled_out(alpha: Home, repo: Path) ->
     until(task, "waiting")
     (repo / ".zenmeshignore").write_text("app.py\n")
     assert "do not read it" in task.say("do not read it").result(60)
-    assert f"task {task.id[:8]} has app.py, which your rules now keep at home" in warnings[-1]
+    assert f"task {task.id[:8]} contains app.py, which your ignore rules now exclude" in warnings[-1]
     for begin in (lambda: task.say("go on"), lambda: task.answer(approve=True)):
         with pytest.raises(zenmesh.Rejected, match=r"would send app\.py again"):
             begin()
@@ -146,7 +146,7 @@ def test_a_retry_at_another_lender_names_a_file_that_was_ruled_out(alpha: Home, 
     for swarm in ("beta", "gamma"):
         assert not warnings
         task._update({**row, "attempts": [*row["attempts"], {"swarm": swarm}]})
-    assert "went on at gamma with app.py, which your rules now keep at home" in warnings[0]
+    assert "continued on gamma with app.py, which your ignore rules now exclude" in warnings[0]
 
 
 def test_a_removed_conversation_leaves_the_history_of_the_chat(node: zenmesh.Client, repo: Path) -> None:
@@ -212,10 +212,10 @@ def test_a_question_is_answered_from_another_terminal(cli: Machine, node: zenmes
     task = node.submit("coder", text="ask", attached=True)
     until(task, "Which colour?")
     assert "1. Red" in cli("task", "show", task.id).out
-    assert "ANSWER` answers it" in cli("task", "answer", task.id).err
+    assert "ANSWER` to answer" in cli("task", "answer", task.id).err
     assert "its fields: colour" in cli("task", "answer", task.id, "--field", "size=1").err
     assert "colour: Red" in cli.json("task", "answer", task.id, "1", "--wait")["result"]
-    assert "no question or plan open" in cli("task", "answer", task.id, "2").err
+    assert "no open question or plan" in cli("task", "answer", task.id, "2").err
 
 
 def test_a_plan_that_nobody_saw_is_approved_later(cli: Machine, node: zenmesh.Client, repo: Path) -> None:

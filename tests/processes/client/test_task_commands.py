@@ -125,16 +125,16 @@ def test_keys_are_listed_in_pages(cli: Machine) -> None:
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["submit", "--text", "a"], "--type is missing"),
+        (["submit", "--text", "a"], "--type is required"),
         (["submit", "--type", "cat", "--text", "a", "--input", "1"], "only one of"),
         (["submit", "--type", "cat", "--apply"], "add --repo"),
         (["submit", "--type", "cat", "--repo", ".", "--dir", "."], "not both"),
         (["submit", "--type", "cat", "--repo", ""], "is empty"),
-        (["submit", "--type", "cat", "--exclude", "a"], "nothing to exclude"),
+        (["submit", "--type", "cat", "--exclude", "a"], "require a repository or a directory"),
         (["submit", "--type", "cat", "--to", "beta", "--to", "nobody"], "nobody"),
         (["map", "--type", "cat", __file__], "line 1 of"),
         (["list", "--state", "lost"], "there are queued"),
-        (["list", "--credentials", "file"], "need a URL"),
+        (["list", "--credentials", "file"], "https:// URL"),
         (["rm"], "which tasks"),
     ],
 )

@@ -57,7 +57,7 @@ class Consents:
             return answer
         if not self.can_ask(task, now):
             if is_open is not None and is_open.id == id_:
-                self._show(task, Answered(id=id_, text="no client is attached"), now, out)
+                self._show(task, Answered(id=id_, text="nobody is attached"), now, out)  # the web UI matches this
             raise Refused(
                 FailureKind.REJECTED, "this requires the user's permission, and the user is not available to give it"
             )
