@@ -107,8 +107,8 @@ def test_an_agent_installs_and_the_borrower_hears_what_did_not_work(swarms, inde
         ran = typed(bob, "task", "submit", "--type", preset, "--repo", shop, "--text", prompt, "--wait")
     assert "wave 1.0.0 and greet 1.0" in ran.out, ran
     assert last_task(bob)["warnings"] == [  # the agent itself has asked for no other host
-        "the lender reports: the task is not allowed to access packages.test (`zenmesh agents` shows the allowed hosts); "
-        "background commands were stopped at the end of the turn: `sleep 777`"
+        "the lender reports: the task is not allowed to access packages.test (`zenmesh agents` shows the allowed "
+        "hosts); background commands were stopped at the end of the turn: `sleep 777`"
     ]
     assert not [path for path in index.requests if "opencode" in path]
     tools = str([request.body.get("tools") for request in model.requests])

@@ -100,7 +100,7 @@ def test_a_team_goes_on_after_its_quorum_is_lost(tmp_path: Path) -> None:
         wait_for_members(3, namesake.run(), server, ann)
         refusal = ann.cli("task", "submit", "--type", "small", "--text", "x", "--to", "bob", check=False).json
         assert "'bob' is ambiguous because 2 swarms" in refusal["error"]["message"]
-        assert any("names bob, but another swarm had" in warning for warning in server.status()["warnings"])
+        assert any("names bob, but another swarm previously had" in warning for warning in server.status()["warnings"])
 
 
 def test_a_swarm_takes_its_home_along_after_it_has_left(tmp_path: Path) -> None:

@@ -140,8 +140,8 @@ def test_a_refused_host_is_named_to_both_and_the_lenders_command_allows_it(swarm
     hosts = [first.host, by_name.split("/")[2]]
     assert f"{' '.join(hosts)}  sh" in bob.cli_text("agents")
 
-    typed(alice, *alice.cli_text("agents").partition("To allow it: zenmesh ")[2].splitlines()[0].split())
-    assert "refused" not in alice.cli_text("agents")
+    typed(alice, *alice.cli_text("agents").partition("To allow it, run: zenmesh ")[2].splitlines()[0].split())
+    assert "was denied access" not in alice.cli_text("agents")
     allowed = [hosts[0], "packages.test", hosts[1]]
     bob.wait_until(lambda _: allowed in [offer["hosts"] for offer in bob.call("agents")["offers"]], "the new offer")
 

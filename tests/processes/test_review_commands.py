@@ -63,7 +63,7 @@ def test_a_change_is_sent_back_and_then_accepted(lent, tmp_path):
     review = first["review"]["id"][:8]
     assert any((tmp_path / "notified").exists() for _ in patiently(60))
     assert json.loads((tmp_path / "notified").read_text())["id"] == first["review"]["id"]
-    assert "1 change is awaiting your review" in typed(alice, "status").out
+    assert "1 change awaiting your review" in typed(alice, "status").out
     shown = typed(alice, "review", review).out
     assert "+# currency\n" in shown
     assert "\x1b" not in shown
