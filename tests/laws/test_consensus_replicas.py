@@ -94,7 +94,7 @@ def test_any_order_and_duplication_of_delivery_gives_the_same_chain(
             try:
                 replica.append(raw, proof)
             except RemoteError as error:
-                assert "does not follow" in error.detail  # noqa: PT017
+                assert "does not extend" in error.detail  # noqa: PT017
     assert same(replica, builder.chain)
 
 

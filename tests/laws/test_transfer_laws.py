@@ -73,7 +73,7 @@ def test_a_liar_is_noticed_and_another_source_helps(seed: int, chunks: int, hone
         nodes[source].transfers.offer(root, receiver.peer)
     receiver.fetch(root, *sources)
     nodes.run(lambda: receiver.ended)
-    assert receiver.ended == ([""] if honest else ["liar sent something other than it offered"])
+    assert receiver.ended == ([""] if honest else ["liar sent data that does not match the directory it offered"])
     assert receiver.whole(root) == honest
     assert set(receiver.blamed) == {"liar"}
 
@@ -104,7 +104,7 @@ def test_a_directory_that_was_not_offered_is_not_served_and_the_fetch_ends(seed:
     begun = nodes.now
     nodes["receiver"].fetch(root, "sender")
     nodes.run(lambda: nodes["receiver"].ended)
-    assert nodes["receiver"].ended == ["sender does not offer it any more"]
+    assert nodes["receiver"].ended == ["sender no longer offers the directory"]
     assert PATIENCE <= nodes.now - begun < PATIENCE + 2 * SECOND
     assert not nodes.sent["sender"]
 
@@ -117,7 +117,7 @@ def test_a_directory_over_the_limit_is_refused_after_its_root() -> None:
     fetch = receiver.transfers.fetch
     receiver.do(lambda now, out: fetch(root, sender.peer, lambda error, *_: ended.append(error), now, out, 4 * MIB))
     nodes.run(lambda: ended)
-    assert "it has 5.0 MiB; at most 4 MiB" in ended[0]
+    assert "5.0 MiB, exceeds the limit of 4 MiB" in ended[0]
     assert nodes.sent[sender.peer] == 1
 
 

@@ -197,7 +197,9 @@ async def test_nodes_and_links_beyond_the_limits_are_refused() -> None:
         ]
         await link(one, other, address)
         third.network.dial(one.peer, (relayed_address(address.peer),))
-        assert (await third.until(DialFailed, peer=one.peer)).cause == "it is at its limit of relayed links"
+        assert (
+            await third.until(DialFailed, peer=one.peer)
+        ).cause == "it has reached its limit of relayed connections"
 
 
 async def test_bytes_beyond_the_budget_of_the_day_wait() -> None:

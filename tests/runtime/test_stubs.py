@@ -195,7 +195,7 @@ print(json.dumps([lean, hollow, [record.getMessage() for record in log.buffer]])
 """
     lean, hollow, (warning,) = run(script)
     assert (lean, hollow) == (False, [])
-    assert warning.startswith("libp2p is loaded in full")
+    assert warning.startswith("failed to import libp2p with stubs")
     assert "StubUsed: " in warning
 
 
@@ -226,7 +226,7 @@ for attempt in (lambda: RSAPublicKey.from_bytes(b"x"), UpnpManager):
 print(json.dumps(said))
 """
     assert run(script) == [
-        f"{package}.{name} is not loaded in this process ({STUBBED[package]}); {OFF_SWITCH}=1 loads it"
+        f"{package}.{name} is not loaded in this process ({STUBBED[package]}); set {OFF_SWITCH}=1 to load it"
         for package, name in (("Crypto", "PublicKey.RSA.import_key"), ("libp2p.discovery", "upnp.upnp.UpnpManager"))
     ]
 

@@ -41,13 +41,13 @@ def test_a_turn_that_starts_without_its_history_is_found(monkeypatch: pytest.Mon
     honest = Workspaces.open
     monkeypatch.setattr(Workspaces, "open", lambda own, order, shelf: honest(own, replace(order, state=None), shelf))
     whole_turns = tuple(action for action in TALK.actions if action.at_ms not in range(5_000, 6_000))
-    assert "lacks the acknowledged turn" in str(run(replace(TALK, actions=whole_turns)).violation)
+    assert "is missing the acknowledged turn" in str(run(replace(TALK, actions=whole_turns)).violation)
 
 
 def test_a_turn_that_lacks_the_work_of_the_cancelled_one_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Tasks, "checkpoint_came", lambda tasks, task, now, out: tasks._store.save(task, now))
     monkeypatch.setattr(submission, "CHECKPOINT_WITHIN", SECOND)
-    assert "without the newest checkpoint" in str(run(TALK).violation)
+    assert "without the latest checkpoint" in str(run(TALK).violation)
 
 
 def test_a_private_history_at_the_borrower_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -83,7 +83,7 @@ def test_steering_holds_against_a_liar() -> None:
 
 def test_words_that_are_dropped_at_the_end_of_a_turn_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Steering, "_carry_over", lambda *_: None)
-    assert "has neither heard" in str(run(STEERED).violation)
+    assert "finished without receiving" in str(run(STEERED).violation)
 
 
 def test_words_that_are_heard_and_passed_on_are_found(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -30,7 +30,7 @@ GROUPS = [tuple(ROWS)[first::3] for first in range(3)]  # the rows that share a 
 class Moment(StrEnum):
     """The moment of the power cut."""
 
-    BEFORE = "before it is durable"
+    BEFORE = "before it was durable"
     BETWEEN = "durable, and nothing has left"
     BEHIND = "everything has left"
 

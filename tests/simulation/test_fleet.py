@@ -152,7 +152,7 @@ def test_the_limit_on_guests_does_not_stop_a_fleet_and_holds_for_tickets() -> No
     fleet.settle(*fleet.hosts)
     assert len(fleet.chain("s1").members()) == MAX_WITHOUT_VOTE + 4
     invitation = fleet.do("s1", Invite(no_vote=True)).result
-    assert "the members vote on whether the next one is admitted" in invitation["note"]
+    assert "the members must vote on admitting the next swarm" in invitation["note"]
     holder: Holder = member_node(fleet.hosts["s1"]).services.find(FleetAdmission)._holder
     assert holder.mark_for(peek_grant(parse_ticket(invitation["ticket"]).grant).ticket_id) is None
 
@@ -186,7 +186,7 @@ def test_a_wrong_secret_gets_in_nowhere_and_is_sent_no_proof_in_answer() -> None
     fleet.settle("s3")
     fleet.wait(60)
     assert [member.name for member in fleet.chain("s1").members() if member.name == "s4"] == []
-    assert "has another secret" in fleet.status("s4")["lifecycle_reason"]
+    assert "has a different secret" in fleet.status("s4")["lifecycle_reason"]
     heard = {code_of(sent.message) for _, sent in fleet.sent if sent.peer == fleet.hosts["s4"].peer}
     assert heard == {MessageType.REFUSAL}
 

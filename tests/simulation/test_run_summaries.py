@@ -31,7 +31,7 @@ def did_nothing(report: Report) -> list[tuple[str, str]]:
 
 def test_a_task_and_a_move_without_agents_did_nothing() -> None:
     report = held(scenario({"do": "task", "at_ms": 3000, "host": "s1"}, {"do": "move", "at_ms": 3001, "host": "s2"}))
-    assert did_nothing(report) == [("task", "no agent took the task"), ("move", "no agent works at s2")]
+    assert did_nothing(report) == [("task", "no agent accepted the task"), ("move", "no agent is working on s2")]
 
 
 def test_each_action_that_cannot_happen_has_its_reason() -> None:
@@ -50,10 +50,10 @@ def test_each_action_that_cannot_happen_has_its_reason() -> None:
     assert did_nothing(report) == [
         ("start", "s1 is running"),
         ("write", "s2 is down"),
-        ("cut", "it names no two hosts"),
-        ("pause", "no task runs"),
-        ("vote", "no proposal waits for the vote of s1"),
-        ("stop", "its time is not before faults_s"),
+        ("cut", "it does not specify two different hosts"),
+        ("pause", "no task is running"),
+        ("vote", "no proposal is waiting for s1's vote"),
+        ("stop", "it is scheduled at or after the end of faults_s"),
     ]
 
 
@@ -122,12 +122,12 @@ def test_a_scenario_with_pools_is_saved_whole_and_needs_real_processes() -> None
     ("action", "fields", "said"),
     [
         ({"do": "start", "host": "leader"}, {}, "for_ms"),
-        ({"do": "stop", "host": "others"}, {}, "only into a list"),
-        ({"do": "task", "host": "s1", "type": "a"}, {}, "none of the pools has the type 'a'"),
-        ({"do": "task", "host": "s1", "input": 1}, {}, "need a type"),
-        ({"do": "stop", "host": "s1"}, {"pools": [{"hosts": ["s4"]}]}, "no host is called 's4'"),
-        ({"do": "stop", "host": "s1"}, {"pools": [{"hosts": "s1"}]}, "hosts is a list"),
-        ({"do": "stop", "host": "s1"}, {"tasks_per_minute": 1}, "in agents"),
+        ({"do": "stop", "host": "others"}, {}, "only be used in a list"),
+        ({"do": "task", "host": "s1", "type": "a"}, {}, "no pool has the type 'a'"),
+        ({"do": "task", "host": "s1", "input": 1}, {}, "require a type"),
+        ({"do": "stop", "host": "s1"}, {"pools": [{"hosts": ["s4"]}]}, "unknown host 's4'"),
+        ({"do": "stop", "host": "s1"}, {"pools": [{"hosts": "s1"}]}, "hosts must be a list"),
+        ({"do": "stop", "host": "s1"}, {"tasks_per_minute": 1}, "in the agents field"),
         ({"do": "stop", "host": "s1"}, {"lans": [["s1"], ["s2"]]}, "exactly one"),
     ],
 )

@@ -63,7 +63,7 @@ def test_a_vote_that_ignores_locks_causes_two_decisions() -> None:
     """Only queen 2 sees the first view's decision. The next leader proposes another block, and no queen objects."""
     plan = {"views": 2, "grain": Grain.PHASE, "among": (OPEN, APART, ALONE)}
     found = hunted("new-view-ignores-prepared", **plan)
-    assert str(found.violation) == "agreement: two honest queens decide different blocks at one height"
+    assert str(found.violation) == "agreement: two honest queens decided different blocks at the same height"
     assert found.path == tuple(map(spelled, (OPEN, ALONE, APART, OPEN)))
     assert explore(Plan(doubled=0, **plan)).violation is None  # type: ignore[arg-type]
 

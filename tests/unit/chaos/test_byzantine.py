@@ -155,7 +155,7 @@ def test_withheld_certificates_and_blocks_are_not_sent(group: FaultyGroup) -> No
     ((change,),) = set(group.says(ByzantineFault.NO_BODIES, group.change(group.rules(), locked=True)))
     assert (opened(change, ViewChange).certificate, opened(change, ViewChange).block) == (None, None)
     ((begun,),) = set(group.says(ByzantineFault.NO_BODIES, group.beginning()))
-    with pytest.raises(RemoteError, match="does not show the block"):
+    with pytest.raises(RemoteError, match="missing the prepared block"):
         group.elections().open(opened(begun, NewView))
 
 
@@ -209,7 +209,7 @@ def test_an_old_new_view_is_replayed_unchanged_or_with_another_view_number(group
             outcomes.add(elections.open(opened(old, NewView)).view)
         except RemoteError as error:
             outcomes.add(error.detail)
-    assert outcomes == {1, "a new view that rests on a change to another view"}
+    assert outcomes == {1, "NEW_VIEW contains a view change for a different view"}
 
 
 def test_a_new_view_that_hides_only_the_lock_of_its_leader_is_accepted(group: FaultyGroup) -> None:

@@ -63,19 +63,19 @@ DECIDED = {
     "one block at a height": Rule(
         good=(Holds("s1", A, proof(A)), Holds("s2", A, proof(A, "s2", "s3", "s4"))),
         bad=(Holds("s1", A, proof(A)), Holds("s2", B, proof(B))),
-        said=("it holds another block at height 8 than others",),
+        said=("the node's block at height 8 differs from that of other nodes",),
     ),
     "that may be": Rule(
         good=(Is("s1", byzantine=True), Holds("s1", ASTRAY, proof(ASTRAY)), Holds("s2", A, proof(A))),
         bad=(Holds("s1", ASTRAY, proof(ASTRAY)),),
-        said=("block 8 may not be: a block whose state differs from ours at its height",),
+        said=("block 8 is invalid: block's previous state hash does not match this node's state",),
     ),
     "as long as few enough lie": Rule(
         good=(
             Is("s3", byzantine=True), Is("s4", robbed=True), Holds("s1", A, proof(A)), Holds("s2", B, proof(B)),
         ),
         bad=(Is("s3", byzantine=True), Holds("s1", A, proof(A)), Holds("s2", B, proof(B))),
-        said=("it holds another block at height 8 than others",),
+        said=("the node's block at height 8 differs from that of other nodes",),
     ),
 }  # fmt: skip
 
@@ -89,17 +89,17 @@ CERTIFIED = {
     "a block is certified by a quorum": Rule(
         good=(Holds("s1", A, proof(A, "s2", "s3", "s4")),),
         bad=(Holds("s1", A, proof(A, "s2", "s3")),),
-        said=("block 8 is not certified: its signers weigh 2 of 4, and 3 decide",),
+        said=("block 8 is not certified: its signers have weight 2 of 4, but a quorum requires 3",),
     ),
     "of its epoch": Rule(
         good=(Holds("s1", A, proof(A, view=3)),),
         bad=(Holds("s1", A, proof(A, epoch=6)),),
-        said=("block 8 is not certified: it is of epoch 6, and was to be of 7",),
+        said=("block 8 is not certified: expected epoch 7, got 6",),
     ),
     "for that very block": Rule(
         good=(Holds("s1", B, proof(B)),),
         bad=(Holds("s1", A, proof(B)),),
-        said=("block 8 has the certificate of another one",),
+        said=("block 8 has another block's certificate",),
     ),
     "by their commits": Rule(
         good=(news(A, *ALL), news(A, *ALL, phase=Phase.PREPARE)),
@@ -109,7 +109,10 @@ CERTIFIED = {
     "also what is handed on": Rule(
         good=(Is("s1", byzantine=True), news(A, "s1")),
         bad=(news(A, "s1", "s4"),),
-        said=("it sends an invalid certificate for height 8: its signers weigh 2 of 4, and 3 decide",),
+        said=(
+            "the node sent an invalid certificate for height 8: its signers have weight 2 of 4, but a quorum"
+            " requires 3",
+        ),
     ),
 }
 
@@ -153,7 +156,7 @@ TALLIED = {
     "what cannot be approved any more is rejected": Rule(
         good=(Holds("s1", NO, proof(NO), outcome(Status.REJECTED, 0, 2)),),
         bad=(Holds("s1", NO, proof(NO), still_open()),),
-        said=(f"{NAME} is open, and REJECTED by its ballots",),
+        said=(f"{NAME} is open, but according to its ballots it should be REJECTED",),
     ),
     "a ballot weighs what its voter does": Rule(
         good=(Holds("s1", HEAVY, proof(HEAVY), still_open()),),
@@ -198,27 +201,27 @@ CONVICTED = {
             Holds("s1", A, proof(A), standing_of("s2", MemberState.QUARANTINED)),
             Holds("s3", A, proof(A), standing_of("s2", MemberState.QUARANTINED)),
         ),
-        said=("s2, which is honest, is in quarantine",),
+        said=("honest member s2 is quarantined",),
     ),
     "who contradicted itself is": Rule(
         good=(Is("s2", byzantine=True), EVIDENCE, Ends("s3", "s4")),
         bad=(Is("s2", byzantine=True), EVIDENCE, Ends("s1", "s3", "s4")),
-        said=("s2 contradicted itself before s1, and still has a vote",),
+        said=("s2 can still vote, although s1 saw it equivocate",),
     ),
     "but not for what the queen before it said": Rule(
         good=(Is("s2", byzantine=True, home=BEFORE), EVIDENCE, Ends("s1", "s3", "s4")),
         bad=(Is("s2", byzantine=True), EVIDENCE, Ends("s1", "s3", "s4")),
-        said=("s2 contradicted itself before s1, and still has a vote",),
+        said=("s2 can still vote, although s1 saw it equivocate",),
     ),
     "evidence is of use once, and what is said after a pardon is new": Rule(
         good=(*PARDONED, Ends("s1", "s3", "s4")),
         bad=(*PARDONED, EVIDENCE, Ends("s1", "s3", "s4")),
-        said=("s2 contradicted itself before s1, and still has a vote",),
+        said=("s2 can still vote, although s1 saw it equivocate",),
     ),
     "nor is what is seen of who is in quarantine": Rule(
         good=(*PARDONED[:-1], EVIDENCE, PARDONED[-1], Ends("s1", "s3", "s4")),
         bad=(*PARDONED[:1], EVIDENCE, PARDONED[-1], Ends("s1", "s3", "s4")),
-        said=("s2 contradicted itself before s1, and still has a vote",),
+        said=("s2 can still vote, although s1 saw it equivocate",),
     ),
 }
 
@@ -248,12 +251,12 @@ ALONE = {
     "yes is said in reach of a quorum": Rule(
         good=(Hears("s1", "s2", 1), Hears("s1", "s3", 2), Asks("s1", 1, PROPOSAL), answered(DONE)),
         bad=(Hears("s1", "s2", 1), Asks("s1", 1, PROPOSAL), answered(DONE)),
-        said=("it answers propose with yes, and 2 of 4 weight is in its reach",),
+        said=("the node accepted propose without a quorum: only 2 of 4 voting weight is reachable",),
     ),
     "of those who were heard lately": Rule(
         good=(Hears("s1", "s2", 1), Hears("s1", "s3", 5.9), Asks("s1", 1, PROPOSAL), answered(DONE)),
         bad=(Hears("s1", "s2", 1), Hears("s1", "s3", 6.1), Asks("s1", 1, PROPOSAL), answered(DONE)),
-        said=("it answers propose with yes, and 2 of 4 weight is in its reach",),
+        said=("the node accepted propose without a quorum: only 2 of 4 voting weight is reachable",),
     ),
     "of a moment between question and answer": Rule(
         good=(
@@ -262,14 +265,14 @@ ALONE = {
         bad=(
             Hears("s1", "s2", 1), Hears("s1", "s3", 1), Hears("s1", "s2", 9), Asks("s1", 1, PROPOSAL), answered(DONE),
         ),
-        said=("it answers propose with yes, and 2 of 4 weight is in its reach",),
+        said=("the node accepted propose without a quorum: only 2 of 4 voting weight is reachable",),
     ),
     "who is alone says no, and writes": Rule(
         good=(
             Asks("s1", 1, PROPOSAL), answered(REFUSED), Asks("s1", 1, MemoryPut(key="k", value=b"1")), answered(DONE),
         ),
         bad=(Asks("s1", 1, PROPOSAL), answered(DONE)),
-        said=("it answers propose with yes, and 1 of 4 weight is in its reach",),
+        said=("the node accepted propose without a quorum: only 1 of 4 voting weight is reachable",),
     ),
 }  # fmt: skip
 
@@ -294,7 +297,7 @@ PROMPT = {
     "a view gets twice as long as the one before it": Rule(
         good=(CHANGE, gives_up("s1", 2_000_000), CHANGE, gives_up("s1", 4_000_000)),
         bad=(CHANGE, gives_up("s1", 4_000_000)),
-        said=("it gives the next view 4 s, though 1 failed since the last decision",),
+        said=("the next view's timeout of 4 s is too long for 1 failed views since the last decision",),
     ),
 }
 

@@ -60,11 +60,11 @@ def signs(raw: bytes, *between: Happening) -> tuple[Happening, ...]:
 
 
 def may_be(seq: int) -> tuple[str, ...]:
-    return (f"it signs batch {seq}, although its disk may have lost that batch",)
+    return (f"the node signed batch {seq}, although its disk may have lost an earlier batch with that number",)
 
 
 def cut_away(name: str) -> tuple[str, ...]:
-    return (f"it starts from data that is not durable: {name}",)
+    return (f"the node started from data that is not durable: {name}",)
 
 
 RULES = {

@@ -24,7 +24,9 @@ def promises(*replies: Reply) -> list[str]:
 
 def test_a_write_acknowledged_in_an_old_term_after_a_newer_one_is_reported() -> None:
     assert promises(said(1), said(1), said(2), said(2)) == []
-    assert promises(said(1), said(2), said(1)) == ["it promises a write in term 1, and term 2 has promised already"]
+    assert promises(said(1), said(2), said(1)) == [
+        "the node acknowledged a write in term 1 after a write was acknowledged in term 2"
+    ]
 
 
 def test_failures_reads_late_replies_and_byzantine_hosts_are_not_reported() -> None:
@@ -51,5 +53,7 @@ class Closed(CheckerHarness):
 
 def test_a_batch_after_the_end_of_its_term_is_reported() -> None:
     assert Closed().play(Holds("s1", row("s2", 4)), Holds("s1", row("s3", 9))) == []
-    assert Closed().play(Holds("s1", row("s2", 5))) == ["it holds batch 5 of s2's term 1, which ended with 4"]
+    assert Closed().play(Holds("s1", row("s2", 5))) == [
+        "the node stores batch 5 of s2's term 1, which ended at batch 4"
+    ]
     assert Closed().play(Holds("s1", row("s2", 5, flag=Flag.FORKED))) == [], "that log counts for nothing anyway"

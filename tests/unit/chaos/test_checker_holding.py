@@ -74,7 +74,7 @@ def saved(raw: bytes | None, name: str = "owner-2-1") -> Happening:
 
 
 def too_much(said: int, durable: int) -> tuple[str, ...]:
-    return (f"it says that it holds batch {said} of s2, but its durable data ends with {durable}",)
+    return (f"the node acknowledged batch {said} of s2, but its last durable batch is {durable}",)
 
 
 WORDS: dict[str, Callable[[bytes], Happening]] = {"HELD": held, "HELLO": lambda raw: hello(row_of(raw))}
@@ -100,7 +100,7 @@ RULES = {
     "it is that very batch": Rule(
         good=(STARTS, Persists("s1", FOURTH), held(FOURTH)),
         bad=(STARTS, Persists("s1", OTHER_FOURTH), held(FOURTH)),
-        said=("it says that it holds another batch 4 of s2 than it wrote",),
+        said=("the node acknowledged a batch 4 of s2 that differs from the one it persisted",),
     ),
     "a start holds what it found, not what was there before": Rule(
         good=(STARTS, Persists("s1", FOURTH), Restarts("s1"), Holds("s1", served(FOURTH)), STARTS, held(FOURTH)),

@@ -55,33 +55,33 @@ RULES = {
     "nobody charges the honest": Rule(
         good=(Is("s2", byzantine=True), Releases("s1", charged("s2")), Releases("s1", GOSSIP)),
         bad=(Releases("s1", charged("s2")),),
-        said=("it charges s2, which is honest, with signature: for no reason",),
+        said=("the node penalized honest peer s2 for signature: for no reason",),
     ),
     "a liar may say what it likes": Rule(
         good=(Is("s1", byzantine=True), Releases("s1", charged("s2"))),
         bad=(Is("s1", byzantine=True), Releases("s3", charged("s2"))),
-        said=("it charges s2, which is honest, with signature: for no reason",),
+        said=("the node penalized honest peer s2 for signature: for no reason",),
     ),
     "who forgot what it signed contradicts itself": Rule(
         good=(Is("s2", robbed=True), Releases("s1", charged("s2", Offence.FORK))),
         bad=(Is("s2", rotten=True), Releases("s1", charged("s2", Offence.FORK))),
-        said=("it charges s2, which is honest, with fork: for no reason",),
+        said=("the node penalized honest peer s2 for fork: for no reason",),
     ),
     "clocks may differ": Rule(
         good=(Releases("s1", charged("s2", Offence.FUTURE_CLOCK)),),
         bad=(Releases("s1", charged("s2", Offence.REPLAY)),),
-        said=("it charges s2, which is honest, with replay: for no reason",),
+        said=("the node penalized honest peer s2 for replay: for no reason",),
     ),
     "nobody closes a link to the honest": Rule(
         good=(Is("s2", byzantine=True), Releases("s1", closed("s2")), Releases("s1", closed("somebody"))),
         bad=(Releases("s1", closed("s2")), Is("s1", byzantine=True), Releases("s1", closed("s3"))),
-        said=("it closes its link to s2, which is honest: not-a-member",),
+        said=("the node disconnected honest peer s2: not-a-member",),
     ),
     **{
         f"but for what is nobody's fault: {excuse.value}": Rule(
             good=(Releases("s1", closed("s2", "too many links", excuse)),),
             bad=(Releases("s1", closed("s2", "too many links")),),
-            said=("it closes its link to s2, which is honest: too many links",),
+            said=("the node disconnected honest peer s2: too many links",),
         )
         for excuse in Excuse
     },
@@ -89,19 +89,19 @@ RULES = {
         f"unless nothing kept the answer away while the node waited: {reason}": Rule(
             good=(Linked(disturbed=3 * SECOND, hello=hello), Releases("s1", closed("s2", reason, Excuse.SILENCE))),
             bad=(Linked(disturbed=SECOND, hello=hello), Releases("s1", closed("s2", reason, Excuse.SILENCE))),
-            said=(f"it closes its link to s2, which is honest: {reason}",),
+            said=(f"the node disconnected honest peer s2: {reason}",),
         )
-        for reason, hello in (("no answer to 6 probes", True), ("no HELLO in time", False))
+        for reason, hello in (("no response to 6 probes", True), ("no HELLO in time", False))
     },
     "or after it forgot who is a member": Rule(
         good=(Is("s1", rotten=True), Releases("s1", closed("s2"))),
         bad=(Is("s2", rotten=True), Releases("s1", closed("s2"))),
-        said=("it closes its link to s2, which is honest: not-a-member",),
+        said=("the node disconnected honest peer s2: not-a-member",),
     ),
     "strangers have no honour": Rule(
         good=(Releases("s1", Penalize(peer="somebody", offence=Offence.DECODE, detail="garbage")),),
         bad=(Releases("s1", charged("s3", Offence.DECODE)),),
-        said=("it charges s3, which is honest, with decode: for no reason",),
+        said=("the node penalized honest peer s3 for decode: for no reason",),
     ),
 }
 

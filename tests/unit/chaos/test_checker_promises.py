@@ -71,17 +71,17 @@ DURABLE_FIRST = {
     "a batch is durable before it is sent": Rule(
         good=(Persists("s1", FOURTH), Releases("s1", sent(MessageType.BATCH, FOURTH))),
         bad=(Releases("s1", sent(MessageType.BATCH, FOURTH)), Persists("s1", FOURTH)),
-        said=("batch 4 leaves before it is durable",),
+        said=("batch 4 was sent before it was durable",),
     ),
     "or lay on the disk, be it behind a gap": Rule(
         good=(Steps("s1", {"beyond": 4}), Releases("s1", sent(MessageType.BATCH, FOURTH))),
         bad=(Steps("s1", {"beyond": 3}), Releases("s1", sent(MessageType.BATCH, FOURTH))),
-        said=("batch 4 leaves before it is durable",),
+        said=("batch 4 was sent before it was durable",),
     ),
     "and before it is published": Rule(
         good=(Persists("s1", FOURTH), Persists("s1", FIFTH), Releases("s1", published(FOURTH))),
         bad=(Persists("s1", FOURTH), Releases("s1", published(FIFTH)), Persists("s1", FIFTH)),
-        said=("batch 5 leaves before it is durable",),
+        said=("batch 5 was sent before it was durable",),
     ),
     "durable is what is on one's own disk": Rule(
         good=(Persists("s1", FOURTH), Releases("s1", published(FOURTH))),
@@ -91,23 +91,23 @@ DURABLE_FIRST = {
             Persists("s1", b"no batch", RecordKind.BLOCK),
             Releases("s1", published(FOURTH)),
         ),
-        said=("batch 4 leaves before it is durable",),
+        said=("batch 4 was sent before it was durable",),
     ),
     "what was durable still is after a restart": Rule(
         good=(Persists("s1", FOURTH), Restarts("s1"), Releases("s1", published(FOURTH))),
         bad=(Persists("s1", FOURTH), Restarts("s1"), Releases("s1", published(FIFTH))),
-        said=("batch 5 leaves before it is durable",),
+        said=("batch 5 was sent before it was durable",),
     ),
     "what a process found on its disk is durable": Rule(
         good=(Holds("s1", served(FOURTH)), Releases("s1", published(FOURTH))),
         bad=(Releases("s1", published(THIRD)), Holds("s1", served(FOURTH)), Releases("s1", published(FOURTH))),
-        said=("batch 3 leaves before it is durable", "batch 4 leaves before it is durable"),
+        said=("batch 3 was sent before it was durable", "batch 4 was sent before it was durable"),
     ),
     **{
         f"{kind.name} says nothing too early": Rule(
             good=(Persists("s1", FOURTH), Releases("s1", sent(kind, payload))),
             bad=(Persists("s1", THIRD), Releases("s1", sent(kind, payload))),
-            said=("batch 4 leaves before it is durable",),
+            said=("batch 4 was sent before it was durable",),
         )
         for kind, payload in SAYINGS.items()
     },
@@ -118,7 +118,7 @@ DURABLE_FIRST = {
             Releases("s1", Reply(request_id=1, outcome=Success())),
         ),
         bad=(Releases("s2", published(batch_of("s2", 4))),),
-        said=("batch 4 leaves before it is durable",),
+        said=("batch 4 was sent before it was durable",),
     ),
 }
 
@@ -137,7 +137,7 @@ def told(request: int, outcome: Success | Failure = DONE) -> Happening:
 
 ALL_READ = [Reads(host, "s1", "plan", b"1") for host in ("s1", "s2", "s3")]
 EVERYONE = Ends("s1", "s2", "s3")
-MISSES = tuple(f"{host} does not read what was acknowledged: s1's 'plan'" for host in ("s1", "s2", "s3"))
+MISSES = tuple(f"{host} is missing an acknowledged write: s1's 'plan'" for host in ("s1", "s2", "s3"))
 ACKNOWLEDGED = {
     "a write that was acknowledged is read by everyone": Rule(
         good=(Asks("s1", 1, put(b"1")), told(1), *ALL_READ, EVERYONE),
@@ -205,10 +205,10 @@ BOOKS = {
     "contacts": ("contacts", CAP),
     "logs": ("logs", 4096),
     "foreign peers": ("foreign", CAP),
-    "samples of one link's clock": ("samples", CLOCK_SAMPLES),
+    "clock samples for one link": ("samples", CLOCK_SAMPLES),
     "foreign roots": ("roots", MAX_ROOTS),
-    "discoveries of strangers": ("held", MAX_HELD),
-    "writes that wait": ("waiting", CAP),
+    "discovered non-members": ("held", MAX_HELD),
+    "pending writes": ("waiting", CAP),
 }
 
 
@@ -222,7 +222,7 @@ BOUNDS = {
     f"{book} are counted": Rule(
         good=(filled(book, cap),),
         bad=(filled(book, cap + 1),),
-        said=(f"{cap + 1} {book}, at most {cap}",),
+        said=(f"{cap + 1} {book} exceed the limit of {cap}",),
     )
     for book, (_, cap) in BOOKS.items()
 }
@@ -234,7 +234,7 @@ MORE = sha256(b"more")
 def differ(*groups: tuple[str, bytes, bytes]) -> str:
     """The expected message for these groups of hosts, each with its state root and block."""
     held = (f"{hosts} hold {root.hex()[:8]} at block {block.hex()[:8]}" for hosts, root, block in groups)
-    return f"the core has not converged: {', '.join(held)}"
+    return f"the healed hosts did not converge: {', '.join(held)}"
 
 
 EMPTY = (bytes(32), sha256(b"genesis"))
@@ -257,7 +257,7 @@ CONVERGENCE = {
     "all of it runs": Rule(
         good=(Falls("s3"), Ends("s1", "s2")),
         bad=(Falls("s3"), EVERYONE),
-        said=("s3 is down although it has no fault",),
+        said=("s3 is down although no fault is active",),
     ),
     "all of it is operational": Rule(
         good=(Steps("s3", {"lifecycle": Lifecycle.SYNCING}), Ends("s1", "s2")),
@@ -267,7 +267,7 @@ CONVERGENCE = {
     "all of it is linked": Rule(
         good=(Steps("s3", {"missed": ("s2",)}), Ends("s1", "s3")),
         bad=(Steps("s3", {"missed": ("s2",)}), EVERYONE),
-        said=("s3 has no link to s2",),
+        said=("s3 is not connected to s2",),
     ),
     "but for who has to fear that it forgot what it signed": Rule(
         good=(

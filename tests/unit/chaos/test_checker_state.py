@@ -35,12 +35,12 @@ AGREEMENT = {
     "who holds the same batch holds the same state": Rule(
         good=(Holds("s1", row("s2", 4)), Holds("s3", row("s2", 4)), Holds("s3", row("s2", 5, "next", root="later"))),
         bad=(Holds("s1", row("s2", 4)), Holds("s3", row("s2", 4, root="another"))),
-        said=("the log of s2 up to 4 leads to two states",),
+        said=("s2's log produces two different states at batch 4",),
     ),
     "even where the owner is a liar": Rule(
         good=(Is("s2", byzantine=True), Holds("s1", row("s2", 4)), Holds("s3", row("s2", 4))),
         bad=(Is("s2", byzantine=True), Holds("s1", row("s2", 4)), Holds("s3", row("s2", 4, root="another"))),
-        said=("the log of s2 up to 4 leads to two states",),
+        said=("s2's log produces two different states at batch 4",),
     ),
     "an honest owner writes one batch with a number": Rule(
         good=(Is("s2", byzantine=True), Holds("s1", row("s2", 4, "one")), Holds("s3", row("s2", 4, "other"))),
@@ -76,7 +76,7 @@ AGREEMENT = {
     "an honest log is never marked as forked": Rule(
         good=(Is("s2", robbed=True), Holds("s1", row("s2", 4, flag=Flag.FORKED))),
         bad=(Holds("s1", row("s2", 4, flag=Flag.FORKED)), Holds("s1", row("s2", 4, flag=Flag.FORKED))),
-        said=("the log of s2, which never forked, is marked as forked",),  # reported once, though shown twice
+        said=("s2's log is marked as forked, but it never forked",),  # reported once, though shown twice
     ),
     "a fork has no state to agree on": Rule(
         good=(
@@ -90,7 +90,7 @@ AGREEMENT = {
             Holds("s3", row("s2", 4, root="another", flag=Flag.FORKED)),
             Holds("s3", row("s2", 4, root="another")),
         ),
-        said=("the log of s2 up to 4 leads to two states",),
+        said=("s2's log produces two different states at batch 4",),
     ),
 }
 
@@ -101,17 +101,19 @@ AUTHENTIC = {
     "every head is signed by its owner": Rule(
         good=(Holds("s1", served(HONEST)), Holds("s3", served(HONEST))),
         bad=(Holds("s1", served(HONEST)), Holds("s3", served(FORGED))),
-        said=("it holds state of s2 without its signature: a batch that is not signed by the queen key of its term",),
+        said=(
+            "the node stores s2's state without a valid signature: batch is not signed by the queen key of its term",
+        ),
     ),
     "for this federation": Rule(
         good=(Holds("s1", served(HONEST)),),
         bad=(Holds("s1", served(FOREIGN)),),
-        said=("it holds state of s2 without its signature: a batch of another federation",),
+        said=("the node stores s2's state without a valid signature: batch belongs to another federation",),
     ),
     "the state that is served is the one whose root was signed": Rule(
         good=(Holds("s1", served(HONEST)),),
         bad=(Holds("s3", served(HONEST)), Holds("s1", served(HONEST, root="another"))),
-        said=("it serves another state of s2 than was signed",),
+        said=("the node's copy of s2's state does not match the signed root",),
     ),
     "what is masked is not served": Rule(
         good=(Holds("s1", served(HONEST, root="another", flag=Flag.FORKED)),),
@@ -119,12 +121,14 @@ AUTHENTIC = {
             Holds("s1", served(HONEST, root="another", flag=Flag.FORKED)),
             Holds("s1", served(HONEST, root="another")),
         ),
-        said=("it serves another state of s2 than was signed",),
+        said=("the node's copy of s2's state does not match the signed root",),
     ),
     "a log without a head holds nothing": Rule(
         good=(Holds("s1", row("s2", 0, root="anything")),),
         bad=(Holds("s1", row("s2", 0)), Holds("s1", served(FORGED))),
-        said=("it holds state of s2 without its signature: a batch that is not signed by the queen key of its term",),
+        said=(
+            "the node stores s2's state without a valid signature: batch is not signed by the queen key of its term",
+        ),
     ),
 }
 
@@ -147,7 +151,7 @@ MONOTONE = {
     "a log does not shrink": Rule(
         good=(Holds("s1", row("s2", 4)), Holds("s1", row("s2", 5)), Restarts("s1"), Holds("s1", row("s2", 3))),
         bad=(Holds("s1", row("s2", 4), row("s3", 9)), Holds("s1", row("s2", 3), row("s3", 9))),
-        said=("the log of s2 went from 4 back to 3",),
+        said=("s2's log went back from batch 4 to 3",),
     ),
     "except to where it forked": Rule(
         good=(Holds("s1", row("s2", 4)), Holds("s1", row("s2", 3, flag=Flag.FORKED))),
@@ -156,17 +160,17 @@ MONOTONE = {
             Holds("s1", row("s2", 3, flag=Flag.FORKED)),
             Holds("s1", row("s2", 2)),
         ),
-        said=("the log of s2 went from 3 back to 2",),
+        said=("s2's log went back from batch 3 to 2",),
     ),
     "own batches have rising stamps": Rule(
         good=(Persists("s1", batch_of("s1", 1, hlc=7)), Persists("s1", batch_of("s1", 2, hlc=8))),
         bad=(Persists("s1", batch_of("s1", 1, hlc=7)), Persists("s1", batch_of("s1", 2, hlc=7))),
-        said=("its own batch 2 (stamp 7) follows batch 1 (stamp 7)",),
+        said=("the node's batch 2 (timestamp 7) is out of order after batch 1 (timestamp 7)",),
     ),
     "own batches have rising numbers, also after a restart": Rule(
         good=(Persists("s1", batch_of("s1", 5)), Restarts("s1"), Persists("s1", batch_of("s1", 6))),
         bad=(Persists("s1", batch_of("s1", 5)), Restarts("s1"), Persists("s1", batch_of("s1", 4, hlc=9))),
-        said=("its own batch 4 (stamp 9) follows batch 5 (stamp 5)",),
+        said=("the node's batch 4 (timestamp 9) is out of order after batch 5 (timestamp 5)",),
     ),
     "a batch that comes back is the same": Rule(
         good=(
@@ -175,7 +179,7 @@ MONOTONE = {
             Persists("s1", batch_of("s1", 1)),
         ),
         bad=(Persists("s1", batch_of("s1", 1, hlc=7)), Persists("s1", batch_of("s1", 1, hlc=8))),
-        said=("its own batch 1 has the stamp 8, and had 7",),
+        said=("the timestamp of the node's batch 1 changed from 7 to 8",),
     ),
     "who lies or was robbed of its disk may forget": Rule(
         good=(
@@ -186,7 +190,7 @@ MONOTONE = {
             Persists("s1", batch_of("s1", 3)),
         ),
         bad=(Is("s2", robbed=True), Persists("s1", batch_of("s1", 5)), Persists("s1", batch_of("s1", 4))),
-        said=("its own batch 4 (stamp 4) follows batch 5 (stamp 5)",),
+        said=("the node's batch 4 (timestamp 4) is out of order after batch 5 (timestamp 5)",),
     ),
     "what others wrote comes in any order": Rule(
         good=(
@@ -195,7 +199,7 @@ MONOTONE = {
             Persists("s1", b"no batch", RecordKind.BLOCK),
         ),
         bad=(Persists("s2", batch_of("s2", 5)), Persists("s2", batch_of("s2", 4))),
-        said=("its own batch 4 (stamp 4) follows batch 5 (stamp 5)",),
+        said=("the node's batch 4 (timestamp 4) is out of order after batch 5 (timestamp 5)",),
     ),
 }
 
@@ -204,22 +208,22 @@ ONE_CHAIN = {
     "one block at a height": Rule(
         good=(Steps("s1", chain=ONE), Steps("s2"), Steps("s3", chain=ONE)),
         bad=(Steps("s1", chain=ONE), Steps("s3", chain=OTHER)),
-        said=("it holds another block at height 3 than others",),
+        said=("the node's block at height 3 differs from that of other nodes",),
     ),
     "also later, where the height stays": Rule(
         good=(Steps("s1", chain=ONE), Steps("s1", chain=ONE)),
         bad=(Steps("s1", chain=ONE), Steps("s1", chain=OTHER)),
-        said=("it holds another block at height 3 than others",),
+        said=("the node's block at height 3 differs from that of other nodes",),
     ),
     "the same members at a height": Rule(
         good=(Steps("s1", chain=ONE), Steps("s3", chain={**ONE, "height": 4, "state_hash": sha256(b"more")})),
         bad=(Steps("s1", chain=ONE), Steps("s3", chain={**ONE, "state_hash": sha256(b"other members")})),
-        said=("it holds other members at height 3 than others",),
+        said=("the node's membership at height 3 differs from that of other nodes",),
     ),
     "nothing is asked of a liar": Rule(
         good=(Is("s3", byzantine=True), Steps("s1", chain=ONE), Steps("s3", chain=OTHER)),
         bad=(Is("s3", byzantine=True), Steps("s1", chain=ONE), Steps("s3", chain=OTHER), Steps("s2", chain=OTHER)),
-        said=("it holds another block at height 3 than others",),
+        said=("the node's block at height 3 differs from that of other nodes",),
     ),
 }
 OWN, NEXT = batch_of("s1", 4), batch_of("s1", 5)
@@ -241,12 +245,12 @@ PUNCTUAL = {
     "nobody stamps by another clock than its own": Rule(
         good=(Steps("s2", {"wall_ms": 1_000_001}), Persists("s2", EARLY), Persists("s1", EARLY)),
         bad=(Persists("s2", EARLY),),
-        said=("it stamps its batch 1 6001 ms ahead of its clock",),
+        said=("the timestamp of batch 1 is 6001 ms ahead of the node's clock",),
     ),
     "a log stays where a clock that was ahead has led it": Rule(
         good=(Steps("s2", {"wall_ms": 1_006_001}), Persists("s2", EARLY), Steps("s2", {"wall_ms": 1}), LATER),
         bad=(Steps("s2", {"wall_ms": 1}), LATER),
-        said=("it stamps its batch 2 6001 ms ahead of its clock",),
+        said=("the timestamp of batch 2 is 6001 ms ahead of the node's clock",),
     ),
 }
 

@@ -18,7 +18,7 @@ from wire.time import SECOND
 
 CORE = ("s1", "s3", "s4", "s2b")
 LAN = WITHIN[ProfileName.LAN]
-NOBODY = "the queen of s2 is gone, and after 13.0 s no backup took over"
+NOBODY = "s2 lost its queen, and after 13.0 s no backup took over"
 
 
 class Palace(CheckerHarness):
@@ -79,7 +79,7 @@ def test_a_successor_that_does_not_become_active_is_reported(palace: Palace) -> 
     palace.after(0)
     palace.stands(MemberState.TAKING_OVER, "s2b")
     assert palace.after(20) == []
-    assert palace.after(1) == ["the queen of s2 is gone, and after 21.0 s its successor is not ACTIVE"]
+    assert palace.after(1) == ["s2 lost its queen, and after 21.0 s its successor is not ACTIVE"]
 
 
 @pytest.mark.parametrize("state", [MemberState.SUSPENDED, MemberState.TAKING_OVER])

@@ -71,22 +71,22 @@ ONE_VOTE = {
     "one block in one place": Rule(
         good=(Says("s1", prepared(A)), Says("s1", prepared(A)), Says("s1", prepared(B, view=1))),
         bad=(Says("s1", prepared(A)), Says("s1", prepared(B))),
-        said=("it says PREPARE of view 0, epoch 7 for two blocks at height 8",),
+        said=("the node sent PREPARE of view 0, epoch 7 for two different blocks at height 8",),
     ),
     "each phase is a place": Rule(
         good=(Says("s1", prepared(A)), Says("s1", committed(A)), Says("s2", prepared(B, who="s2"))),
         bad=(Says("s1", committed(A)), Says("s1", prepared(A)), Says("s1", committed(B))),
-        said=("it says COMMIT of view 0, epoch 7 for two blocks at height 8",),
+        said=("the node sent COMMIT of view 0, epoch 7 for two different blocks at height 8",),
     ),
     "what is repeated is the same to the last byte": Rule(
         good=(Says("s1", changed(1)), Says("s1", changed(1)), Says("s1", changed(2))),
         bad=(Says("s1", changed(1)), Says("s1", changed(1, locked=A))),
-        said=("it says VIEW_CHANGE of view 1, epoch 7 in two ways",),
+        said=("the node sent two different versions of VIEW_CHANGE of view 1, epoch 7",),
     ),
     "who hands on what another said says nothing": Rule(
         good=(Says("s1", prepared(A, who="s2")), Says("s1", prepared(B, who="s2")), Says("s1", changed(1, "s3"))),
         bad=(Says("s2", prepared(A, who="s2")), Says("s2", prepared(B, who="s2"))),
-        said=("it says PREPARE of view 0, epoch 7 for two blocks at height 8",),
+        said=("the node sent PREPARE of view 0, epoch 7 for two different blocks at height 8",),
     ),
     "a ballot is final": Rule(
         good=(
@@ -99,12 +99,12 @@ ONE_VOTE = {
             sent("s1", MessageType.TX_SUBMIT, ballot(ASKED, "s1")),
             sent("s1", MessageType.TX_SUBMIT, ballot(ASKED, "s1", Choice.REJECT)),
         ),
-        said=(f"it votes twice on proposal {proposal(1)[0].hex()[:8]}",),
+        said=(f"the node voted twice on proposal {proposal(1)[0].hex()[:8]}",),
     ),
     "twins have two minds, and one that was robbed": Rule(
         good=(Is("s1", byzantine=True), Is("s2", robbed=True), Says("s1", prepared(A)), Says("s1", prepared(B))),
         bad=(Is("s1", rotten=True), Says("s1", prepared(A)), Says("s1", prepared(B))),
-        said=("it says PREPARE of view 0, epoch 7 for two blocks at height 8",),
+        said=("the node sent PREPARE of view 0, epoch 7 for two different blocks at height 8",),
     ),
 }
 
@@ -134,29 +134,30 @@ VOTE_FIRST = {
     "a vote is durable before it leaves": Rule(
         good=(STARTS, Keeps("s1", prepared(A)), Says("s1", prepared(A)), Says("s1", prepared(B, who="s2"))),
         bad=(STARTS, Keeps("s1", prepared(A)), Says("s1", prepared(B))),
-        said=("its PREPARE leaves before it is durable",),
+        said=("the node sent PREPARE before it was durable",),
     ),
     "or was found on the disk": Rule(
         good=(Steps("s1", {"votes": [prepared(A).record]}), STARTS, Says("s1", prepared(A))),
         bad=(Steps("s1", {"votes": [prepared(A).record]}), STARTS, Says("s1", committed(A))),
-        said=("its COMMIT leaves before it is durable",),
+        said=("the node sent COMMIT before it was durable",),
     ),
     "a COMMIT is kept with its block": Rule(
         good=(STARTS, Keeps("s1", committed(A))),
         bad=(STARTS, Keeps("s1", kept_as(committed(A), block=B))),
-        said=("its COMMIT at height 8 is kept without its block",),
+        said=("the node's COMMIT at height 8 was persisted without its block",),
     ),
     "and with a quorum that prepared it": Rule(
         good=(STARTS, Keeps("s1", committed(A, 0, "s2", "s3", "s4"))),
         bad=(STARTS, Keeps("s1", committed(A, 0, "s2", "s3"))),
         said=(
-            "its COMMIT at height 8 is kept without those who prepared it: its signers weigh 2 of 4, and 3 decide",
+            "the node's COMMIT at height 8 was persisted without a valid prepare certificate: its signers have"
+            " weight 2 of 4, but a quorum requires 3",
         ),
     ),
     "a ballot is durable before it leaves": Rule(
         good=(STARTS, Persists("s1", CAST, RecordKind.BALLOT), sent("s1", MessageType.TX_SUBMIT, CAST)),
         bad=(STARTS, sent("s1", MessageType.TX_SUBMIT, CAST)),
-        said=("its ballot leaves before it is durable",),
+        said=("the node sent a ballot before it was durable",),
     ),
     "blocks are durable before others hear of them": Rule(
         good=(
@@ -173,12 +174,12 @@ VOTE_FIRST = {
             Persists("s1", page(HEIGHT + 1), RecordKind.BLOCK),
             sent("s1", MessageType.CHAIN_BLOCKS, told(HEIGHT)),
         ),
-        said=("it speaks of block 8, but its durable data ends with 7",),
+        said=("the node announced block 8, but its last durable block is 7",),
     ),
     "a beginning that is public may be handed on by who forgot it": Rule(
         good=(STARTS, Keeps("s1", begun(1, "s1", changed(1))), Says("s1", begun(1, "s1", changed(1))), STARTS),
         bad=(STARTS, Says("s1", begun(1, "s1", changed(1)))),
-        said=("its NEW_VIEW leaves before it is durable",),
+        said=("the node sent NEW_VIEW before it was durable",),
     ),
 }
 
@@ -186,17 +187,17 @@ ONWARD = {
     "a view that was left is over": Rule(
         good=(Keeps("s1", changed(1)), Keeps("s1", prepared(A, view=1)), Keeps("s1", changed(3))),
         bad=(Keeps("s1", changed(2)), Keeps("s1", prepared(A, view=1))),
-        said=("it signs PREPARE in view 1 of epoch 7, and has left for view 2 of epoch 7",),
+        said=("the node signed PREPARE in view 1 of epoch 7 after moving to view 2 of epoch 7",),
     ),
     "for who left it": Rule(
         good=(Keeps("s2", changed(2, "s2")), Keeps("s1", prepared(A))),
         bad=(Keeps("s1", changed(2)), Keeps("s1", committed(A))),
-        said=("it signs COMMIT in view 0 of epoch 7, and has left for view 2 of epoch 7",),
+        said=("the node signed COMMIT in view 0 of epoch 7 after moving to view 2 of epoch 7",),
     ),
     "nobody votes far ahead of its chain": Rule(
         good=(Keeps("s1", prepared(A)),),
         bad=(Steps("s1", {}, {"pages": CHAIN.all_blocks()[:-2]}), Keeps("s1", prepared(A))),
-        said=("it signs PREPARE in view 0 of epoch 7 for height 8, and the next one is 6",),
+        said=("the node signed PREPARE in view 0 of epoch 7 for height 8, but the next height is 6",),
     ),
 }
 
@@ -206,12 +207,12 @@ BOUND = {
     "what may be decided is proposed again": Rule(
         good=(Says("s2", begun(1, "s2", *TIED, locked=A)), Keeps("s1", prepared(A, view=1))),
         bad=(Says("s2", begun(1, "s2", *TIED, locked=A)), Keeps("s1", prepared(B, view=1))),
-        said=("it votes in view 1 of epoch 7 for another block at height 8 than the view is bound to",),
+        said=("the node voted in view 1 of epoch 7 for a block at height 8 other than the view's forced block",),
     ),
     "whoever began the view freely is free": Rule(
         good=(Says("s2", begun(1, "s2", *FREE)), Keeps("s1", prepared(B, view=1)), Keeps("s3", prepared(A, 1, "s3"))),
         bad=(Says("s2", begun(1, "s2", *FREE[:2])), Keeps("s1", prepared(B, view=1))),
-        said=("it votes in view 1 of epoch 7, which nobody began",),
+        said=("the node voted in view 1 of epoch 7, which has no NEW_VIEW",),
     ),
     "a view has to be begun": Rule(
         good=(Keeps("s1", prepared(A)), Keeps("s2", prepared(B, who="s2"))),
@@ -219,7 +220,7 @@ BOUND = {
             Says("s2", begun(2, "s2", *(changed(2, who) for who in ("s1", "s2", "s3")))),
             Keeps("s1", prepared(A, 1)),
         ),
-        said=("it votes in view 1 of epoch 7, which nobody began",),
+        said=("the node voted in view 1 of epoch 7, which has no NEW_VIEW",),
     ),
     "what a liar began before one alone counts there": Rule(
         good=(
@@ -228,7 +229,7 @@ BOUND = {
             Keeps("s1", prepared(B, view=1)),
         ),
         bad=(Steps("s1", {"opening": begun(1, "s2", *TIED, locked=A).body}), Keeps("s1", prepared(B, view=1))),
-        said=("it votes in view 1 of epoch 7 for another block at height 8 than the view is bound to",),
+        said=("the node voted in view 1 of epoch 7 for a block at height 8 other than the view's forced block",),
     ),
     "a twin may begin a view in two ways": Rule(
         good=(
@@ -237,7 +238,7 @@ BOUND = {
             Keeps("s1", prepared(B, view=1)),
         ),
         bad=(Keeps("s2", begun(1, "s2", *TIED, locked=A)), Keeps("s2", prepared(B, 1, "s2"))),
-        said=("it votes in view 1 of epoch 7 for another block at height 8 than the view is bound to",),
+        said=("the node voted in view 1 of epoch 7 for a block at height 8 other than the view's forced block",),
     ),
 }
 

@@ -410,7 +410,7 @@ GARBAGE: dict[str, tuple[str, str]] = {
     "bytes": ("\udcff\udcfe", "malformed"),
     "a list": ("[]", "object"),
     "no seed": ('{"swarms": 3}', "seed"),
-    "too many swarms": ('{"seed": 1, "swarms": 2001}', "swarms: 2001 is not within 1 to 2000"),
+    "too many swarms": ('{"seed": 1, "swarms": 2001}', "swarms: must be between 1 and 2000, got 2001"),
     "no swarm": ('{"seed": 1, "swarms": 0}', "swarms: 0"),
     "a time below nothing": ('{"seed": 1, "swarms": 3, "settle_s": -1}', "settle_s"),
     "an unknown field": ('{"seed": 1, "swarms": 3, "sed": 2}', "sed"),
@@ -418,19 +418,19 @@ GARBAGE: dict[str, tuple[str, str]] = {
     "an unknown action": (ONE % '{"do": "explode", "at_ms": 1}', "explode"),
     "an action without a time": (ONE % '{"do": "start", "host": "s1"}', "at_ms"),
     "an action with a field too many": (ONE % '{"do": "start", "at_ms": 1, "host": "s1", "other": "s2"}', "other"),
-    "a host that is none": (ONE % '{"do": "start", "at_ms": 1, "host": "s4"}', "no host is called 's4'"),
+    "a host that is none": (ONE % '{"do": "start", "at_ms": 1, "host": "s4"}', "unknown host 's4'"),
     "a time before the start": (ONE % '{"do": "start", "at_ms": -1, "host": "s1"}', "at_ms"),
     "a rate above one": (ONE % '{"do": "lie", "at_ms": 1, "host": "s1", "rate": 2, "for_ms": 1}', "rate"),
     "an action that nobody can decide": (
         ONE % '{"do": "propose", "at_ms": 1, "host": "s1", "action": "dance"}',
-        "no action is called 'dance'",
+        "unknown action 'dance'",
     ),
     "a proposal about nobody": (
         ONE % '{"do": "propose", "at_ms": 1, "host": "s1", "action": "expel", "other": "s7"}',
-        "no host is called 's7'",
+        "unknown host 's7'",
     ),
-    "a handover by one who keeps it": ('{"seed": 1, "swarms": 3, "handover": true}', "govern is false"),
-    "a creator that is late": ('{"seed": 1, "swarms": 3, "govern": true, "late": ["s1"]}', "s1 cannot be late"),
+    "a handover by one who keeps it": ('{"seed": 1, "swarms": 3, "handover": true}', "require govern to be true"),
+    "a creator that is late": ('{"seed": 1, "swarms": 3, "govern": true, "late": ["s1"]}', "late: cannot include s1"),
     "three backups of one queen": (
         '{"seed": 1, "swarms": 3, "govern": true, "backups": ["s2", "s2", "s2"]}',
         "a queen has 2 at most",
@@ -438,7 +438,7 @@ GARBAGE: dict[str, tuple[str, str]] = {
     "a second backup that is none": (
         ONE.replace('"swarms": 3', '"swarms": 3, "govern": true, "backups": ["s2"]')
         % '{"do": "start", "at_ms": 1, "host": "s2c"}',
-        "no host is called 's2c'",
+        "unknown host 's2c'",
     ),
     "a word of another table": (ONE % '{"do": "crash", "at_ms": 1, "host": "s1", "leaves": "dust"}', "dust"),
 }
@@ -447,6 +447,6 @@ GARBAGE: dict[str, tuple[str, str]] = {
 @pytest.mark.parametrize("name", GARBAGE)
 def test_garbage_in_a_file_is_a_mistake_of_the_user(name: str) -> None:
     text, said = GARBAGE[name]
-    with pytest.raises(UsageError, match="not a scenario") as refused:
+    with pytest.raises(UsageError, match="invalid scenario") as refused:
         load(text.encode(errors="surrogateescape"))
     assert said in str(refused.value)

@@ -180,7 +180,7 @@ def test_a_partition_fills_the_queue_of_a_lane(world: World, channel: Channel) -
     say(world, "s1", "s2", *[b"x"] * (MAX_WAITING + 1), channel=channel)
     world.run(world.now + SECOND)
     kept = channel is Channel.MESH
-    assert losses(world, "s1") == ([] if kept else [f"it does not read what it asked for on {channel}"])
+    assert losses(world, "s1") == ([] if kept else [f"the peer is not reading the data it requested on {channel}"])
     world.run(world.now + 5 * SECOND)
     assert len(heard(world, "s2")) == (MAX_WAITING if kept else 0)
 

@@ -31,11 +31,11 @@ def test_an_opened_accusation_is_sealed_to_the_same_bytes(harness: ReplicaHarnes
             lambda c, a, b: accusation(c, a, b, federation=bytes(32)), "another federation", id="federation"
         ),
         pytest.param(lambda c, a, b: accusation(c, a, b, epoch=99), "of epoch 99", id="epoch"),
-        pytest.param(lambda c, a, b: accusation(c, a, b, signer=b), "no voting queen signed", id="signer"),
-        pytest.param(lambda c, a, b: accusation(c, "eve", b), "no voting queen signed", id="stranger"),
-        pytest.param(lambda c, a, b: accusation(c, a, a), "against the accuser itself", id="itself"),
-        pytest.param(lambda c, a, b: accusation(c, a, "eve"), "itself, or against a non-voter", id="nobody"),
-        pytest.param(lambda c, a, b: accusation(c, a, b, term=2), "of this term", id="term"),
+        pytest.param(lambda c, a, b: accusation(c, a, b, signer=b), "not signed by a voter's queen", id="signer"),
+        pytest.param(lambda c, a, b: accusation(c, "eve", b), "not signed by a voter's queen", id="stranger"),
+        pytest.param(lambda c, a, b: accusation(c, a, a), "must name another voter", id="itself"),
+        pytest.param(lambda c, a, b: accusation(c, a, "eve"), "must name another voter", id="nobody"),
+        pytest.param(lambda c, a, b: accusation(c, a, b, term=2), "voter's current term", id="term"),
     ],
 )
 def test_an_accusation_is_refused(make: Callable[[ReplicaHarness, str, str], bytes], why: str) -> None:
@@ -70,7 +70,7 @@ def test_a_certificate_takes_more_than_half_of_the_others_and_one_charge(harness
     ("made", "why"),
     [
         pytest.param(0, "", id="now"),
-        pytest.param(succession.CLOCKS_APART_MS + 1, "from the future", id="ahead"),
+        pytest.param(succession.CLOCKS_APART_MS + 1, "in the future", id="ahead"),
         pytest.param(-succession.ACCUSED_FOR_MS, "too old", id="old"),
     ],
 )
@@ -92,7 +92,7 @@ def test_nobody_is_suspended_twice_in_a_block(harness: ReplicaHarness) -> None:
     one, two, three, gone = harness.order
     pairs = ((one, two), (two, three))
     txs = [encode_tx(SuspendTx(tuple(accusation(harness, who, gone) for who in pair))) for pair in pairs]
-    with pytest.raises(RemoteError, match="no weight"):
+    with pytest.raises(RemoteError, match="not currently a voter"):
         harness.append(*txs)
 
 
@@ -100,7 +100,7 @@ def test_nobody_is_suspended_twice_in_a_block(harness: ReplicaHarness) -> None:
 def test_a_replica_orders_any_suspension_but_its_own(accused: int, helps: bool) -> None:
     harness = ReplicaHarness(at=1)
     tx = encode_tx(SuspendTx(tuple(accusation(harness, who, harness.order[accused]) for who in harness.order[::2])))
-    with nullcontext() if helps else pytest.raises(Stale, match="which is back"):
+    with nullcontext() if helps else pytest.raises(Stale, match="online again"):
         harness.submit(tx)
     harness.offer(harness.block(1, tx))
     assert (bool(harness.voted(MessageType.PREPARE)), harness.blamed) == (helps, "")

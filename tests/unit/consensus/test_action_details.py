@@ -100,9 +100,9 @@ def test_a_user_who_gets_details_wrong_is_told_what_they_are(action: str, wrong:
 @pytest.mark.parametrize(
     ("name", "value", "why"),
     [
-        ("quorum", "none", "quorum = 'none' does not fit: Invalid enum value 'none' (auto, byzantine)"),
-        ("admission", "all", "admission = 'all' does not fit: Invalid enum value 'all' (ticket, vote, open)"),
-        ("entries_per_owner", "many", "entries_per_owner = 'many' does not fit: Expected `int`, got `str`"),
+        ("quorum", "none", "invalid value 'none' for quorum: Invalid enum value 'none' (auto, byzantine)"),
+        ("admission", "all", "invalid value 'all' for admission: Invalid enum value 'all' (ticket, vote, open)"),
+        ("entries_per_owner", "many", "invalid value 'many' for entries_per_owner: Expected `int`, got `str`"),
     ],
 )
 def test_a_user_who_gets_a_parameter_wrong_is_told_what_it_takes(name: str, value: object, why: str) -> None:

@@ -135,9 +135,9 @@ def test_a_quarantined_member_can_neither_leave_nor_join_again(fed: Queens) -> N
     state = fed.harness.chain.state
     quarantined = state.membership.put(swarm("delta"), MemberState.QUARANTINED).weighed()
     fed.harness.chain.state = type(state)(quarantined, state.standing, state.epoch)
-    with pytest.raises(Stale, match="in quarantine cannot leave: the members reinstate or expel it"):
+    with pytest.raises(Stale, match="quarantined swarm cannot leave: the other members must reinstate or expel it"):
         fed.harness.check(fed.harness.builder.leave("delta"))
-    with pytest.raises(Stale, match="is a member already"):
+    with pytest.raises(Stale, match="already a member"):
         fed.harness.check(fed.harness.writer().join("delta", "beta", term=2))
 
 
@@ -211,9 +211,7 @@ def test_the_version_of_the_rules_only_rises(fed: Queens) -> None:
 
 def test_nothing_is_judged_by_rules_that_this_code_does_not_know(fed: Queens) -> None:
     fed.decide("set_protocol_version", version=8)
-    with pytest.raises(
-        ProtocolViolation, match="rules are of version 8, and this zenmesh knows versions up to 7: inst"
-    ):
+    with pytest.raises(ProtocolViolation, match="rules version 8, but this zenmesh only supports up to version 7"):
         fed.decide("set_priority", kind="task", target="t1", priority="low")
 
 
@@ -275,15 +273,31 @@ def test_an_expelled_member_cannot_return_while_its_name_or_node_is_taken(
 @pytest.mark.parametrize(
     ("subject", "action", "details", "why"),
     [
-        pytest.param("PRIORITY_CHANGE", "dance", {}, "no action is called 'dance': there are allocate", id="unknown"),
+        pytest.param("PRIORITY_CHANGE", "dance", {}, "unknown action 'dance'", id="unknown"),
         pytest.param(POLICY, "set_priority", {}, "decided as PRIORITY_CHANGE", id="another subject"),
         pytest.param(POLICY, "expel", {"swarm": "ab"}, r"\$\.swarm", id="a field that does not fit"),
         pytest.param(POLICY, "expel", {"swarm": "ab" * 16}, "reason", id="a field that is missing"),
         pytest.param(POLICY, "expel", {"swarms": ""}, "no field 'swarms'", id="a field that is unknown"),
-        pytest.param(POLICY, "set_parameter", {"name": "profile", "value": "wan"}, "no parameter", id="not decided"),
-        pytest.param(POLICY, "set_parameter", {"name": "colour", "value": "red"}, "no parameter", id="no parameter"),
         pytest.param(
-            POLICY, "set_parameter", {"name": "bytes_per_owner", "value": 1}, "does not fit", id="too small"
+            POLICY,
+            "set_parameter",
+            {"name": "profile", "value": "wan"},
+            "parameter 'profile' is unknown or cannot be changed",
+            id="not decided",
+        ),
+        pytest.param(
+            POLICY,
+            "set_parameter",
+            {"name": "colour", "value": "red"},
+            "parameter 'colour' is unknown",
+            id="no parameter",
+        ),
+        pytest.param(
+            POLICY,
+            "set_parameter",
+            {"name": "bytes_per_owner", "value": 1},
+            "invalid value 1 for bytes_per_owner",
+            id="too small",
         ),
     ],
 )
@@ -307,7 +321,7 @@ def test_under_old_rules_write_limits_nobody_and_the_state_keeps_its_bytes(fed: 
     chain = fed.harness.chain
     assert chain.standing.write_limit(swarm("beta")) is None
     assert cbor.encode([swarm("beta"), None, None, None, True, False]) in snapshot.encode(chain.state, whole=True)
-    with pytest.raises(ProtocolViolation, match="positions takes rules of version 5"):
+    with pytest.raises(ProtocolViolation, match="positions requires rules version 5"):
         fed.decide("set_policy", write=False, positions=[[hexed("beta"), 1, 7]])
 
 

@@ -58,7 +58,7 @@ def test_an_undecided_proposal_expires_with_the_first_block_at_or_after_its_dead
 def test_a_block_without_transactions_closes_a_proposal(harness: ReplicaHarness) -> None:
     harness.grow(harness.block(1))
     deadline = harness.wall_ms + 60_000
-    with pytest.raises(ProtocolViolation, match="empty block"):
+    with pytest.raises(ProtocolViolation, match="block is empty"):
         harness.chain.check_block(harness.block(txs=(), time_ms=deadline - 1))
     harness.grow(harness.block(txs=(), time_ms=deadline))
     assert outcome_of(harness).status is Status.EXPIRED
@@ -92,13 +92,13 @@ def test_a_block_changes_one_voter_or_a_sixth_of_the_weight(size: int, most: int
     harness = ReplicaHarness(size)
     leaves = [harness.builder.leave(name) for name in harness.order[: most + 1]]
     harness.chain.check_block(harness.block(1, *leaves[:most]))
-    with pytest.raises(ProtocolViolation, match="too many voters at once"):
+    with pytest.raises(ProtocolViolation, match="changes too many voters"):
         harness.chain.check_block(harness.block(1, *leaves))
 
 
 def test_a_new_key_counts_as_a_change_of_voters(harness: ReplicaHarness) -> None:
     for txs in permutations([harness.builder.bump("beta", 2), harness.builder.leave("gamma")]):
-        with pytest.raises(ProtocolViolation, match="too many voters at once"):
+        with pytest.raises(ProtocolViolation, match="changes too many voters"):
             harness.chain.check_block(harness.block(1, *txs))
 
 
@@ -219,7 +219,9 @@ def test_two_certified_blocks_of_one_height_are_a_fork_that_anyone_can_verify(ha
     proof = harness.certificate(Phase.COMMIT, harness.core(other))
     harness.grow(first)
     harness.grow(harness.block(3))
-    with pytest.raises(Equivocation, match=f"two blocks are certified for height {harness.chain.height - 1}"):
+    with pytest.raises(
+        Equivocation, match=f"two different blocks are certified at height {harness.chain.height - 1}"
+    ):
         harness.chain.append(other, proof)
 
 

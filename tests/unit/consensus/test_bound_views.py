@@ -31,7 +31,7 @@ def test_the_bound_block_is_prepared_whatever_its_time(harness: ReplicaHarness) 
 def test_a_leader_that_proposes_another_block_than_the_bound_one_is_blamed(harness: ReplicaHarness) -> None:
     bind(harness)
     harness.hear(PRE_PREPARE, harness.pre_prepare(harness.block(2), view=2))
-    assert "bound to" in harness.blamed
+    assert "required by the view change" in harness.blamed
     assert not harness.voted(PREPARE)
 
 

@@ -56,30 +56,38 @@ def forged_bump(builder: ChainBuilder) -> tuple[bytes, bytes]:
 @pytest.mark.parametrize(
     ("judge", "why"),
     [
-        pytest.param(lambda r: far(r, height=4), "does not follow the head", id="a height is missing"),
-        pytest.param(lambda r: far(r, parent_hash=bytes(32)), "does not follow the head", id="another parent"),
-        pytest.param(lambda r: far(r, epoch=1), "does not follow the head", id="another epoch"),
-        pytest.param(lambda r: far(r, time_ms=r.now_ms), "time does not advance", id="the same time"),
-        pytest.param(lambda r: far(r, time_ms=0), "time does not advance", id="an earlier time"),
-        pytest.param(lambda r: far(r, prev_state_hash=bytes(32)), "state differs from ours", id="another membership"),
-        pytest.param(lambda r: proven(r, r.block()), "empty block", id="no transaction"),
-        pytest.param(lambda r: (r.block(r.join("gamma"), height=0), b""), "`int` >= 1", id="height 0"),
-        pytest.param(lambda r: proven(r, r.block(b"\xff")), "not CBOR", id="a transaction that is none"),
-        pytest.param(lambda r: proven(r, r.block(r.join("beta"))), "member already", id="a refused transaction"),
+        pytest.param(lambda r: far(r, height=4), "does not extend the head", id="a height is missing"),
+        pytest.param(lambda r: far(r, parent_hash=bytes(32)), "does not extend the head", id="another parent"),
+        pytest.param(lambda r: far(r, epoch=1), "does not extend the head", id="another epoch"),
+        pytest.param(lambda r: far(r, time_ms=r.now_ms), "timestamp is not later", id="the same time"),
+        pytest.param(lambda r: far(r, time_ms=0), "timestamp is not later", id="an earlier time"),
         pytest.param(
-            lambda r: proven(r, r.block(r.join("gamma"), r.join("gamma"))), "member already", id="one thing twice"
+            lambda r: far(r, prev_state_hash=bytes(32)), "previous state hash does not match", id="another membership"
         ),
-        pytest.param(lambda r: (b"", b""), "not CBOR", id="no block"),
+        pytest.param(lambda r: proven(r, r.block()), "block is empty", id="no transaction"),
+        pytest.param(lambda r: (r.block(r.join("gamma"), height=0), b""), "`int` >= 1", id="height 0"),
+        pytest.param(lambda r: proven(r, r.block(b"\xff")), "not valid CBOR", id="a transaction that is none"),
+        pytest.param(lambda r: proven(r, r.block(r.join("beta"))), "already a member", id="a refused transaction"),
+        pytest.param(
+            lambda r: proven(r, r.block(r.join("gamma"), r.join("gamma"))), "already a member", id="one thing twice"
+        ),
+        pytest.param(lambda r: (b"", b""), "not valid CBOR", id="no block"),
         pytest.param(lambda r: (bytes(MAX_BLOCK + 1), b""), "are allowed", id="a block that is too large"),
         pytest.param(lambda r: with_proof(r, queen("beta")), "bad signature", id="certified by another member"),
         pytest.param(lambda r: with_proof(r, federation=bytes(32)), "another federation", id="another federation's"),
-        pytest.param(lambda r: with_proof(r, height=9), "certificate of another block", id="names another height"),
+        pytest.param(
+            lambda r: with_proof(r, height=9), "certificate is for a different block", id="names another height"
+        ),
         pytest.param(lambda r: with_proof(r, epoch=9), "certificate of epoch 9", id="names another epoch"),
-        pytest.param(lambda r: with_proof(r, block_hash=bytes(32)), "of another block", id="names another hash"),
-        pytest.param(lambda r: with_bitmap(r, b"\x02"), "bitmap does not fit", id="a signer beyond the set"),
-        pytest.param(lambda r: with_bitmap(r, b"\x00"), "bitmap does not fit", id="no signer"),
-        pytest.param(lambda r: with_bitmap(r, b"\x01\x00"), "bitmap does not fit", id="a bitmap that is too long"),
-        pytest.param(lambda r: with_bitmap(r, b"\x01", 2), "bitmap does not fit", id="a signature too many"),
+        pytest.param(
+            lambda r: with_proof(r, block_hash=bytes(32)),
+            "certificate is for a different block",
+            id="names another hash",
+        ),
+        pytest.param(lambda r: with_bitmap(r, b"\x02"), "bitmap does not match", id="a signer beyond the set"),
+        pytest.param(lambda r: with_bitmap(r, b"\x00"), "bitmap does not match", id="no signer"),
+        pytest.param(lambda r: with_bitmap(r, b"\x01\x00"), "bitmap does not match", id="a bitmap that is too long"),
+        pytest.param(lambda r: with_bitmap(r, b"\x01", 2), "bitmap does not match", id="a signature too many"),
         pytest.param(forged_bump, "bad signature", id="another member's new queen"),
     ],
 )
@@ -103,9 +111,9 @@ def test_two_certified_blocks_of_one_height_are_a_fork_of_the_chain() -> None:
         builder.order(builder.join(name))
         builder.order(builder.join("delta"))
     [_, other] = theirs.chain.all_blocks()
-    with pytest.raises(RemoteError, match="of another block"):
+    with pytest.raises(RemoteError, match="certificate is for a different block"):
         ours.chain.append(other[0], ours.chain.all_blocks()[1][1])
-    with pytest.raises(Equivocation, match="two blocks are certified for height 2"):
+    with pytest.raises(Equivocation, match="two different blocks are certified at height 2"):
         ours.chain.append(*other)
     assert ours.chain.member_by_name("beta") is not None
 
@@ -222,7 +230,7 @@ def test_a_chain_holds_what_the_ticket_names(
     for block in blocks[:held]:
         chain.append(*block)
     if held < len(blocks):
-        with pytest.raises(ProtocolViolation, match=f"block {height} is not the one that our ticket names"):
+        with pytest.raises(ProtocolViolation, match=f"block {height} does not match the anchor block"):
             chain.append(*blocks[held])
     assert chain.height == held
     assert chain.anchored == (held >= height)
@@ -256,7 +264,7 @@ def test_a_certificate_of_many_validators_names_who_signed(chosen: list[int]) ->
     proof = make_certificate(CORE, chosen, [sign_core(CORE, SIGNERS[at]) for at in chosen], len(SIGNERS))
     validators = [signer.public for signer in SIGNERS]
     assert open_certificate(proof, validators, CORE.federation, keys.verify) == (CORE, chosen)
-    with pytest.raises(DecodeError, match="does not fit"):
+    with pytest.raises(DecodeError, match="bitmap does not match"):
         open_certificate(proof, validators[: chosen[-1]], CORE.federation, keys.verify)
     with pytest.raises(BadSignature):
         open_certificate(proof, validators[::-1], CORE.federation, keys.verify)

@@ -137,18 +137,21 @@ def signed_by_one_of_four() -> HistoryRecord:
 
 
 HOSTILE: dict[str, tuple[Callable[[], HistoryRecord], str]] = {
-    "another state": (lambda: with_state(state_at(14)), "a snapshot of another state"),
+    "another state": (lambda: with_state(state_at(14)), "does not match the certified state hash"),
     "a state of another epoch": (lambda: with_state(state_at(40)), "another"),
-    "a weight": (lambda: with_changed(2, 5, 9), "a snapshot of another state"),
+    "a weight": (lambda: with_changed(2, 5, 9), "does not match the certified state hash"),
     "a truncated snapshot": (lambda: with_state(state_at(15)[:-1]), "."),
     "no snapshot": (lambda: with_state(b"\x80"), "."),
     "a huge one": (lambda: with_state(bytes(snapshot.MAX_SNAPSHOT + 1)), "."),
-    "a term that was never": (lambda: with_changed(2, 7, 9), "a term that it never had"),
-    "outcomes left out": (without_an_outcome, "without outcomes that its state remembers"),
-    "an outcome that was not": (lambda: with_changed(9, 1, "REJECTED"), "a snapshot of another state"),
-    "a certificate that is too light": (signed_by_one_of_four, "too little weight"),
-    "another block's certificate": (lambda: with_certificate(pair(told(), 17)[1]), "a certificate of another block"),
-    "a later epoch": (lambda: told().sync_to(40), "of another epoch"),
+    "a term that was never": (lambda: with_changed(2, 7, 9), "no record of a member's current term"),
+    "outcomes left out": (without_an_outcome, "missing proposal outcomes"),
+    "an outcome that was not": (lambda: with_changed(9, 1, "REJECTED"), "does not match the certified state hash"),
+    "a certificate that is too light": (signed_by_one_of_four, "signers do not form a quorum"),
+    "another block's certificate": (
+        lambda: with_certificate(pair(told(), 17)[1]),
+        "certificate is for a different block",
+    ),
+    "a later epoch": (lambda: told().sync_to(40), "from another epoch"),
 }
 
 
@@ -177,7 +180,7 @@ def standing_at(story: Story, height: int, anchor: Anchor | None = None) -> Chai
 def test_a_state_sync_to_an_invalid_block_is_refused(story: Story) -> None:
     """A lying quorum can make a valid certificate, so the block's rules are still checked."""
     chain = standing_at(story, 9)
-    with pytest.raises(ProtocolViolation, match="empty block"):
+    with pytest.raises(ProtocolViolation, match="block is empty"):
         chain.append(*certified_variant(story, chain, 16, txs=()), state_at(15))
     assert chain.height == 9
 
@@ -196,7 +199,7 @@ def test_no_state_sync_passes_over_the_anchor(story: Story, at: int) -> None:
     anchor = Anchor(0, at, story_hash(story, at))
     chain = standing_at(story, 9, anchor)
     if 9 < at < 15:
-        with pytest.raises(ProtocolViolation, match="skips the block that our ticket names"):
+        with pytest.raises(ProtocolViolation, match="skips the anchor block"):
             chain.append(*story.sync_to(16))
     else:
         assert chain.append(*story.sync_to(16))
@@ -206,7 +209,7 @@ def test_no_state_sync_passes_over_the_anchor(story: Story, at: int) -> None:
 @pytest.mark.parametrize("at", [15, 16])
 def test_a_state_sync_to_another_anchor_is_refused(story: Story, at: int) -> None:
     chain = standing_at(story, 9, Anchor(0, at, bytes(32)))
-    with pytest.raises(ProtocolViolation, match="is not the one that our ticket names"):
+    with pytest.raises(ProtocolViolation, match="does not match the anchor block"):
         chain.append(*story.sync_to(16))
 
 
@@ -289,7 +292,7 @@ def test_a_fork_after_the_state_sync_is_proven(story: Story) -> None:
     chain = standing_at(story, 9)
     chain.append(*story.sync_to(16))
     chain.append(*pair(story, 17))
-    with pytest.raises(Equivocation, match="two blocks are certified for height 17"):
+    with pytest.raises(Equivocation, match="two different blocks are certified at height 17"):
         chain.append(*certified_variant(story, chain, 17, time_ms=chain.time_ms + 1))
 
 

@@ -34,13 +34,13 @@ def test_details_at_their_limits_are_taken(raw: bytes) -> None:
 @pytest.mark.parametrize(
     ("raw", "why"),
     [
-        (b"[]", "not a JSON object"),
-        (b"\xa0", "not a JSON object"),
-        (b'{"a":1,"a":2}', "a key twice"),
+        (b"[]", "must be a JSON object"),
+        (b"\xa0", "must be a JSON object"),
+        (b'{"a":1,"a":2}', "duplicate key"),
         (b'{"a":NaN}', "64 bits"),
         (b'{"a":1e999}', "64 bits"),
         (b'{"a":18446744073709551616}', "64 bits"),
-        (b'{"\\ud800":1}', "not Unicode"),
+        (b'{"\\ud800":1}', "not valid Unicode"),
         (b'{"a":%s}' % (b"[" * 16 + b"]" * 16), "deeper than 16"),
         (b'{"a":"%s"}' % (b"x" * 4089), "4097 bytes, and the limit is 4096"),
     ],
@@ -51,7 +51,7 @@ def test_other_details_are_refused(raw: bytes, why: str) -> None:
         read_details(Subject.CUSTOM, "deploy", raw)
 
 
-@pytest.mark.parametrize(("action", "why"), [("expel", "another name"), ("Deploy v2", "1 to 64 of a-z")])
+@pytest.mark.parametrize(("action", "why"), [("expel", "another name"), ("Deploy v2", "1 to 64 characters")])
 def test_a_name_is_plain_and_not_built_in(action: str, why: str) -> None:
     with pytest.raises(DecodeError, match=why):
         read_details(Subject.CUSTOM, action, b"{}")

@@ -54,7 +54,7 @@ def test_a_member_that_has_expired_has_no_vote_and_a_decision_takes_as_much_as_b
     assert (after.total, after.rule.needed(after.total)) == (before.total, before.rule.needed(before.total)) == (7, 5)
     proposal, raw = proposal_tx(fed.harness.federation, fed.names[0], 1, fed.harness.wall_ms)
     fed.grow(proposal)
-    with pytest.raises(Stale, match="has no vote in this epoch"):
+    with pytest.raises(Stale, match="not a voter in this epoch"):
         fed.harness.check(ballot_tx(fed.harness.federation, fed.names[-1], 1, raw))
 
 
@@ -95,16 +95,16 @@ def test_a_renewal_by_the_root_key_restores_an_expired_member(fed: Queens) -> No
     fed.grow(fed.renew(gone))
     assert (fed.harness.member(gone).state, fed.harness.member(gone).weight) == (MemberState.ACTIVE, 1)
     assert fed.chain.validators().validator(swarm(gone)) is not None
-    with pytest.raises(Stale, match="not in force"):
+    with pytest.raises(Stale, match="cannot expire the certificate"):
         fed.harness.check(fed.expire(gone))
-    with pytest.raises(Stale, match="has not ended yet"):
+    with pytest.raises(Stale, match="has not expired"):
         fed.harness.check(fed.expire(gone, END_MS + YEAR_MS))
 
 
 def test_a_new_term_restores_an_expired_member(fed: Queens) -> None:
     gone = fed.names[-1]
     fed.grow(fed.expire(gone))
-    with pytest.raises(Stale, match="this new term has expired"):
+    with pytest.raises(Stale, match="for the new term has expired"):
         fed.harness.check(fed.harness.builder.bump(gone, 2))
     fed.grow(fed.harness.builder.bump(gone, 2, not_after_ms=END_MS + YEAR_MS))
     assert (fed.harness.member(gone).state, fed.harness.member(gone).term) == (MemberState.ACTIVE, 2)
@@ -112,13 +112,13 @@ def test_a_new_term_restores_an_expired_member(fed: Queens) -> None:
 
 def test_a_renewal_in_time_keeps_the_vote(fed: Queens) -> None:
     fed.grow(fed.renew(fed.names[0]))
-    with pytest.raises(Stale, match="not in force"):
+    with pytest.raises(Stale, match="cannot expire the certificate"):
         fed.harness.check(fed.expire(fed.names[0]))
 
 
 def test_a_certificate_holds_to_its_last_millisecond(fed: Queens) -> None:
     fed.harness.wall_ms = END_MS - 1
-    with pytest.raises(Stale, match="has not ended yet"):
+    with pytest.raises(Stale, match="has not expired"):
         fed.harness.check(fed.expire(fed.names[0]))
     fed.harness.wall_ms = END_MS
     fed.harness.check(fed.expire(fed.names[0]))
@@ -127,9 +127,9 @@ def test_a_certificate_holds_to_its_last_millisecond(fed: Queens) -> None:
 def test_only_a_voting_member_of_a_governed_chain_can_expire(fed: Queens) -> None:
     fed.grow(fed.expire(fed.names[0]))
     for name in (fed.names[0], "nobody"):
-        with pytest.raises(Stale, match="not in force"):
+        with pytest.raises(Stale, match="cannot expire the certificate"):
             fed.harness.check(fed.expire(name))
-    with pytest.raises(ProtocolViolation, match="governs alone"):
+    with pytest.raises(ProtocolViolation, match="creator still governs"):
         ChainBuilder().check(fed.expire("alpha"))
 
 
@@ -138,7 +138,7 @@ def test_nobody_comes_back_with_a_certificate_that_has_ended(fed: Queens) -> Non
     state = fed.chain.state
     suspended = state.membership.put(swarm(gone), MemberState.SUSPENDED).weighed()
     fed.chain.state = type(state)(suspended, state.standing, state.epoch)
-    with pytest.raises(Stale, match="has expired: a vote takes another one"):
+    with pytest.raises(Stale, match="has expired: it must be renewed"):
         fed.harness.check(fed.harness.writer().promote(gone))
     fed.grow(fed.renew(gone))
     assert fed.harness.member(gone).state is MemberState.SUSPENDED
@@ -178,10 +178,10 @@ def test_a_new_term_ends_what_a_stolen_key_can_do(fed: Queens) -> None:
     assert fed.harness.member(robbed).state is MemberState.ACTIVE
     assert fed.chain.validators().by_key(queen(robbed).public) is None, "no certificate counts his signature"
     by_the_thief = {
-        "has no vote in this epoch": ballot_tx(fed.harness.federation, robbed, 1, raw),
+        "not a voter in this epoch": ballot_tx(fed.harness.federation, robbed, 1, raw),
         "a leave by a queen of the term before": builder.leave(robbed),
         "a promotion by a queen of the term before": builder.promote(robbed),
-        "another term of its inviter": invitation,
+        "different term of its inviter": invitation,
     }
     for why, tx in by_the_thief.items():
         with pytest.raises(RemoteError, match=why):

@@ -82,11 +82,11 @@ def test_transactions_of_a_replaced_queen_are_stale_and_not_an_offence(fed: Quee
     proposal, _ = proposal_tx(fed.harness.federation, fed.gone, 1, fed.harness.wall_ms)
     fed.harness.check(proposal)
     fed.harness.append(fed.failover(fed.accused()))
-    with pytest.raises(Stale, match="has no vote in this epoch"):
+    with pytest.raises(Stale, match="not a voter in this epoch"):
         fed.harness.check(proposal)
-    with pytest.raises(Stale, match="of the term before"):
+    with pytest.raises(Stale, match="queen of an earlier term"):
         fed.harness.check(fed.harness.builder.leave(fed.gone))
-    with pytest.raises(Stale, match="of the term before"):
+    with pytest.raises(Stale, match="queen of an earlier term"):
         fed.harness.check(fed.harness.builder.promote(fed.gone))
     assert fed.harness.chain.queen_key(swarm(fed.gone), 1) == queen(fed.gone).public, "old batches still verify"
 
@@ -118,18 +118,30 @@ AHEAD, OLD = 2 * succession.CLOCKS_APART_MS, -succession.FAILOVER_FOR_MS
 @pytest.mark.parametrize(
     ("make", "why"),
     [
-        pytest.param(lambda t: t.failover(t.accused(), term=1), "does not come next", id="no new term"),
-        pytest.param(lambda t: t.failover(t.accused(), term=3), "does not come next", id="a skipped term"),
-        pytest.param(lambda t: t.failover(t.accused(), swarm=bytes(16)), "does not come next", id="a stranger"),
+        pytest.param(lambda t: t.failover(t.accused(), term=1), "not for the swarm's next term", id="no new term"),
+        pytest.param(lambda t: t.failover(t.accused(), term=3), "not for the swarm's next term", id="a skipped term"),
+        pytest.param(
+            lambda t: t.failover(t.accused(), swarm=bytes(16)), "not for the swarm's next term", id="a stranger"
+        ),
         pytest.param(lambda t: t.failover(t.accused(), federation=bytes(32)), "signature", id="a federation"),
-        pytest.param(lambda t: t.failover(t.accused(), rank=2), "is not a backup of", id="nobody's backup"),
-        pytest.param(lambda t: t.failover(t.accused(t.harness.order[0])), "too little weight", id="one accuser"),
-        pytest.param(lambda t: t.failover(()), "without accusations", id="no accuser"),
-        pytest.param(lambda t: t.failover(t.accused(of=t.harness.order[2])), "another swarm", id="of another"),
-        pytest.param(lambda t: t.failover(t.accused(made=AHEAD)), "accusation from the future", id="ahead"),
+        pytest.param(
+            lambda t: t.failover(t.accused(), rank=2), "not currently a registered backup", id="nobody's backup"
+        ),
+        pytest.param(
+            lambda t: t.failover(t.accused(t.harness.order[0])),
+            "accusers do not have enough voting weight",
+            id="one accuser",
+        ),
+        pytest.param(lambda t: t.failover(()), "no accusations", id="no accuser"),
+        pytest.param(
+            lambda t: t.failover(t.accused(of=t.harness.order[2])), "accuse a different swarm", id="of another"
+        ),
+        pytest.param(
+            lambda t: t.failover(t.accused(made=AHEAD)), "accusation has a timestamp in the future", id="ahead"
+        ),
         pytest.param(lambda t: t.failover(t.accused(made=OLD)), "accusation that is too old", id="old"),
         pytest.param(
-            lambda t: t.failover(t.accused(), made_ms=t.harness.wall_ms + AHEAD), "from the fut", id="early"
+            lambda t: t.failover(t.accused(), made_ms=t.harness.wall_ms + AHEAD), "in the future", id="early"
         ),
         pytest.param(lambda t: t.failover(t.accused(), made_ms=t.harness.wall_ms + OLD), "failover that", id="late"),
     ],
@@ -141,7 +153,7 @@ def test_a_failover_is_refused(fed: Queens, make: Any, why: str) -> None:
 
 def test_a_backup_with_an_expired_certificate_cannot_take_over(fed: Queens) -> None:
     fed.harness.append(fed.renewal(spare(fed.gone, not_after_ms=fed.harness.wall_ms), later=2))
-    with pytest.raises(Stale, match="whose time has passed"):
+    with pytest.raises(Stale, match="backup of .* has expired"):
         fed.harness.check(fed.failover(fed.accused()))
 
 
@@ -149,24 +161,24 @@ def test_a_member_that_was_put_in_quarantine_is_not_replaced(fed: Queens) -> Non
     chain = fed.harness.chain
     quarantined = chain.state.membership.put(swarm(fed.gone), MemberState.QUARANTINED)
     chain.state = type(chain.state)(quarantined, chain.standing, chain.epoch)
-    with pytest.raises(Stale, match="no vote that somebody could take over"):
+    with pytest.raises(Stale, match="cannot fail over .*: it is not a voter"):
         fed.harness.check(fed.failover(()))
 
 
 def test_one_of_two_backups_wins(fed: Queens) -> None:
     accused = fed.accused()
     first, second = fed.failover(accused), fed.failover(accused, rank=1)
-    with pytest.raises(Stale, match="another queen took over"):
+    with pytest.raises(Stale, match="another queen has taken over"):
         fed.harness.append(first, second)
     fed.harness.append(second)
-    with pytest.raises(Stale, match="another queen took over"):
+    with pytest.raises(Stale, match="another queen has taken over"):
         fed.harness.check(first)
 
 
 def test_there_is_no_failover_while_the_creator_governs() -> None:
     builder = ChainBuilder()
     statement = FailoverStatement(builder.federation, swarm("alpha"), 2, *CLOSE, builder.now_ms)
-    with pytest.raises(ProtocolViolation, match="governs alone"):
+    with pytest.raises(ProtocolViolation, match="creator still governs"):
         builder.check(failover_tx(statement, key("alpha", "spare", 0), ()))
 
 
@@ -176,12 +188,12 @@ def test_there_is_no_failover_while_the_creator_governs() -> None:
 @pytest.mark.parametrize(
     ("changes", "why"),
     [
-        pytest.param({"later": 0}, "ends no later", id="not later"),
+        pytest.param({"later": 0}, "must expire later", id="not later"),
         pytest.param({"not_after_ms": 1}, "has expired", id="expired"),
-        pytest.param({"term": 2}, "another term or queen", id="term"),
-        pytest.param({"queen_key": key("x").public}, "another term or queen", id="queen"),
-        pytest.param({"peer": peer("x")}, "another term or queen", id="node"),
-        pytest.param({"name": "x"}, "keeps the swarm's root key and name", id="name"),
+        pytest.param({"term": 2}, "does not match the current term and queen", id="term"),
+        pytest.param({"queen_key": key("x").public}, "does not match the current term and queen", id="queen"),
+        pytest.param({"peer": peer("x")}, "does not match the current term and queen", id="node"),
+        pytest.param({"name": "x"}, "cannot change the swarm's root key or name", id="name"),
     ],
 )
 def test_a_renewal_is_refused(fed: Queens, changes: dict[str, Any], why: str) -> None:

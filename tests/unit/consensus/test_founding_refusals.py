@@ -44,26 +44,28 @@ def test_a_genesis_says_what_was_founded() -> None:
     ("make", "why"),
     [
         pytest.param(lambda: b"", "not a COSE_Sign1", id="no bytes"),
-        pytest.param(lambda: founding()[:-1], "not CBOR", id="cut"),
+        pytest.param(lambda: founding()[:-1], "not valid CBOR", id="cut"),
         pytest.param(lambda: founding() + b"\0", "trailing bytes", id="something behind it"),
-        pytest.param(lambda: founding(name="Meadow"), "a federation's name has 1 to 64 of a-z", id="upper case name"),
-        pytest.param(lambda: founding(name=""), "a federation's name has", id="empty name"),
+        pytest.param(lambda: founding(name="Meadow"), "federation name must consist of", id="upper case name"),
+        pytest.param(lambda: founding(name=""), "federation name must consist of", id="empty name"),
         pytest.param(lambda: founding(name="m" * 65), "length <= 64", id="long name"),
         pytest.param(
             lambda: resealed(founding(), f0=7),
-            "a genesis of version 7; this build reads versions up to 6",
+            "unsupported genesis version 7 .*up to 6",
             id="another version",
         ),
         *(
             pytest.param(
-                lambda says=says: of_no_version(says), "a genesis of version None", id=f"{says} for a genesis"
+                lambda says=says: of_no_version(says), "unsupported genesis version None", id=f"{says} for a genesis"
             )
             for says in ([], {}, {"version": 1}, 1, None)
         ),
         pytest.param(lambda: resealed(founding(), f3=[]), "length >= 1 ", id="no member"),
         pytest.param(lambda: resealed(founding(), f3=[b"x"] * 2), "items of CBOR", id="two creators"),
         pytest.param(lambda: resealed(founding(), f4=-1), "`int` >= 0", id="made before 1970"),
-        pytest.param(lambda: resealed(founding(), "beta"), "first member did not sign", id="signed by another root"),
+        pytest.param(
+            lambda: resealed(founding(), "beta"), "not signed by its first member", id="signed by another root"
+        ),
         pytest.param(
             lambda: make_genesis("meadow", Params(), certificate(FEDERATION, "alpha"), 0, root("alpha")),
             "bad signature",

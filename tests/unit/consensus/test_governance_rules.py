@@ -78,22 +78,22 @@ def ordered(tx: Make, *txs: Make) -> Make:
 
 
 PROPOSALS = [
-    pytest.param(propose("beta"), "no queen of its swarm signed", id="signed by another queen"),
-    pytest.param(propose("eve", proposer=swarm("eve")), "no queen of its swarm signed", id="by a stranger"),
-    pytest.param(propose(term=2), "does not know yet", id="of a term to come"),
+    pytest.param(propose("beta"), "not signed by a queen of its swarm", id="signed by another queen"),
+    pytest.param(propose("eve", proposer=swarm("eve")), "not signed by a queen of its swarm", id="by a stranger"),
+    pytest.param(propose(term=2), "has not reached yet", id="of a term to come"),
     pytest.param(propose(federation=bytes(32)), "another federation", id="of another federation"),
-    pytest.param(ordered(lasting(), lasting()), "on the chain already", id="one that is open"),
-    pytest.param(propose(deadline_ms=lambda c: c.wall_ms), "deadline of this proposal has passed", id="too late"),
+    pytest.param(ordered(lasting(), lasting()), "already on the chain", id="one that is open"),
+    pytest.param(propose(deadline_ms=lambda c: c.wall_ms), "proposal's deadline has passed", id="too late"),
     pytest.param(
         propose(deadline_ms=lambda c: c.wall_ms + MAX_DEADLINE_MS + 1), "at most 7 days", id="a deadline too far away"
     ),
-    pytest.param(propose(action="dance"), "no action is called 'dance'", id="an unknown action"),
+    pytest.param(propose(action="dance"), "unknown action 'dance'", id="an unknown action"),
     pytest.param(
         propose(subject=Subject.FEDERATION_POLICY), "decided as PRIORITY_CHANGE", id="an action of another subject"
     ),
-    pytest.param(propose(details=cbor.encode({})), "do not fit", id="details that lack a field"),
-    pytest.param(propose(details=cbor.encode([1])), "are a map", id="details that are no map"),
-    pytest.param(propose(details=b"\xff"), "not CBOR", id="details that nobody can read"),
+    pytest.param(propose(details=cbor.encode({})), "invalid details", id="details that lack a field"),
+    pytest.param(propose(details=cbor.encode([1])), "must be a map", id="details that are no map"),
+    pytest.param(propose(details=b"\xff"), "not valid CBOR", id="details that nobody can read"),
     pytest.param(lambda c: encode_tx(ProposalTx(b"\xff")), "COSE", id="no envelope"),
 ]
 
@@ -133,7 +133,7 @@ def test_a_custom_action_needs_rules_7_and_changes_nothing_by_itself(harness: Re
 def test_a_proposal_that_was_decided_does_not_return(harness: ReplicaHarness) -> None:
     tx, *ballots = harness.ballots()
     harness.append(tx, *ballots[:3])
-    with pytest.raises(Stale, match="on the chain already"):
+    with pytest.raises(Stale, match="already on the chain"):
         harness.check(tx)
 
 
@@ -192,13 +192,13 @@ def vote(signer: str = "beta", **changes: Any) -> Make:
 
 
 BALLOTS = [
-    pytest.param(vote("gamma"), "no queen of its swarm signed", id="signed by another queen"),
-    pytest.param(vote("eve", voter=swarm("eve")), "no queen of its swarm signed", id="by a stranger"),
-    pytest.param(vote(term=2), "does not know yet", id="of a term to come"),
+    pytest.param(vote("gamma"), "not signed by a queen of its swarm", id="signed by another queen"),
+    pytest.param(vote("eve", voter=swarm("eve")), "not signed by a queen of its swarm", id="by a stranger"),
+    pytest.param(vote(term=2), "has not reached yet", id="of a term to come"),
     pytest.param(vote(federation=bytes(32)), "another federation", id="of another federation"),
     pytest.param(vote(proposal=bytes(16)), "not open", id="on no proposal"),
-    pytest.param(vote(proposal_hash=bytes(32)), "another proposal under this id", id="on another proposal"),
-    pytest.param(ordered(vote(choice=Choice.REJECT), vote()), "its voter has voted", id="a second one"),
+    pytest.param(vote(proposal_hash=bytes(32)), "different proposal with the same ID", id="on another proposal"),
+    pytest.param(ordered(vote(choice=Choice.REJECT), vote()), "already voted", id="a second one"),
     pytest.param(lambda c: encode_tx(BallotTx(b"\xff")), "COSE", id="no envelope"),
 ]
 
@@ -250,17 +250,19 @@ def test_evidence_convicts_every_swarm_that_names_the_key(guest: str) -> None:
 @pytest.mark.parametrize(
     ("make", "why"),
     [
-        pytest.param(evidence("eve"), "not a current queen's", id="a stranger's key"),
-        pytest.param(evidence("beta", 2), "not a current queen's", id="a key that never was"),
+        pytest.param(evidence("eve"), "does not belong to a current queen", id="a stranger's key"),
+        pytest.param(evidence("beta", 2), "does not belong to a current queen", id="a key that never was"),
         pytest.param(
-            ordered(evidence("beta"), lambda c: c.builder.leave("beta")), "not a current queen's", id="one who left"
+            ordered(evidence("beta"), lambda c: c.builder.leave("beta")),
+            "does not belong to a current queen",
+            id="one who left",
         ),
         pytest.param(
             ordered(evidence("beta"), lambda c: c.builder.bump("beta", 2)),
-            "not a current queen's",
+            "does not belong to a current queen",
             id="a key of before",
         ),
-        pytest.param(ordered(evidence("beta"), evidence("beta")), "in quarantine already", id="once more"),
+        pytest.param(ordered(evidence("beta"), evidence("beta")), "already quarantined", id="once more"),
     ],
 )
 def test_evidence_that_comes_too_late_is_refused(harness: ReplicaHarness, make: Make, why: str) -> None:
@@ -308,10 +310,12 @@ def test_ready_members_govern_and_the_others_become_learners(builder: ChainBuild
 @pytest.mark.parametrize(
     ("make", "why"),
     [
-        pytest.param(govern("beta", signer="gamma"), "queen did not sign", id="signed by another queen"),
-        pytest.param(govern("eve"), "queen did not sign", id="a stranger"),
-        pytest.param(govern("beta", term=2), "queen did not sign", id="another term"),
-        pytest.param(govern("delta"), "without weight", id="a learner"),
+        pytest.param(
+            govern("beta", signer="gamma"), "not signed by the member's queen", id="signed by another queen"
+        ),
+        pytest.param(govern("eve"), "not signed by the member's queen", id="a stranger"),
+        pytest.param(govern("beta", term=2), "not signed by the member's queen", id="another term"),
+        pytest.param(govern("delta"), "without voting weight", id="a learner"),
         pytest.param(govern("beta", federation=bytes(32)), "another federation", id="another federation"),
     ],
 )
@@ -321,7 +325,7 @@ def test_a_support_is_refused(builder: ChainBuilder, make: Callable[[ChainBuilde
 
 
 def test_the_queens_take_over_once(harness: ReplicaHarness) -> None:
-    with pytest.raises(Stale, match="govern already"):
+    with pytest.raises(Stale, match="already govern"):
         harness.check(encode_tx(GovernTx(())))
 
 
@@ -336,12 +340,12 @@ def test_the_queens_take_over_once(harness: ReplicaHarness) -> None:
 def test_while_the_creator_governs_there_is_nothing_to_vote_on(
     builder: ChainBuilder, make: Callable[[ChainBuilder], bytes]
 ) -> None:
-    with pytest.raises(RemoteError, match="the creator of this federation governs alone"):
+    with pytest.raises(RemoteError, match="creator still governs"):
         builder.check(make(builder))
 
 
 def test_once_the_queens_govern_the_creator_may_leave_and_approves_nobody(harness: ReplicaHarness) -> None:
     harness.check(harness.builder.leave("alpha"))
     vote_only = governed_builder(["alpha", "beta"], Params(admission="vote"))
-    with pytest.raises(RemoteError, match="admits by vote"):
+    with pytest.raises(RemoteError, match="requires a vote"):
         vote_only.check(vote_only.approve("eve"))

@@ -24,21 +24,21 @@ def builder() -> ChainBuilder:
 
 def test_a_member_that_voted_in_another_epoch_is_late_and_commits_no_offence(builder: ChainBuilder) -> None:
     tx, raw = proposal_tx(builder.federation, "beta", 1, builder.now_ms)
-    with pytest.raises(Stale, match="a proposal of delta, which has no vote in this epoch"):
+    with pytest.raises(Stale, match="proposal is from delta, which is not a voter in this epoch"):
         builder.chain.next_step(builder.now_ms).transact(
             proposal_tx(builder.federation, "delta", 2, builder.now_ms)[0]
         )
     step = builder.chain.next_step(builder.now_ms)
     step.transact(tx)
-    with pytest.raises(Stale, match="a ballot of delta, which has no vote in this epoch"):
+    with pytest.raises(Stale, match="ballot is from delta, which is not a voter in this epoch"):
         step.transact(ballot_tx(builder.federation, "delta", 1, raw))
 
 
 def test_an_unknown_signer_is_a_forger(builder: ChainBuilder) -> None:
     tx, raw = proposal_tx(builder.federation, "beta", 1, builder.now_ms)
-    with pytest.raises(BadSignature, match="a proposal that no queen of its swarm signed"):
+    with pytest.raises(BadSignature, match="proposal is not signed by a queen of its swarm"):
         builder.chain.next_step(builder.now_ms).transact(proposal_tx(builder.federation, "eve", 2, builder.now_ms)[0])
     step = builder.chain.next_step(builder.now_ms)
     step.transact(tx)
-    with pytest.raises(BadSignature, match="a ballot that no queen of its swarm signed"):
+    with pytest.raises(BadSignature, match="ballot is not signed by a queen of its swarm"):
         step.transact(ballot_tx(builder.federation, "eve", 1, raw))

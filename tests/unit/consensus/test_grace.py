@@ -59,9 +59,9 @@ def test_a_member_that_was_past_its_end_keeps_its_vote_for_the_whole_month_and_n
     builder = handed_over()
     harness = ReplicaHarness(builder=builder)
     for name in ("alpha", *READY):
-        with pytest.raises(Stale, match="not in force"):
+        with pytest.raises(Stale, match="cannot expire the certificate"):
             harness.chain.check_transaction(expire(name, CREATED_MS + YEAR_MS), HANDOVER_MS + 1)
-        with pytest.raises(Stale, match="has not ended yet"):
+        with pytest.raises(Stale, match="has not expired"):
             harness.chain.check_transaction(expire(name, GRACE_ENDS_MS), GRACE_ENDS_MS - 1)
         harness.chain.check_transaction(expire(name, GRACE_ENDS_MS), GRACE_ENDS_MS)
 
@@ -71,7 +71,7 @@ def test_a_member_that_was_not_ready_and_past_its_end_still_gets_its_vote() -> N
     eve = builder.chain.state.membership.everyone[swarm("eve")]
     assert (eve.state, eve.not_after_ms) == (MemberState.LEARNER, GRACE_ENDS_MS)
     builder.chain.check_transaction(builder.promote("eve"), GRACE_ENDS_MS - 1)
-    with pytest.raises(Stale, match="has expired: a vote takes another one"):
+    with pytest.raises(Stale, match="has expired: it must be renewed"):
         builder.chain.check_transaction(builder.promote("eve"), GRACE_ENDS_MS)
 
 
@@ -79,9 +79,9 @@ def test_a_renewal_takes_the_place_of_the_grace() -> None:
     harness = ReplicaHarness(builder=handed_over())
     renewed = harness.builder.certificate("beta", not_after_ms=HANDOVER_MS + YEAR_MS)
     harness.append(encode_tx(RenewTx(renewed)))
-    with pytest.raises(Stale, match="not in force"):
+    with pytest.raises(Stale, match="cannot expire the certificate"):
         harness.chain.check_transaction(expire("beta", GRACE_ENDS_MS), GRACE_ENDS_MS)
-    with pytest.raises(Stale, match="has not ended yet"):
+    with pytest.raises(Stale, match="has not expired"):
         harness.chain.check_transaction(expire("beta", HANDOVER_MS + YEAR_MS), GRACE_ENDS_MS)
 
 

@@ -37,9 +37,9 @@ def test_the_creator_certifies_the_handing_over_and_nothing_after_it(builder: Ch
     place = builder.chain.validators().position(swarm(CREATOR))
     assert place is not None
     core = builder.chain.core(block_hash(after), view=0)
-    with pytest.raises(RemoteError, match="too little weight"):
+    with pytest.raises(RemoteError, match="signers do not form a quorum"):
         builder.chain.append(after, make_certificate(core, [place], [sign_core(core, queen(CREATOR))], 3))
-    with pytest.raises(RemoteError, match="needs consensus"):
+    with pytest.raises(RemoteError, match="requires consensus"):
         builder.chain.propose([builder.leave("gamma")], builder.now_ms, queen(CREATOR))
 
 
@@ -47,7 +47,7 @@ def test_any_two_of_three_queens_certify_after_it() -> None:
     harness = ReplicaHarness(3)
     block = harness.block()
     for alone in harness.order:
-        with pytest.raises(AssertionError, match="made of a quorum"):
+        with pytest.raises(AssertionError, match="requires a quorum"):
             harness.certificate(Phase.COMMIT, harness.core(block), [alone])
         two = [name for name in harness.order if name != alone]
         harness.chain.copy(lambda *_: True).append(block, harness.certificate(Phase.COMMIT, harness.core(block), two))

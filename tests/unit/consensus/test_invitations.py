@@ -46,7 +46,7 @@ class Queens:
         self.join(name, inviter, **claims)
         why = self.chain.against_vote(swarm(name))
         if why:
-            with pytest.raises(Stale, match="has no vote until the members give it one"):
+            with pytest.raises(Stale, match="cannot vote until the members grant"):
                 self.order(self.builder.promote(name))
         else:
             self.order(self.builder.promote(name))
@@ -116,7 +116,7 @@ def test_the_fourth_guest_of_the_creator_takes_part_without_a_vote_until_the_oth
     assert [fed.come(f"g{number}", CREATOR) for number in range(4)] == [True, True, True, False]
     last = fed.member("g3")
     assert (last.state, last.weight, last.certified_weight) == (MemberState.LEARNER, 0, 0)
-    assert "alpha has brought in 3 members that vote" in fed.chain.against_vote(swarm("g3"))
+    assert "alpha has already invited 3 voting members" in fed.chain.against_vote(swarm("g3"))
     assert fed.chain.against_vote(swarm("stranger")) == ""
     fed.decide("set_weight", swarm=swarm("g3").hex(), weight=1)
     fed.order(fed.builder.promote("g3"))
@@ -141,7 +141,7 @@ def test_an_inviter_and_its_guests_share_one_limit_on_members_without_a_vote() -
         fed.join(f"g{number}", inviter)
         inviter = f"g{number}"
     for inviter in ("beta", "g3", f"g{MAX_WITHOUT_VOTE - 1}"):
-        with pytest.raises(NeedsVote, match="has 16 members without a vote, as many as one may"):
+        with pytest.raises(NeedsVote, match="limit of 16 non-voting members"):
             fed.join("late", inviter)
     fed.join("late", "gamma")
 
@@ -176,7 +176,7 @@ def test_the_first_rules_hold_until_another_version_is_decided() -> None:
     fed = Queens(version=1)
     assert fed.come("g1", CREATOR, weight=5)
     assert fed.member("g1").certified_weight == 5
-    with pytest.raises(ProtocolViolation, match="with_invited takes rules of version 2"):
+    with pytest.raises(ProtocolViolation, match="with_invited requires rules version 2"):
         fed.decide("expel", swarm=swarm("g1").hex(), reason="", with_invited=True)
     fed.decide("set_protocol_version", version=2)
     assert fed.come("g2", CREATOR, weight=5)
@@ -187,7 +187,7 @@ def test_under_version_1_each_member_may_invite_only_a_few_directly() -> None:
     fed = Queens(version=1)
     for number in range(Params().max_unvouched_per_inviter):
         fed.join(f"g{number}", "beta")
-    with pytest.raises(NeedsVote, match="beta has brought in 3 members, as many as one may"):
+    with pytest.raises(NeedsVote, match="beta has reached the limit of 3 invited members"):
         fed.join("late", "beta")
 
 
@@ -197,7 +197,7 @@ def test_only_a_decision_gives_a_vote_after_a_ticket_without_one() -> None:
     assert not fed.come("its-guest", "laptop")
     fed.decide("expel", swarm=swarm("laptop").hex(), reason="")
     fed.decide("reinstate", swarm=swarm("laptop").hex(), reason="")
-    with pytest.raises(Stale, match="invited without one"):
+    with pytest.raises(Stale, match="invited as a non-voting member"):
         fed.order(fed.builder.promote("laptop"))
     synced, _ = snapshot.decode(snapshot.encode(fed.chain.state, whole=True), fed.chain.genesis, fed.chain.epoch)
     assert synced == fed.chain.state
@@ -250,5 +250,5 @@ def test_a_removed_vote_does_not_pass_to_a_waiting_guest() -> None:
     fed = Queens(version=6)
     assert not fed.come("second-home", NAMES[1])
     fed.decide("set_weight", swarm=swarm(NAMES[1]).hex(), weight=0)
-    with pytest.raises(Stale, match="has no vote until"):
+    with pytest.raises(Stale, match="cannot vote until the members grant"):
         fed.order(fed.builder.promote("second-home"))

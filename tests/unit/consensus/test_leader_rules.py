@@ -113,7 +113,7 @@ def test_a_leader_proposes_nothing_before_its_view_has_begun(harness: ReplicaHar
 
 def test_an_invalid_transaction_is_refused_and_an_expired_one_is_dropped(leader: ReplicaHarness) -> None:
     """A transaction is valid on arrival, but invalid when its block is made."""
-    with pytest.raises(RemoteError, match="did not sign"):
+    with pytest.raises(RemoteError, match="not signed"):
         leader.submit(leader.builder.leave("eve"))
     leader.submit(leader.proposal_tx())
     assert leader.replica.pending == 1
@@ -170,7 +170,7 @@ def test_a_missing_block_is_fetched_from_the_sender_of_its_commit_certificate(ha
     [
         pytest.param(
             lambda c: c.news(Phase.PRE_PREPARE, c.certificate(Phase.PRE_PREPARE, c.core(c.block()))),
-            "phase that has no certificates",
+            "not valid for the PRE_PREPARE phase",
             id="of PRE_PREPARE",
         ),
         pytest.param(
@@ -186,7 +186,7 @@ def test_a_missing_block_is_fetched_from_the_sender_of_its_commit_certificate(ha
             "another federation",
             id="another federation's",
         ),
-        pytest.param(lambda c: c.news(Phase.COMMIT, b"\xff"), "not CBOR", id="no certificate"),
+        pytest.param(lambda c: c.news(Phase.COMMIT, b"\xff"), "not valid CBOR", id="no certificate"),
     ],
 )
 def test_a_certificate_that_proves_nothing_is_blamed_on_its_sender(

@@ -92,7 +92,7 @@ def test_guests_are_counted_while_they_belong() -> None:
         pytest.param(lambda m: m.promote(swarm("x")), f"no member has the id {swarm('x').hex()}", id="a stranger"),
         pytest.param(lambda m: m.leave(swarm("x")), "no member has the id", id="a stranger leaves"),
         pytest.param(lambda m: m.leave(swarm("a")).leave(swarm("a")), "no member has the id", id="leaves twice"),
-        pytest.param(lambda m: m.bump(BUILDER.parsed("a", 1), (0, b"")), "a is in term 1 already", id="no new term"),
+        pytest.param(lambda m: m.bump(BUILDER.parsed("a", 1), (0, b"")), "a is already in term 1", id="no new term"),
     ],
 )
 def test_a_change_is_refused(change: Change, why: str) -> None:

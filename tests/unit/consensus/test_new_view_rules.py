@@ -49,7 +49,7 @@ def test_a_majority_of_seven_begins_no_view() -> None:
     assert len(begun(harness).changes) == 5
     other = ReplicaHarness(7, at=0)
     other.begin(2, [other.change(2, name) for name in other.order[:4]])
-    assert "without a quorum" in other.blamed
+    assert "does not contain a quorum" in other.blamed
 
 
 def test_a_replica_that_leads_another_view_does_not_begin_it(harness: ReplicaHarness) -> None:
@@ -167,21 +167,29 @@ def bound(harness: ReplicaHarness, **parts: bytes | None) -> NewView:
 
 REFUSED = [
     pytest.param(lambda c: c.new_view(2, federation=bytes(32)), "another federation", id="another federation"),
-    pytest.param(lambda c: c.new_view(2, name=c.order[0]), "its leader did not sign", id="not by its leader"),
-    pytest.param(lambda c: c.new_view(2, name="eve"), "its leader did not sign", id="by a stranger"),
-    pytest.param(lambda c: c.new_view(2, changes(c, 2)), "without a quorum", id="too few changes"),
-    pytest.param(lambda c: c.new_view(2, changes(c, 2) * 2), "a validator twice", id="a change twice"),
-    pytest.param(lambda c: c.new_view(2, changes_hash=bytes(32)), "other changes", id="other changes than it signed"),
+    pytest.param(lambda c: c.new_view(2, name=c.order[0]), "not signed by the view's leader", id="not by its leader"),
+    pytest.param(lambda c: c.new_view(2, name="eve"), "not signed by the view's leader", id="by a stranger"),
+    pytest.param(lambda c: c.new_view(2, changes(c, 2)), "does not contain a quorum", id="too few changes"),
+    pytest.param(
+        lambda c: c.new_view(2, changes(c, 2) * 2), "two view changes from the same validator", id="a change twice"
+    ),
+    pytest.param(
+        lambda c: c.new_view(2, changes_hash=bytes(32)), "do not match the hash", id="other changes than it signed"
+    ),
     pytest.param(
         lambda c: c.new_view(2, [c.change(3, n) for n in c.order]),
-        "change to another view",
+        "for a different view",
         id="changes to a later view",
     ),
     pytest.param(
-        lambda c: c.new_view(2, [c.change(1, n) for n in c.order]), "another view", id="changes to an earlier view"
+        lambda c: c.new_view(2, [c.change(1, n) for n in c.order]),
+        "for a different view",
+        id="changes to an earlier view",
     ),
     pytest.param(
-        lambda c: c.new_view(2, changes(c, epoch=c.chain.epoch + 1)), "another view", id="changes in another epoch"
+        lambda c: c.new_view(2, changes(c, epoch=c.chain.epoch + 1)),
+        "for a different view",
+        id="changes in another epoch",
     ),
     pytest.param(
         lambda c: c.new_view(2, changes(c, federation=bytes(32))),
@@ -191,12 +199,12 @@ REFUSED = [
     pytest.param(
         lambda c: c.new_view(2, [*changes(c, 2), c.change(2, "eve")]), "non-validator", id="a stranger's change"
     ),
-    pytest.param(lambda c: bound(c, certificate=None), "bound to", id="bound, without certificate"),
-    pytest.param(lambda c: bound(c, block=None), "bound to", id="bound, without block"),
-    pytest.param(lambda c: bound(c, block=c.block(2)), "not its locked block", id="bound, with another block"),
+    pytest.param(lambda c: bound(c, certificate=None), "missing the prepared block", id="bound, without certificate"),
+    pytest.param(lambda c: bound(c, block=None), "missing the prepared block", id="bound, without block"),
+    pytest.param(lambda c: bound(c, block=c.block(2)), "does not match its lock", id="bound, with another block"),
     pytest.param(
         lambda c: bound(c, certificate=c.locked(c.block(2)).certificate),
-        "for another block",
+        "for a different block",
         id="bound, other certificate",
     ),
 ]

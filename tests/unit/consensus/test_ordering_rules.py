@@ -44,23 +44,27 @@ REFUSED: list[object] = [
         lambda c: c.pre_prepare(c.block(), federation=bytes(32)), "another federation", id="another federation"
     ),
     pytest.param(
-        lambda c: c.pre_prepare(c.block(parent_hash=bytes(32))), "does not follow the head", id="another parent"
+        lambda c: c.pre_prepare(c.block(parent_hash=bytes(32))), "does not extend the head", id="another parent"
     ),
     pytest.param(
         lambda c: c.pre_prepare(c.block(height=c.height + 1)),
-        "does not follow the head",
+        "does not extend the head",
         id="a block of a height later",
     ),
-    pytest.param(lambda c: c.pre_prepare(c.block(time_ms=c.chain.time_ms)), "does not advance", id="no later time"),
     pytest.param(
-        lambda c: c.pre_prepare(c.block(prev_state_hash=bytes(32))), "state differs from ours", id="another state"
+        lambda c: c.pre_prepare(c.block(time_ms=c.chain.time_ms)), "timestamp is not later", id="no later time"
+    ),
+    pytest.param(
+        lambda c: c.pre_prepare(c.block(prev_state_hash=bytes(32))),
+        "previous state hash does not match",
+        id="another state",
     ),
     pytest.param(
         lambda c: c.pre_prepare(c.block(1, c.builder.leave("eve"))),
-        "did not sign",
+        "not signed",
         id="a transaction that may not be",
     ),
-    pytest.param(lambda c: b"\xff", "not CBOR", id="no message"),
+    pytest.param(lambda c: b"\xff", "not valid CBOR", id="no message"),
 ]
 
 

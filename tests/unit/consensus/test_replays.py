@@ -45,9 +45,9 @@ def test_a_block_with_a_new_proposal_gets_a_vote(harness: ReplicaHarness) -> Non
 
 
 def test_a_replayed_proposal_is_refused_by_the_pool(harness: ReplicaHarness) -> None:
-    with pytest.raises(Stale, match="long ago"):
+    with pytest.raises(Stale, match="already been decided"):
         harness.submit(harness.proposal_tx(1))
-    with pytest.raises(Stale, match="on the chain already"):
+    with pytest.raises(Stale, match="already on the chain"):
         harness.submit(harness.proposal_tx(2))
     harness.submit(harness.proposal_tx(4))
     assert harness.replica.pending == 1

@@ -105,7 +105,9 @@ def test_a_root_key_decides_nothing_else() -> None:
     [
         pytest.param(lambda: _order(["alpha", "beta", "gamma"]), "exactly two voters", id="of three, two decide"),
         pytest.param(lambda: _order(["alpha", "beta"], "gamma"), "exactly two voters", id="a stranger"),
-        pytest.param(lambda: _order(["alpha", "beta"], beside=True), "beside other", id="with something else"),
+        pytest.param(
+            lambda: _order(["alpha", "beta"], beside=True), "must be the only transaction", id="with something else"
+        ),
     ],
 )
 def test_other_kinds_of_restore_by_one_member_are_refused(refused: Callable[[], object], why: str) -> None:
@@ -127,7 +129,7 @@ def _order(names: list[str], who: str = "beta", *, beside: bool = False) -> None
 def test_a_restore_is_refused_in_ordinary_consensus() -> None:
     harness = ReplicaHarness(builder=governed_builder(["alpha", "beta"]), size=2)
     tx = restore(harness.builder)
-    with pytest.raises(ProtocolViolation, match="by one member"):
+    with pytest.raises(ProtocolViolation, match="by a single member"):
         harness.replica.submit(tx, harness.now, harness.wall_ms)
     harness.hear(MessageType.PRE_PREPARE, harness.pre_prepare(harness.block(txs=(tx,))))
     assert harness.blamed
@@ -136,5 +138,5 @@ def test_a_restore_is_refused_in_ordinary_consensus() -> None:
 
 def test_one_of_two_voters_decides_nothing_else_alone() -> None:
     builder = governed_builder(["alpha", "beta"])
-    with pytest.raises(ProtocolViolation, match="needs consensus"):
+    with pytest.raises(ProtocolViolation, match="requires consensus"):
         builder.chain.propose([builder.leave("beta")], builder.now_ms, queen("alpha"))

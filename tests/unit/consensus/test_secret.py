@@ -23,7 +23,7 @@ def test_a_secret_is_read_as_it_was_saved(secret, saved) -> None:
 
 @pytest.mark.parametrize("text", ["", "hunter2", "a" * 64, "zm1" + SECRET.text[4:]])
 def test_a_text_that_a_person_chose_is_refused(text) -> None:
-    with pytest.raises(UsageError, match="easy to guess"):
+    with pytest.raises(UsageError, match="guessable"):
         Secret.parse(text)
 
 
@@ -31,7 +31,7 @@ def test_a_text_that_a_person_chose_is_refused(text) -> None:
     "text", ["zms1", "zms1pässword0", SECRET.text[:-1], SECRET.text + "x" * 30, "zms1" + "1" * 36]
 )
 def test_a_damaged_secret_is_refused_and_never_shown(text) -> None:
-    with pytest.raises(UsageError, match="cut or mistyped") as refused:
+    with pytest.raises(UsageError, match="truncated or mistyped") as refused:
         Secret.parse(text)
     assert text not in str(refused.value)
     assert SECRET.key.hex() not in repr(SECRET) == "Secret()"

@@ -62,7 +62,7 @@ def test_a_root_key_speaks_for_a_member_that_learns(builder: ChainBuilder) -> No
     builder.order(builder.approve("eve"))
     block = supported(builder, "beta")
     signed = signatures(builder, block, ["beta", "gamma", "eve"])
-    with pytest.raises(RemoteError, match="too little weight"):  # 3 of 5
+    with pytest.raises(RemoteError, match="signers do not form a quorum"):  # 3 of 5
         builder.chain.append(block, unweighed(builder, block, signed))
     builder.chain.append(block, certificate(builder, block, "beta", "gamma", "delta", "eve"))
     assert builder.chain.governed
@@ -81,7 +81,7 @@ def test_more_than_two_thirds_of_the_members_sign_at_any_size(members: int, need
     enough = unweighed(builder, block, signatures(builder, block, signing[:needed]))
     if needed > 1:
         short = unweighed(builder, block, signatures(builder, block, signing[: needed - 1]))
-        with pytest.raises(ProtocolViolation, match="too little weight"):
+        with pytest.raises(ProtocolViolation, match="signers do not form a quorum"):
             builder.chain.append(block, short)
     builder.chain.append(block, enough)
 
@@ -100,7 +100,7 @@ def test_a_takeover_counts_members_and_not_weight() -> None:
         builder.order(builder.approve(name, weight=1000))
         builder.order(builder.promote(name))
     block = supported(builder, names[0])
-    with pytest.raises(ProtocolViolation, match="too little weight"):
+    with pytest.raises(ProtocolViolation, match="signers do not form a quorum"):
         builder.chain.append(block, unweighed(builder, block, signatures(builder, block, names[:6])))
 
 
@@ -126,7 +126,7 @@ def test_two_takeovers_of_one_height_are_a_fork(builder: ChainBuilder) -> None:
     one, two = supported(builder, "beta", "gamma"), supported(builder, "beta", "delta")
     proofs = [signatures_of(builder.chain, block, *OTHERS) for block in (one, two)]
     builder.chain.append(one, proofs[0])
-    with pytest.raises(Equivocation, match="two blocks are certified"):
+    with pytest.raises(Equivocation, match="two different blocks are certified"):
         builder.chain.append(two, proofs[1])
 
 
@@ -136,7 +136,7 @@ def test_a_creator_that_ordered_nothing_meanwhile_follows(builder: ChainBuilder)
     proof = certificate(builder, block, *OTHERS)
     assert returned.append(block, proof)
     assert returned.governed
-    with pytest.raises(ProtocolViolation, match="needs consensus"):
+    with pytest.raises(ProtocolViolation, match="requires consensus"):
         returned.propose([builder.leave("gamma")], builder.now_ms, queen(CREATOR))
 
 
@@ -148,7 +148,7 @@ def test_a_creator_that_ordered_a_block_meanwhile_is_an_alarm_on_both_sides(buil
     others.append(block, proof)
     for chain, second in ((others, its_own), (builder.chain, (block, proof))):
         before = chain.head_hash
-        with pytest.raises(Equivocation, match=f"two blocks are certified for height {chain.height}"):
+        with pytest.raises(Equivocation, match=f"two different blocks are certified at height {chain.height}"):
             chain.append(*second)
         assert chain.head_hash == before
 

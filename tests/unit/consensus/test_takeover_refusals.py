@@ -26,7 +26,7 @@ def builder() -> ChainBuilder:
 @pytest.mark.parametrize(
     ("signed", "why"),
     [
-        pytest.param(lambda r, b: signatures(r, b, OTHERS[:2]), "too little weight", id="two of four"),
+        pytest.param(lambda r, b: signatures(r, b, OTHERS[:2]), "signers do not form a quorum", id="two of four"),
         pytest.param(lambda r, b: signatures(r, b, OTHERS, queen), "bad signature", id="by queens"),
         pytest.param(lambda r, b: signatures(r, b, OTHERS, lambda n: key(n, "x")), "bad signature", id="forged"),
         pytest.param(
@@ -63,7 +63,7 @@ def test_no_swarm_signs_twice(builder: ChainBuilder) -> None:
     mine = signatures(builder, block, ["beta"])[swarm("beta")]
     place = roots(builder.chain).position(swarm("beta"))
     assert place is not None
-    with pytest.raises(DecodeError, match="does not fit"):
+    with pytest.raises(DecodeError, match="bitmap does not match"):
         builder.chain.append(block, make_certificate(core(builder, block), [place], [mine] * 3, 4))
 
 
@@ -104,12 +104,12 @@ def test_root_keys_certify_nothing_else(builder: ChainBuilder) -> None:
 @pytest.mark.parametrize(
     ("changes", "why"),
     [
-        pytest.param({"parent_hash": bytes(32)}, "does not follow", id="another parent"),
-        pytest.param({"height": 6}, "a certificate of", id="the height before"),
-        pytest.param({"height": 3}, "does not fit", id="a height at which others were members"),
-        pytest.param({"height": 99}, "does not follow", id="a height to come"),
-        pytest.param({"epoch": 0}, "does not follow", id="another epoch"),
-        pytest.param({"prev_state_hash": bytes(32)}, "state differs", id="another state"),
+        pytest.param({"parent_hash": bytes(32)}, "does not extend", id="another parent"),
+        pytest.param({"height": 6}, "certificate is for a different block", id="the height before"),
+        pytest.param({"height": 3}, "bitmap does not match", id="a height at which others were members"),
+        pytest.param({"height": 99}, "does not extend", id="a height to come"),
+        pytest.param({"epoch": 0}, "does not extend", id="another epoch"),
+        pytest.param({"prev_state_hash": bytes(32)}, "previous state hash does not match", id="another state"),
     ],
 )
 def test_a_takeover_block_must_extend_this_chain(
@@ -125,7 +125,7 @@ def test_a_takeover_must_be_alone_in_its_block(builder: ChainBuilder) -> None:
     tx = takeover(*(raw for _, raw in sorted(supports(builder, *OTHERS).items())))
     for others in ([tx, builder.bump("beta", 2)], [builder.bump(CREATOR, 2), tx]):
         block = builder.block(*others)
-        with pytest.raises(ProtocolViolation, match="not alone in its block"):
+        with pytest.raises(ProtocolViolation, match="must be the only transaction"):
             builder.chain.append(block, certificate(builder, block, *OTHERS))
 
 
@@ -142,13 +142,17 @@ def statement(builder: ChainBuilder, name: str, signer: SigningKey | None = None
 @pytest.mark.parametrize(
     ("raw", "why"),
     [
-        pytest.param(lambda r: statement(r, "beta", queen("gamma")), "queen did not sign", id="forged"),
-        pytest.param(lambda r: statement(r, "beta", root("beta")), "queen did not sign", id="by a root key"),
-        pytest.param(lambda r: statement(r, "beta", term=2), "queen did not sign", id="of a term to come"),
-        pytest.param(lambda r: statement(r, "gamma"), "queen did not sign", id="of a term that ended"),
-        pytest.param(lambda r: statement(r, "eve"), "without weight", id="of a learner"),
-        pytest.param(lambda r: statement(r, "zeta"), "queen did not sign", id="of a stranger"),
-        pytest.param(lambda r: statement(r, "delta"), "queen did not sign", id="of one who left"),
+        pytest.param(lambda r: statement(r, "beta", queen("gamma")), "not signed by the member's queen", id="forged"),
+        pytest.param(
+            lambda r: statement(r, "beta", root("beta")), "not signed by the member's queen", id="by a root key"
+        ),
+        pytest.param(
+            lambda r: statement(r, "beta", term=2), "not signed by the member's queen", id="of a term to come"
+        ),
+        pytest.param(lambda r: statement(r, "gamma"), "not signed by the member's queen", id="of a term that ended"),
+        pytest.param(lambda r: statement(r, "eve"), "without voting weight", id="of a learner"),
+        pytest.param(lambda r: statement(r, "zeta"), "not signed by the member's queen", id="of a stranger"),
+        pytest.param(lambda r: statement(r, "delta"), "not signed by the member's queen", id="of one who left"),
         pytest.param(lambda r: statement(r, "beta", federation=bytes(32)), "another federation", id="for others"),
     ],
 )
@@ -164,7 +168,7 @@ def test_the_supporters_have_one_order_and_each_is_named_once(builder: ChainBuil
     beta, gamma = (raw for _, raw in sorted(supports(builder, "beta", "gamma").items()))
     builder.check(takeover(beta, gamma))
     for wrong in ((gamma, beta), (beta, beta)):
-        with pytest.raises(ProtocolViolation, match="in the order of their ids, each once"):
+        with pytest.raises(ProtocolViolation, match="unique and sorted by swarm ID"):
             builder.check(takeover(*wrong))
     with pytest.raises(DecodeError):
         builder.check(takeover())
@@ -178,5 +182,5 @@ def test_a_takeover_is_not_drafted_from_an_invalid_support(builder: ChainBuilder
 def test_a_second_takeover_is_refused(builder: ChainBuilder) -> None:
     block = supported(builder, *OTHERS)
     builder.chain.append(block, certificate(builder, block, *OTHERS))
-    with pytest.raises(Stale, match="govern already"):
+    with pytest.raises(Stale, match="already govern"):
         draft_takeover(builder.chain, supports(builder, *OTHERS))

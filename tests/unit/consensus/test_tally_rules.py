@@ -40,7 +40,7 @@ def test_a_choice_has_a_name_however_it_is_written(text: str, choice: Choice) ->
 
 
 def test_an_unknown_choice_is_refused_with_the_list_of_valid_ones() -> None:
-    with pytest.raises(UsageError, match="'maybe' is not a choice: use approve, reject or abstain"):
+    with pytest.raises(UsageError, match="invalid choice 'maybe': expected approve, reject or abstain"):
         choice_named("maybe")
 
 

@@ -67,7 +67,7 @@ def test_a_ticket_is_read_as_mail_and_chat_programs_leave_it(dress: Callable[[li
 def test_an_overlong_ticket_is_refused_before_it_is_decoded(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Base58 decoding takes quadratic time: a ticket of 120,000 characters took 17 seconds."""
     monkeypatch.setattr(base58, "b58decode", lambda text: pytest.fail("it was decoded"))
-    with pytest.raises(UsageError, match=rf"a ticket at most {MAX_TEXT}"):
+    with pytest.raises(UsageError, match=f"exceeds the limit of {MAX_TEXT}"):
         parse_ticket(text)
 
 
@@ -88,7 +88,7 @@ def test_at_most_sixteen_addresses_are_written() -> None:
 
 
 def test_a_ticket_whose_anchor_is_not_its_federation_is_refused() -> None:
-    with pytest.raises(UsageError, match="this ticket contradicts itself"):
+    with pytest.raises(UsageError, match="anchor at height 0 does not match"):
         BUILDER.ticket(anchor=Anchor(0, 0, bytes(32)))
 
 
@@ -97,16 +97,18 @@ def test_a_ticket_whose_anchor_is_not_its_federation_is_refused() -> None:
     [
         pytest.param("", "a ticket begins with zm1", id="nothing"),
         pytest.param("zm2" + TICKET.text[3:], "a ticket begins with zm1", id="another prefix"),
-        pytest.param("zm1", "checksum is wrong", id="only the prefix"),
-        pytest.param(TICKET.text[:-1], "checksum is wrong", id="cut by one letter"),
+        pytest.param("zm1", "checksum mismatch", id="only the prefix"),
+        pytest.param(TICKET.text[:-1], "checksum mismatch", id="cut by one letter"),
         pytest.param(TICKET.text[:-1] + ("2" if TICKET.text[-1] != "2" else "3"), "checksum", id="mistyped"),
-        pytest.param(TICKET.text[:-1] + "0", "cut or mistyped", id="a letter that base58 lacks"),
-        pytest.param(TICKET.text + "ü", "cut or mistyped", id="a letter that ASCII lacks"),
-        pytest.param(written(b"\xff"), "of another version or damaged", id="no CBOR inside"),
-        pytest.param(written(cbor.encode([1, 2])), "of another version or damaged", id="other fields inside"),
+        pytest.param(TICKET.text[:-1] + "0", "truncated or mistyped", id="a letter that base58 lacks"),
+        pytest.param(TICKET.text + "ü", "truncated or mistyped", id="a letter that ASCII lacks"),
+        pytest.param(written(b"\xff"), "corrupt or from an incompatible version", id="no CBOR inside"),
+        pytest.param(
+            written(cbor.encode([1, 2])), "corrupt or from an incompatible version", id="other fields inside"
+        ),
         pytest.param(
             written(cbor.encode([b"x", bytes(32), [], [0, 0, bytes(32)], "meadow"])),
-            "of another version or damaged",
+            "corrupt or from an incompatible version",
             id="a grant that is no envelope",
         ),
     ],
@@ -150,7 +152,7 @@ def test_a_join_signed_by_the_ticket_holder_is_valid_for_its_certificate() -> No
     ],
 )
 def test_a_join_is_refused(join: bytes, certificate: bytes) -> None:
-    with pytest.raises(RemoteError, match="the ticket's holder did not sign for this certificate"):
+    with pytest.raises(RemoteError, match="not signed with the ticket key"):
         check_join(join, peek_grant(TICKET.grant), certificate, keys.verify)
 
 

@@ -124,23 +124,23 @@ JOINS = [
     pytest.param(
         lambda r: r.join("eve", not_after_ms=CREATED_MS + 2000), "the certificate has expired", id="expired"
     ),
+    pytest.param(lambda r: join_tx(None, r.certificate("eve"), None), "requires a ticket", id="without any ticket"),
     pytest.param(
-        lambda r: join_tx(None, r.certificate("eve"), None), "ask a member for one", id="without any ticket"
+        lambda r: join_tx(r.ticket().grant, r.certificate("eve"), None), "requires a ticket", id="half a ticket"
     ),
-    pytest.param(
-        lambda r: join_tx(r.ticket().grant, r.certificate("eve"), None), "admits by ticket", id="half a ticket"
-    ),
-    pytest.param(used_ticket, "the ticket was used already", id="a ticket that was used"),
+    pytest.param(used_ticket, "ticket has already been used", id="a ticket that was used"),
     pytest.param(lambda r: by_ticket(r, expires_ms=CREATED_MS), "the ticket has expired", id="an expired ticket"),
     pytest.param(
-        lambda r: by_ticket(r, inviter=swarm("nobody")), "inviter is not a member", id="a stranger's ticket"
+        lambda r: by_ticket(r, inviter=swarm("nobody")), "inviter is not a current member", id="a stranger's ticket"
     ),
-    pytest.param(lambda r: r.join("eve", "delta"), "inviter is not a member", id="a ticket of one who left"),
+    pytest.param(lambda r: r.join("eve", "delta"), "inviter is not a current member", id="a ticket of one who left"),
     pytest.param(
-        lambda r: by_ticket(r, inviter_term=2), "another term of its inviter", id="a ticket of no such term"
+        lambda r: by_ticket(r, inviter_term=2), "different term of its inviter", id="a ticket of no such term"
     ),
-    pytest.param(lambda r: by_ticket(r, inviter_key=queen("beta")), "its inviter did not sign", id="a forged ticket"),
-    pytest.param(overheard, "the ticket's holder did not sign", id="an overheard ticket"),
+    pytest.param(
+        lambda r: by_ticket(r, inviter_key=queen("beta")), "not signed by its inviter", id="a forged ticket"
+    ),
+    pytest.param(overheard, "not signed with the ticket key", id="an overheard ticket"),
     pytest.param(one_guest_too_many, "has 16 members without a vote", id="too many guests of one inviter"),
     pytest.param(
         lambda r: join_tx(None, certificate(sha256(b"x"), "eve"), None, approved=True),
@@ -151,10 +151,10 @@ JOINS = [
 
 PROMOTIONS = [
     pytest.param(lambda r: r.promote("beta"), "beta is not a learner", id="active already"),
-    pytest.param(lambda r: r.promote("eve"), "swarm that is not a member", id="a stranger"),
-    pytest.param(lambda r: r.promote("delta"), "swarm that is not a member", id="one who left"),
-    pytest.param(lambda r: r.promote("gamma", term=2), "learner's queen did not sign", id="another key"),
-    pytest.param(stale, "names no recent block", id="a block long past"),
+    pytest.param(lambda r: r.promote("eve"), "swarm that is not currently a member", id="a stranger"),
+    pytest.param(lambda r: r.promote("delta"), "swarm that is not currently a member", id="one who left"),
+    pytest.param(lambda r: r.promote("gamma", term=2), "not signed by the learner's queen", id="another key"),
+    pytest.param(stale, "no longer recent", id="a block long past"),
     pytest.param(
         lambda r: promote_tx(r.federation, swarm("gamma"), 3, ZERO, queen("gamma")), "not have yet", id="one to come"
     ),
@@ -165,7 +165,7 @@ PROMOTIONS = [
         lambda r: encode_tx(
             PromoteTx(swarm("beta"), decode_tx(r.promote("gamma")).statement)  # type: ignore[union-attr]
         ),
-        "learner's queen did not sign",
+        "not signed by the learner's queen",
         id="another's statement",
     ),
     pytest.param(
@@ -191,14 +191,16 @@ def leave_statement(builder: ChainBuilder, federation: bytes) -> bytes:
 
 
 BUMPS = [
-    pytest.param(lambda r: r.bump("beta", 1), "beta is in term 1 already", id="the term that is"),
+    pytest.param(lambda r: r.bump("beta", 1), "beta is already in term 1", id="the term that is"),
     pytest.param(lambda r: r.bump("eve", 2), "no member has the id", id="a stranger"),
     pytest.param(lambda r: r.bump("delta", 2), "no member has the id", id="one who left"),
-    pytest.param(lambda r: r.bump("beta", 2, name="bob"), "keeps the swarm's root key and name", id="another name"),
+    pytest.param(
+        lambda r: r.bump("beta", 2, name="bob"), "cannot change the swarm's root key or name", id="another name"
+    ),
     pytest.param(lambda r: r.bump("beta", 2, peer=peer("gamma")), "speaks for another member", id="another's node"),
     pytest.param(
         lambda r: term_bump_tx(r.federation, r.certificate("beta", 2), queen("beta"), 0, ZERO),
-        "its queen did not sign",
+        "not signed by its queen",
         id="sealed by the old queen",
     ),
     pytest.param(lambda r: r.bump("beta", 2, root=root("eve")), "no member has the id", id="signed by another root"),
@@ -206,12 +208,14 @@ BUMPS = [
 ]
 
 LEAVES = [
-    pytest.param(lambda r: r.leave("alpha"), "the creator governs this federation", id="the creator"),
-    pytest.param(lambda r: r.leave("eve"), "member's queen did not sign", id="a stranger"),
-    pytest.param(lambda r: r.leave("delta"), "delta has left already", id="one who left"),
-    pytest.param(lambda r: r.leave("beta", 2), "does not know yet", id="a term to come"),
+    pytest.param(lambda r: r.leave("alpha"), "creator cannot leave", id="the creator"),
+    pytest.param(lambda r: r.leave("eve"), "not signed by the member's queen", id="a stranger"),
+    pytest.param(lambda r: r.leave("delta"), "delta has already left", id="one who left"),
+    pytest.param(lambda r: r.leave("beta", 2), "has not reached yet", id="a term to come"),
     pytest.param(
-        lambda r: leave_tx(r.federation, swarm("beta"), 1, queen("gamma")), "did not sign", id="another's key"
+        lambda r: leave_tx(r.federation, swarm("beta"), 1, queen("gamma")),
+        "not signed by the member's queen",
+        id="another's key",
     ),
     pytest.param(lambda r: leave_statement(r, sha256(b"x")), "of another federation", id="another federation's"),
 ]
@@ -273,10 +277,10 @@ def test_only_a_transaction_that_was_once_valid_is_refused_as_stale(
 @pytest.mark.parametrize(
     ("raw", "why"),
     [
-        pytest.param(b"", "not CBOR", id="nothing"),
-        pytest.param(cbor.encode([1 + max(TxKind), b"x"]), "of a known kind", id="an unknown kind"),
-        pytest.param(cbor.encode([True, b"x"]), "of a known kind", id="a kind that only compares equal"),
-        pytest.param(cbor.encode([1]), "of a known kind", id="no body"),
+        pytest.param(b"", "not valid CBOR", id="nothing"),
+        pytest.param(cbor.encode([1 + max(TxKind), b"x"]), "with a known kind", id="an unknown kind"),
+        pytest.param(cbor.encode([True, b"x"]), "with a known kind", id="a kind that only compares equal"),
+        pytest.param(cbor.encode([1]), "with a known kind", id="no body"),
         pytest.param(cbor.encode([1, cbor.encode([])]), "not a JoinTx", id="an empty body"),
         pytest.param(cbor.encode([4, cbor.encode([b"x", b"more"])]), "items of CBOR", id="a field too many"),
         pytest.param(bytes(MAX_TX + 1), "65536 are allowed", id="too long"),
@@ -313,7 +317,7 @@ def test_a_ticket_ends_with_the_term_of_its_inviter(builder: ChainBuilder) -> No
     invitation = builder.join("eve", "beta")
     builder.check(invitation)
     builder.order(builder.bump("beta", 2))
-    with pytest.raises(RemoteError, match="another term of its inviter"):
+    with pytest.raises(RemoteError, match="different term of its inviter"):
         builder.check(invitation)
     builder.check(builder.join("eve", "beta"))
 

@@ -244,14 +244,16 @@ def certified(core: Core) -> Make:
         ),
         pytest.param(
             lambda v: group((1, 1, 4, 4)).certify(CORE, signatures(NAMES[2:4])),
-            "too little weight",
+            "signers do not form a quorum",
             id="signers that weigh enough elsewhere",
         ),
         pytest.param(lambda v: group((1, 1, 1)).certify(CORE, signatures(NAMES[:2])), "weight", id="a majority"),
         pytest.param(
-            lambda v: group((1,) * 9).certify(CORE, signatures(NAMES[:7])), "does not fit", id="of more validators"
+            lambda v: group((1,) * 9).certify(CORE, signatures(NAMES[:7])),
+            "bitmap does not match",
+            id="of more validators",
         ),
-        pytest.param(lambda v: b"\xff", "not CBOR", id="no certificate"),
+        pytest.param(lambda v: b"\xff", "not valid CBOR", id="no certificate"),
     ],
 )
 def test_an_invalid_certificate_is_refused(make: Make, why: str) -> None:

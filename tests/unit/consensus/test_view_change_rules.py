@@ -165,9 +165,15 @@ FORGED = [
     pytest.param(lambda c: c.change(2, "beta", signer="eve"), "non-validator", id="by a stranger"),
 ]
 UNPROVEN = [
-    pytest.param(shows(certificate=lambda c: None), "without proof of its lock", id="a lock without certificate"),
-    pytest.param(shows(block=lambda c: None), "without proof of its lock", id="a lock without block"),
-    pytest.param(shows(block=lambda c: c.block(2)), "not its locked block", id="a lock with another block"),
+    pytest.param(
+        shows(certificate=lambda c: None),
+        "missing the certificate or block for its lock",
+        id="a lock without certificate",
+    ),
+    pytest.param(
+        shows(block=lambda c: None), "missing the certificate or block for its lock", id="a lock without block"
+    ),
+    pytest.param(shows(block=lambda c: c.block(2)), "does not match its lock", id="a lock with another block"),
     pytest.param(
         shows(certificate=lambda c: c.locked(c.block(2)).certificate),
         "block or view",
@@ -214,7 +220,7 @@ def at_home(name: str = "alpha") -> ReplicaHarness:
         *FORGED,
         *UNPROVEN,
         pytest.param(
-            lambda c: c.change(2, "beta", committed_hash=bytes(32)), "another chain", id="over another block"
+            lambda c: c.change(2, "beta", committed_hash=bytes(32)), "a different chain", id="over another block"
         ),
     ],
 )

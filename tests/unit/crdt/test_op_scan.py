@@ -164,5 +164,5 @@ def test_scanning_and_decoding_agree_on_any_bytes(op: Op, data: st.DataObject) -
 
 
 def test_an_entry_that_is_cut_short_is_refused() -> None:
-    with pytest.raises(DecodeError, match="not CBOR"):
+    with pytest.raises(DecodeError, match="not valid CBOR"):
         decode_entry(encode_entry(1, 0, 1, encode_op(put("k")))[:-1], 1)

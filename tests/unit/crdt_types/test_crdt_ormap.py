@@ -140,7 +140,7 @@ def test_a_change_may_be_a_group_of_deltas() -> None:
 
 def test_a_change_that_returns_the_whole_value_is_a_mistake() -> None:
     board = outcome(ORMap(), [a(count(1)), a(tag(b"x"))])
-    with pytest.raises(AssertionError, match="returns a delta"):
+    with pytest.raises(AssertionError, match="must return a delta"):
         board.update(b"tags", ORSet, lambda tags: tags.join(tags.add(ALICE, b"y")))
 
 

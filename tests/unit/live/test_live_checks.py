@@ -66,7 +66,7 @@ def test_good_evidence_breaks_nothing() -> None:
 BAD: dict[str, tuple[str, str, str, Callable[[Evidence], object]]] = {
     "a wait in vain": ("in-time", "", "for ever", lambda e: setattr(e, "stuck", [("", "for ever")])),
     "a node ended": ("alive", "b", "exit code 1", lambda e: setattr(e, "ended", [("b", "exit code 1")])),
-    "a node is silent": ("alive", "b", "does not answer", lambda e: setattr(e, "final", {"a": status()})),
+    "a node is silent": ("alive", "b", "is not responding", lambda e: setattr(e, "final", {"a": status()})),
     "another state": (
         "convergence",
         "",

@@ -80,7 +80,7 @@ def test_the_high_load_is_a_thousand_tasks_a_minute_for_a_hundred_agents() -> No
     [
         ("import json, sys; assert json.load(sys.stdin)['homes'].keys() == {'s1'}; print('fine')", []),
         ("import sys; print(*range(20), sep='\\n'); sys.exit(1)", [str(number) for number in range(10, 20)]),
-        ("raise SystemExit(3)", [f"{sys.executable} ended with exit code 3"]),
+        ("raise SystemExit(3)", [f"{sys.executable} exited with code 3"]),
     ],
 )
 def test_a_check_fails_by_its_exit_code_and_says_why(tmp_path: Path, program: str, lines: list[str]) -> None:

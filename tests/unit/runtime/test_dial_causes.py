@@ -22,7 +22,7 @@ def wrapped(cause: BaseException) -> BaseException:
 @pytest.mark.parametrize(
     ("error", "told"),
     [
-        (trio.TooSlowError(), "no answer within 3 s"),
+        (trio.TooSlowError(), "timed out after 3 s"),
         (
             wrapped(OSError(errno.ECONNREFUSED, "error connecting to ('127.0.0.1', 4703): Connection refused")),
             "connection refused",
@@ -30,7 +30,10 @@ def wrapped(cause: BaseException) -> BaseException:
         (wrapped(OSError(errno.EHOSTUNREACH, "No route to host")), "no route to host"),
         (wrapped(OSError("all attempts to connect failed: [Errno 111]")), "connection refused"),
         (ExceptionGroup("", [OSError(errno.ENETUNREACH, "")]), "network is unreachable"),
-        (socket.gaierror(-2, "Name or service not known"), "the name does not resolve (Name or service not known)"),
+        (
+            socket.gaierror(-2, "Name or service not known"),
+            "failed to resolve the host name (Name or service not known)",
+        ),
         (wrapped(ValueError("peer id mismatch")), "another peer answers there"),
         (wrapped(SecurityUpgradeFailure("failed to negotiate the secure protocol")), "no node answers there"),
         (wrapped(SecurityUpgradeFailure("multiselect protocol ID mismatch")), "no node answers there"),

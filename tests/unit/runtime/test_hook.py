@@ -88,16 +88,16 @@ async def test_it_may_leave_the_vote_to_the_operator() -> None:
 
 
 FAILURES = [
-    pytest.param("sys.exit(3)", "it ended with 3", id="exit code"),
-    pytest.param("pass", "its answer is not", id="silence"),
-    pytest.param("print('approve')", "its answer is not", id="no JSON"),
-    pytest.param("print('{}')", "its answer is not", id="no choice"),
-    pytest.param("print(json.dumps({'choice': 'maybe'}))", "its answer is not", id="no such choice"),
-    pytest.param("print(json.dumps({'choice': 'approve', 'reason': 5}))", "its answer is not", id="reason"),
+    pytest.param("sys.exit(3)", "it exited with status 3", id="exit code"),
+    pytest.param("pass", "invalid output", id="silence"),
+    pytest.param("print('approve')", "invalid output", id="no JSON"),
+    pytest.param("print('{}')", "invalid output", id="no choice"),
+    pytest.param("print(json.dumps({'choice': 'maybe'}))", "invalid output", id="no such choice"),
+    pytest.param("print(json.dumps({'choice': 'approve', 'reason': 5}))", "invalid output", id="reason"),
     pytest.param("print(json.dumps({'choice': 'approve', 'reason': 'x' * 513}))", "more than 512 bytes", id="long"),
-    pytest.param("print('[' * 10000)", "its answer is not", id="nested"),
-    pytest.param("while True: print('x' * 10000)", "it said more than 16384 bytes", id="endless"),
-    pytest.param("os.kill(os.getpid(), 9)", "it ended with -9", id="killed"),
+    pytest.param("print('[' * 10000)", "invalid output", id="nested"),
+    pytest.param("while True: print('x' * 10000)", "its output exceeds the limit of 16384 bytes", id="endless"),
+    pytest.param("os.kill(os.getpid(), 9)", "it exited with status -9", id="killed"),
 ]
 
 
@@ -132,7 +132,7 @@ async def test_it_need_not_read_the_question() -> None:
 async def test_its_time_is_bounded_and_its_children_end_with_it(tmp_path: Path, parent: str) -> None:
     child_of = "child = os.fork()\nif child: open('child', 'w').write(str(child))"
     code = f"{child_of}\nif child: {parent}\ntime.sleep(600)"
-    with pytest.raises(HookFailed, match="no answer within 2 s"):
+    with pytest.raises(HookFailed, match="timed out after 2 s"):
         await consult(python(code, directory=tmp_path, timeout_s=2.0), b"{}")
     child = int((tmp_path / "child").read_text())
     await until(lambda: not alive(child))
@@ -153,7 +153,7 @@ async def test_no_more_run_at_once_and_wait_than_may(tmp_path: Path) -> None:
         for number in range(8):
             hook.ask(proposal(number))
         assert hook.stats["failures"] == 5
-        assert hook.last_failure == "3 proposals wait for it already"
+        assert hook.last_failure == "its queue is full (3 proposals)"
         await until(lambda: hook.stats["questions"] == 2)
         await trio.testing.wait_all_tasks_blocked(0.1)
         assert hook.stats["questions"] == 2
@@ -214,4 +214,4 @@ async def test_a_vote_that_the_node_will_not_take_is_a_failure(
     async with running(answering("approve"), node) as hook:
         hook.ask(proposal(deadline_s=deadline_s))
         await until(lambda: hook.stats["failures"])
-    assert hook.last_failure == "the node did not take its vote: it voted already"
+    assert hook.last_failure == "the node rejected its vote: it voted already"

@@ -42,7 +42,7 @@ async def test_an_answer_that_is_late_serves_the_next_dial(
     server: SlowServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hosts = Hosts()
-    with monkeypatch.context() as patch, pytest.raises(socket.gaierror, match="no answer yet"):
+    with monkeypatch.context() as patch, pytest.raises(socket.gaierror, match="lookup timed out"):
         patch.setattr(names, "SEARCH_S", 0.0)
         await hosts.addresses(NAME, socket.AF_INET)
     server.answers.set()

@@ -116,7 +116,7 @@ def test_a_directory_that_was_withdrawn_on_its_way_is_no_base(nodes: Nodes, rest
             bob.transfers.restore(*record)
     bob.transfers.withdraw(root, alice.peer, arrived=False)
     nodes.run(lambda: alice.ended)
-    assert alice.ended.pop() == "bob does not offer it any more"
+    assert alice.ended.pop() == "bob no longer offers the directory"
     assert not any(root in body for _, body in bob.transfers.records())
     assert send(nodes, FILES | EDIT) < SIZE / 2, "it builds on the directory before"
 

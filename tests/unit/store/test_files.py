@@ -48,7 +48,7 @@ def test_any_truncation_of_a_sealed_file_is_noticed(content: bytes, data: st.Dat
 
 
 def test_a_sealed_file_belongs_to_its_name() -> None:
-    with pytest.raises(ValueError, match="another version or name"):
+    with pytest.raises(ValueError, match="version or name does not match"):
         unseal("b", b"".join(seal("a", b"data")))
 
 

@@ -59,7 +59,7 @@ def test_rot_in_the_journal_is_named(store: Store, tmp_path: Path, what: bytes) 
 def test_a_shortened_journal_is_named(store: Store, tmp_path: Path) -> None:
     path = tmp_path / "journal-00000002.log"
     path.write_bytes(path.read_bytes()[:-5])
-    assert "bad or missing" in findings(store)[-1].detail
+    assert "corrupt or missing" in findings(store)[-1].detail
 
 
 def test_writes_during_a_pass_are_no_damage(store: Store) -> None:

@@ -37,7 +37,7 @@ def test_an_inner_node_of_too_few_children_is_refused_though_its_owner_signed_it
     repair = Repair(signed_by_a_liar(hash_of(node)), {}, Trie(), Limits())
     request = repair.next_request()
     answer = TreeNode(prefix=request.prefixes[0], children=node.children, entries=())
-    with pytest.raises(ProtocolViolation, match="an impossible trie node"):
+    with pytest.raises(ProtocolViolation, match="malformed trie node"):
         repair.on_tree(Tree(swarm=request.swarm, term=request.term, seq=request.seq, nodes=(answer,)))
 
 
@@ -46,7 +46,7 @@ def test_a_trie_that_is_deeper_than_paths_are_long_is_refused_though_its_owner_s
     for _ in range(MAX_DEPTH):
         nodes.append(Inner((hash_of(nodes[-1]),) + (EMPTY,) * (FANOUT - 1)))
     repair = Repair(signed_by_a_liar(hash_of(nodes[-1])), {}, Trie(), Limits())
-    with pytest.raises(ProtocolViolation, match="an impossible trie node"):
+    with pytest.raises(ProtocolViolation, match="malformed trie node"):
         while True:
             request = repair.next_request()
             told = tuple(
@@ -65,6 +65,6 @@ def test_a_state_with_an_entry_that_is_newer_than_its_log_is_refused_though_its_
     header = msgspec.structs.replace(parse_header(log.head.envelope).header, hlc=1)
     envelope = cose.seal(ContentType.BATCH, cbor.encode_struct(header), pair.ring.keys[author], FEDERATION)
     log.head = parse_header(envelope).head
-    with pytest.raises(ProtocolViolation, match="an entry that is newer than the head of its log"):
+    with pytest.raises(ProtocolViolation, match="entry is newer than the head of its log"):
         pair.sync()
     assert pair.right.head(author) is None

@@ -42,10 +42,10 @@ def test_a_root_is_read() -> None:
 @pytest.mark.parametrize(
     ("field", "value", "why"),
     [
-        ("version", VERSION + 1, f"format {VERSION + 1}; this version reads {VERSION}: update it"),
-        ("pages", bytes(HASH_SIZE + 1), "not the root of a directory"),
-        ("entries", MAX_ENTRIES + 1, f"it has {MAX_ENTRIES + 1} entries; at most {MAX_ENTRIES} are allowed"),
-        ("size", MAX_SIZE + 1, "GiB; at most"),
+        ("version", VERSION + 1, f"unsupported manifest version {VERSION + 1} .*reads version {VERSION}"),
+        ("pages", bytes(HASH_SIZE + 1), "invalid manifest root"),
+        ("entries", MAX_ENTRIES + 1, f"{MAX_ENTRIES + 1} entries, which exceeds the limit of {MAX_ENTRIES}"),
+        ("size", MAX_SIZE + 1, "GiB, which exceeds the limit"),
     ],
 )
 def test_an_invalid_root_is_refused_with_the_reason(field: str, value: int | bytes, why: str) -> None:
@@ -110,5 +110,5 @@ def test_the_start_of_a_page_is_found_with_each_size_of_cbor_head(count, length)
 
 @pytest.mark.parametrize("chunk", [b"", b"text", cbor.encode_struct(Page(()))])
 def test_only_a_page_with_entries_has_a_start(chunk):
-    with pytest.raises(DecodeError, match="empty or damaged"):
+    with pytest.raises(DecodeError, match="empty or corrupt"):
         start_of_page(chunk)

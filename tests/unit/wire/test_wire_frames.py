@@ -154,7 +154,7 @@ def test_the_largest_frame_is_read() -> None:
     [(0, MAX_BODY), (1, MAX_BODY), (MAX_BODY + 1, MAX_BODY), ((1 << 32) - 1, MAX_BODY), (101, 100)],
 )
 def test_a_length_out_of_bounds_is_refused_before_the_body_is_read(size: int, limit: int) -> None:
-    with charged(Offence.OVERSIZE, DecodeError, match=f"frame of {size} bytes where 2 to {limit} are allowed"):
+    with charged(Offence.OVERSIZE, DecodeError, match=f"expected 2 to {limit} bytes, got {size}"):
         body_size(size.to_bytes(LENGTH_SIZE, "big"), limit)
 
 

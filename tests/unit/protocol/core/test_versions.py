@@ -14,7 +14,7 @@ from wire.errors import ConfigError
 from wire.time import SECOND
 
 NEW = 8
-SAYS = "the federation's rules are of version 8, and this zenmesh knows versions up to 7: install a newer zenmesh"
+SAYS = "the federation uses rules version 8, but this zenmesh only supports up to version 7: install a newer zenmesh"
 
 
 @pytest.fixture

@@ -52,7 +52,7 @@ def test_an_earlier_process_that_returns_is_named_by_both_ends(sim: SimFederatio
     greet_as(sim, original)
     assert clones(sim, "alpha") == clones(sim, "beta") == ["beta"]
     (warning,) = status(sim, "beta")["warnings"]
-    assert "two nodes run with the keys of beta" in warning
+    assert "two nodes are running with the keys of beta" in warning
     assert "stop the copy" in warning
     greet_as(sim, b"c" * 16)
     assert len(traced(sim, "alpha", TraceKind.CLONED)) == len(traced(sim, "beta", TraceKind.CLONED)) == 1
@@ -62,6 +62,6 @@ def test_an_earlier_process_that_returns_is_named_by_both_ends(sim: SimFederatio
 @pytest.mark.long
 def test_the_warning_ends_after_the_last_sign(sim: SimFederation) -> None:
     sim.world.deliver(sim["beta"], Notice(body=CloneHeard(address="/ip4/10.0.0.9/tcp/4150")))
-    assert "mDNS shows the other one at /ip4/10.0.0.9/tcp/4150" in status(sim, "beta")["warnings"][0]
+    assert "mDNS found the other node at /ip4/10.0.0.9/tcp/4150" in status(sim, "beta")["warnings"][0]
     sim.world.run(LASTS)
     assert status(sim, "beta")["warnings"] == clones(sim, "beta") == []

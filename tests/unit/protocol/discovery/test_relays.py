@@ -98,7 +98,7 @@ def test_a_ticket_says_when_its_relay_is_down(team: Team) -> None:
     team.report("beta")
     invited = team.world.ask(team["beta"], Invite()).result
     assert invited["reach"] == "private"
-    assert "no relay is connected now" in invited["reach_note"]
+    assert "no relay is currently connected" in invited["reach_note"]
     assert len(parse_ticket(invited["ticket"]).relays) == 1
 
 

@@ -230,7 +230,7 @@ def test_what_was_decided_before_the_state_sync_is_listed_and_proven_elsewhere()
     chain = sim.node("delta").context.chain
     first, *_, last = chain.standing.outcomes
     said = refused(sim.world.ask(sim["delta"], GetDecisions(proposal=first.hex())))
-    assert "caught up by a checkpoint" in said.message
+    assert "synced from a checkpoint" in said.message
     document = result(sim.world.ask(sim["delta"], GetDecisions(proposal=last.hex())))
     genesis, text = chain.genesis.raw, serialize_decision(document)
     assert verify(text.encode(), genesis).document == document

@@ -250,7 +250,7 @@ def test_a_queen_with_a_backup_promises_nothing_once_it_may_have_been_replaced()
     sim.world.run(fence + SECOND)
     outcome = put(sim, gone, "late")
     assert isinstance(outcome, Failure)
-    assert "no quorum answered this queen for 5 s, and a backup may have taken over" in outcome.message
+    assert "has not reached a quorum for 5 s, so a backup may have taken over" in outcome.message
     assert not keys_at(sim, gone, "late")
     sim.world.run_until(lambda: member_of(sim, gone).term == 2, limit=ACTIVE_WITHIN)
     assert isinstance(put(sim, spare, "early"), Failure), "its guard ends after the fence of the other one"

@@ -186,7 +186,7 @@ def test_a_member_that_reaches_all_cannot_decide_when_they_do_not_reach_each_oth
     seen = quorum(sim, "alpha")
     assert (seen["state"], seen["weight"], seen["total"], seen["remedy"]) == ("DEGRADED", 4, 4, CARRY)
     apart = ", ".join(name for name in _order(sim) if name != "alpha")
-    assert seen["reason"].endswith(f"too few reach each other: {apart} cannot reach enough")
+    assert seen["reason"].endswith(f"too few voters are connected to each other: {apart} cannot reach a quorum")
     sim.world.heal()
     sim.world.run(10 * SECOND)
     assert quorum(sim, "alpha")["state"] == "QUORATE"

@@ -86,9 +86,9 @@ def test_two_identical_allocations_need_separate_votes() -> None:
 @pytest.mark.parametrize(
     ("proposal", "choice", "why"),
     [
-        (None, "perhaps", "'perhaps' is not a choice: use approve, reject or abstain"),
-        ("ffff", "approve", "no proposal that is open begins with 'ffff'"),
-        ("", "approve", "no proposal that is open begins with ''"),
+        (None, "perhaps", "invalid choice 'perhaps': expected approve, reject or abstain"),
+        ("ffff", "approve", "no open proposal has an ID starting with 'ffff'"),
+        ("", "approve", "no open proposal has an ID starting with ''"),
     ],
 )
 def test_an_invalid_vote_is_refused(proposal: str | None, choice: str, why: str) -> None:
@@ -149,7 +149,7 @@ def test_a_proposal_that_nobody_hears_is_a_failure() -> None:
     command = Propose(subject="PRIORITY_CHANGE", action="set_priority", details=URGENT, deadline_s=600)
     failure = refused(sim.world.ask(sim["beta"], command, limit=90 * SECOND))
     assert failure.kind is FailureKind.NO_QUORUM
-    assert "is not on the chain yet: too few members could be reached in time" in failure.message
+    assert "too few members were reachable before the timeout" in failure.message
 
 
 def test_a_node_that_has_no_vote_is_told_so() -> None:
@@ -164,7 +164,7 @@ def test_a_node_that_has_no_vote_is_told_so() -> None:
     assert member.state is MemberState.LEARNER
     for outcome in (sim.world.ask(sim["zeta"], Vote(proposal=proposal, choice="reject")), propose(sim, "zeta")):
         failure = refused(outcome)
-        assert (failure.kind, "zeta has no vote: it is LEARNER" in failure.message) == (FailureKind.REJECTED, True)
+        assert (failure.kind, "zeta cannot vote: it is LEARNER" in failure.message) == (FailureKind.REJECTED, True)
 
 
 def test_the_operator_is_asked_once_about_what_no_policy_decides() -> None:

@@ -69,8 +69,8 @@ def told(row: Any) -> list[tuple[str, str, str | None]]:
 def test_older_rules_refuse_it_and_name_the_way_to_newer_ones() -> None:
     sim = federation("alpha", upgraded=False)
     said = refused(sim.world.ask(sim["alpha"], Propose(subject="CUSTOM", action="deploy", details=V2))).message
-    assert "The voters run `zenmesh federation upgrade` once" in said
-    with pytest.raises(ProtocolViolation, match="a custom action takes rules of version 7"):  # also in a block
+    assert "Each voter must run `zenmesh federation upgrade` once" in said
+    with pytest.raises(ProtocolViolation, match="custom action requires rules version 7"):  # also in a block
         sim.node("alpha").services.find(Voting).open(Subject.CUSTOM, "deploy", V2, 60, sim.world.now, Outbox())
 
 
@@ -95,7 +95,7 @@ def test_each_ballot_shows_its_reason_and_is_proven() -> None:
         proven = verify(serialize_decision(form).encode(), genesis).document
         assert [one["reason"] for one in proven["votes"]] == ["it is Friday", "tests pass", None]
     for changed in (json.dumps(document).replace("Friday", "Monday"), json.dumps(document | {"details": {}})):
-        with pytest.raises(NotProven, match="its blocks say"):
+        with pytest.raises(NotProven, match="its blocks prove"):
             verify(f"{changed}\n".encode(), genesis)
 
 
@@ -139,7 +139,7 @@ def test_a_follower_does_not_wait_for_ever_at_a_node_that_has_left() -> None:
     rows = ask(sim, "gamma", FollowDecisions())
     assert rows["decisions"][-1]["action"] == "set_protocol_version"
     said = refused(sim.world.ask(sim["gamma"], FollowDecisions(since=rows["next"], wait_s=3600))).message
-    assert said == "this node gets no further decisions: its swarm is no longer a member"
+    assert said == "this node will not receive any further decisions: its swarm is no longer a member"
 
 
 @pytest.mark.long

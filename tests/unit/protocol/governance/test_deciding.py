@@ -97,7 +97,7 @@ def test_a_ballot_that_did_not_get_out_is_ordered_after_the_next_start() -> None
     sim.world.start(sim["alpha"])
     sim.world.run(10 * SECOND)
     again = refused(sim.world.ask(sim["alpha"], Vote(proposal=proposal, choice="reject")))
-    assert "a vote is final" in again.message
+    assert "votes cannot be changed" in again.message
     assert result(sim.world.ask(sim["gamma"], vote))["choice"] == "APPROVE"
     sim.world.run_until(lambda: decisions(sim, "beta") == [(proposal, "APPROVED")])
 
@@ -246,12 +246,12 @@ def test_an_old_federation_is_handed_over_once_all_members_are_ready() -> None:
 @pytest.mark.parametrize(
     ("subject", "action", "details", "why"),
     [
-        ("PRIORITY_CHANGE", "dance", {}, "no action is called 'dance'"),
+        ("PRIORITY_CHANGE", "dance", {}, "unknown action 'dance'"),
         ("FEDERATION_POLICY", "set_priority", URGENT, "is decided as PRIORITY_CHANGE"),
         ("PRIORITY_CHANGE", "set_priority", {**URGENT, "kind": "cat"}, r"Invalid enum value 'cat' - at `\$.kind`"),
         ("PRIORITY_CHANGE", "set_priority", {**URGENT, "colour": "red"}, "have no field 'colour'"),
         ("FEDERATION_POLICY", "set_parameter", {"name": "quorum", "value": "none"}, "quorum = 'none' does not fit"),
-        ("FEDERATION_POLICY", "set_parameter", {"name": "gravity", "value": 1}, "no parameter is called 'gravity'"),
+        ("FEDERATION_POLICY", "set_parameter", {"name": "gravity", "value": 1}, "parameter 'gravity' is unknown"),
     ],
 )
 def test_invalid_details_are_refused_with_the_name_of_the_field(

@@ -74,7 +74,7 @@ def test_inviter_and_newcomer_are_told_for_whom_they_wait() -> None:
     sim.join("gamma", invitation["ticket"])
     for _ in range(12):
         sim.world.run(7 * SECOND)
-        assert "gamma cannot join until a quorum runs: waiting for beta" in status(sim, "alpha")["warnings"]
+        assert "gamma cannot join until a quorum is online: waiting for beta" in status(sim, "alpha")["warnings"]
         assert "waiting for beta" in status(sim, "gamma")["pending_join"]["reason"]
 
 
@@ -85,4 +85,4 @@ def test_a_vote_that_the_running_quorum_needs_is_not_removed() -> None:
     details = {"swarm": swarm_hex(sim, "beta"), "weight": 0}
     asked = sim.world.ask(sim["alpha"], Propose(subject="FEDERATION_POLICY", action="set_weight", details=details))
     refusal = refused(sim.world.ask(sim["alpha"], Vote(proposal=result(asked)["proposal"], choice="approve")))
-    assert "nothing could be decided then without delta" in refusal.message
+    assert "no quorum without delta" in refusal.message

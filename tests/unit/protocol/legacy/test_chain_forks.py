@@ -107,4 +107,4 @@ def test_a_second_certified_block_is_said_to_people_once_and_nobody_is_blamed_fo
     ]
     assert chain.head_hash != block_hash(raw)
     status = result(sim.world.ask(sim["alpha"], GetStatus()))
-    assert f"two blocks are certified at height {held.height}" in str(status["warnings"])
+    assert f"two different blocks are certified at height {held.height}" in str(status["warnings"])

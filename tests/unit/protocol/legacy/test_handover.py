@@ -12,7 +12,7 @@ from tests.support.governed import result
 from tests.support.small_swarms import CREATORS_RULE, SimFederation, formed
 from wire.time import SECOND
 
-HELD_BACK = "this node holds the handover back"
+HELD_BACK = "the governance transfer is disabled on this node"
 READY = NodeConfig(govern_patience=60 * SECOND)
 
 
@@ -54,7 +54,7 @@ def test_a_federation_of_one_governs_itself_from_its_first_moment() -> None:
 def test_the_handover_happens_as_soon_as_the_last_member_is_ready(sim: SimFederation) -> None:
     start(sim, READY, "alpha", "beta")
     assert waits_for(sim, "alpha") == "waiting for gamma to be ready"
-    assert waits_for(sim, "beta") == "waiting for alpha to hand over"
+    assert waits_for(sim, "beta") == "waiting for alpha to transfer governance"
     start(sim, READY, "gamma")
     assert [handover(sim, name) for name in ("alpha", "beta", "gamma")] == [None] * 3
 
@@ -75,9 +75,11 @@ def test_members_wait_for_an_absent_creator_and_name_the_remedy(sim: SimFederati
     start(sim, READY, "beta", "gamma")
     for name in ("beta", "gamma"):
         assert handover(sim, name) == {
-            "reason": "waiting for alpha to hand over, which is out of reach",
-            "remedy": "start its node; where it is lost for good, all root keys, its own among them, take over: "
-            "`zenmesh takeover request`",
+            "reason": "waiting for alpha to transfer governance, but it is unreachable",
+            "remedy": (
+                "start its node; if it is permanently lost, run `zenmesh takeover request` (requires all root keys,"
+                " including its own)"
+            ),
         }
 
 
@@ -94,4 +96,7 @@ def test_a_creator_that_opts_out_does_not_hand_over(sim: SimFederation) -> None:
     start(sim, replace(READY, govern=False), "alpha")
     start(sim, READY, "beta", "gamma")
     sim.world.run(3 * READY.govern_patience)
-    assert [waits_for(sim, name) for name in ("alpha", "beta")] == [HELD_BACK, "waiting for alpha to hand over"]
+    assert [waits_for(sim, name) for name in ("alpha", "beta")] == [
+        HELD_BACK,
+        "waiting for alpha to transfer governance",
+    ]

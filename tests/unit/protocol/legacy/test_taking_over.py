@@ -188,7 +188,7 @@ def said(outcome: Outcome) -> str:
 
 def test_status_names_the_takeover_as_the_remedy(sim: SimFederation) -> None:
     status: Any = result(sim.world.ask(sim["beta"], GetStatus()))
-    remedy = "start its node; where it is lost for good, 3 of 4 root keys take over: `zenmesh takeover request`"
+    remedy = "start its node; if it is permanently lost, run `zenmesh takeover request` (requires 3 of 4 root keys)"
     assert status["consensus"]["handover"]["remedy"] == remedy
     assert (status["quorum"]["state"], status["quorum"]["remedy"]) == ("MINORITY", remedy)
 
@@ -206,7 +206,7 @@ def test_nobody_takes_over_from_queens(sim: SimFederation) -> None:
     drafted = draft(sim, "beta")
     result(submit(sim, "beta", drafted, OTHERS))
     for outcome in (sim.world.ask(sim["beta"], DraftTakeover()), submit(sim, "beta", drafted, OTHERS)):
-        assert "the queens of this federation govern already" in said(outcome)
+        assert "the queens already govern this federation" in said(outcome)
 
 
 def test_no_takeover_is_drafted_if_no_queen_is_ready() -> None:
@@ -221,21 +221,22 @@ def test_a_node_that_may_not_sign_drafts_nothing(sim: SimFederation) -> None:
         sim.world.stop(sim[name])
     sim.restart("beta")
     told = said(sim.world.ask(sim["beta"], DraftTakeover()))
-    assert "no request was made: read-only: asking the other members" in told
+    assert "cannot create a takeover request: read-only" in told
 
 
 def test_a_node_that_is_behind_drafts_nothing(sim: SimFederation) -> None:
     """The creator's later blocks, which another member holds, must come first."""
     context = sim.node("beta").context
     context.links.members()[0].shows(context.chain.height + 1, context.chain.height)
-    assert "has a later block than this node: ask again" in said(sim.world.ask(sim["beta"], DraftTakeover()))
+    assert "has newer blocks than this node" in said(sim.world.ask(sim["beta"], DraftTakeover()))
 
 
 def test_too_few_signatures_are_refused_with_the_names_of_the_missing_members(sim: SimFederation) -> None:
     outcome = submit(sim, "beta", draft(sim, "beta"), ["beta", "gamma", "gamma"])
     assert refused(outcome).kind is FailureKind.NO_QUORUM
-    assert "2 of 4 members have signed, and it takes 3: have others sign the same request, of alpha, delta" in said(
-        outcome
+    assert (
+        "2 of 4 members have signed, but a takeover requires 3: ask more of these members to sign the same request:"
+        " alpha, delta" in said(outcome)
     )
 
 
@@ -249,9 +250,9 @@ def test_too_few_signatures_are_refused_with_the_names_of_the_missing_members(si
             id="a changed signature",
         ),
         pytest.param(lambda rows: [*rows[:2], rows[2][:-2]], "the signature of", id="a signature that was cut"),
-        pytest.param(lambda rows: [rows[0][:32] + rows[1][32:], *rows], "not by its root key", id="another's"),
+        pytest.param(lambda rows: [rows[0][:32] + rows[1][32:], *rows], "not made with its root key", id="another's"),
         pytest.param(lambda rows: [*rows, "00" * 80], "is not a member of this federation", id="a stranger's"),
-        pytest.param(lambda rows: [*rows, "what"], "not hexadecimal", id="no signature"),
+        pytest.param(lambda rows: [*rows, "what"], "must be hexadecimal", id="no signature"),
     ],
 )
 def test_a_signature_that_does_not_count_is_named(sim: SimFederation, spoil: Any, why: str) -> None:
@@ -266,12 +267,12 @@ def test_a_queens_key_is_no_root_key(sim: SimFederation) -> None:
     drafted = draft(sim, "beta")
     rows = tuple(row(sim, drafted, name, sim.swarms[name].queen()) for name in OTHERS)
     outcome = sim.world.ask(sim["beta"], TakeOver(block=drafted["block"], signatures=rows))
-    assert "not by its root key" in said(outcome)
+    assert "not made with its root key" in said(outcome)
 
 
 def test_a_block_that_does_not_follow_is_drafted_anew(sim: SimFederation) -> None:
     drafted = {**draft(sim, "beta"), "block": "00"}
-    assert "make a new request" in said(submit(sim, "beta", drafted, OTHERS))
+    assert "create a new request" in said(submit(sim, "beta", drafted, OTHERS))
 
 
 def test_root_keys_order_nothing_else(sim: SimFederation) -> None:
@@ -279,7 +280,7 @@ def test_root_keys_order_nothing_else(sim: SimFederation) -> None:
     chain = sim.node("beta").context.chain
     renewed = encode_tx(RenewTx(bytes.fromhex(sim.renewal("alpha", YEAR_MS + 1).certificate)))
     drafted = {**draft(sim, "beta"), "block": chain.draft([renewed], 0).block.hex()}
-    assert "nobody took over: " in said(submit(sim, "beta", drafted, OTHERS))
+    assert "takeover failed: " in said(submit(sim, "beta", drafted, OTHERS))
     assert chain.height + 1 == drafted["height"]
 
 
@@ -287,8 +288,9 @@ def test_three_need_the_root_key_of_the_creator_too() -> None:
     sim = of_before("beta", "gamma")
     start(sim, "beta", "gamma")
     drafted = draft(sim, "beta")
-    assert "2 of 3 members have signed, and it takes 3: have others sign the same request, of alpha" in said(
-        submit(sim, "beta", drafted, ["beta", "gamma"])
+    assert (
+        "2 of 3 members have signed, but a takeover requires 3: ask more of these members to sign the same request:"
+        " alpha" in said(submit(sim, "beta", drafted, ["beta", "gamma"]))
     )
     result(submit(sim, "beta", drafted, ["alpha", "beta", "gamma"]))
     sim.world.run_until(lambda: governed(sim))

@@ -18,7 +18,7 @@ from zenmesh.common.version import VERSION
 DAY_MS = 86_400_000
 
 
-def warned(sim: SimFederation, about: str = "one more loss") -> str:
+def warned(sim: SimFederation, about: str = "losing one more voter") -> str:
     return "\n".join(line for line in status(sim, "alpha")["warnings"] if about in line)
 
 
@@ -109,7 +109,7 @@ def test_a_suspension_stops_decisions_only_until_the_missing_voter_has_run_once(
     suspend(sim, "gamma")
     close(sim, "beta")
     start(sim, "gamma")
-    assert "A suspended member votes again only" in status(sim, "alpha")["quorum"]["remedy"]
+    assert "A suspended member regains its vote only" in status(sim, "alpha")["quorum"]["remedy"]
     start(sim, "beta")
     close(sim, "beta")
     assert decides(sim)

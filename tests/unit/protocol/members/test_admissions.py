@@ -79,10 +79,12 @@ def test_under_version_1_a_joiner_that_claims_extra_weight_is_refused_and_status
     ask_in(sim, "eve", ticket=sim.ticket("alpha"))
     assert pending(sim, "eve") == {
         "state": "rejected",
-        "reason": "a new member weighs 1, and this certificate claims 1000000: make another one",
+        "reason": (
+            "a new member's voting weight must be 1, but this certificate claims 1000000: create a new certificate"
+        ),
     }
     (warning,) = result(sim.world.ask(sim["alpha"], GetStatus()))["warnings"]
-    assert "one ticket in wrong hands may take over" in warning
+    assert "one stolen ticket could take over" in warning
     assert "--action set_protocol_version --details '{\"version\": 2}'" in warning
     result(propose(sim, "alpha", "set_protocol_version", version=2))
     assert result(sim.world.ask(sim["alpha"], GetStatus()))["warnings"] == []
@@ -111,9 +113,7 @@ def test_a_ticket_says_whether_it_gives_a_vote_at_once() -> None:
     ask_in(sim, "beta", ticket=str(first["ticket"]))
     second = result(sim.world.ask(sim["alpha"], Invite()))
     assert second["votes"] is False
-    assert (
-        "the new swarm takes part at once, without a vote: alpha has brought in 1 members that vote" in second["note"]
-    )
+    assert "but cannot vote: alpha has already invited 1 voting members" in second["note"]
 
 
 @pytest.mark.long
@@ -124,7 +124,7 @@ def test_a_guest_takes_part_and_the_others_give_it_its_vote() -> None:
     result(sim.world.ask(sim[guest], MemoryPut(key="plan", value=b"1", replicated=True)))
     sim.world.run(5 * SECOND)
     refusal = refused(propose(sim, guest, "set_priority"))
-    assert f"{guest} has no vote yet: alpha has brought in 3 members that vote" in refusal.message
+    assert "alpha has already invited 3 voting members" in refusal.message
     assert f"`zenmesh federation admit {guest}`" in refusal.message
     for name in voters[:2]:
         assert result(sim.world.ask(sim[name], Admit(swarm=guest)))["state"] == "approved"

@@ -135,7 +135,7 @@ def test_a_ticket_ends_the_pairing(bob: Bob) -> None:
     )
     assert CAROL in [dial.peer for dial in only(Dial, effects)]
     bob.handle(Notice(body=PairingFailed(reason="too late")))
-    assert bob.status()["lifecycle_reason"] == "asking to be admitted"
+    assert bob.status()["lifecycle_reason"] == "requesting to join"
 
 
 def test_a_member_that_starts_alone_names_the_others() -> None:

@@ -49,7 +49,7 @@ def test_a_member_that_leaves_is_told_when_the_chain_says_so(size: int) -> None:
     assert chain.member_by_name(last) is None
     assert shown(sim, last) == gone(LEFT)
     again = refused(sim.world.ask(sim[last], Leave()))
-    assert (again.kind, again.message) == (FailureKind.REJECTED, f"{last} has left the federation already")
+    assert (again.kind, again.message) == (FailureKind.REJECTED, f"{last} has already left the federation")
     assert refused(sim.world.ask(sim[last], MemoryPut(key="k", value=b"1"))).kind is FailureKind.REJECTED
     sim.world.run_until(lambda: not sim.world.links.of(sim[last]), 30 * SECOND)
     for _ in range(100):  # neither side dials again
@@ -141,7 +141,10 @@ def test_where_the_creator_governs_a_member_leaves_through_it() -> None:
     assert sim.node("alpha").context.chain.member_by_name("gamma") is None
     failure = refused(sim.world.ask(sim["alpha"], Leave()))
     assert failure.kind is FailureKind.REJECTED
-    assert failure.message == "alpha did not leave: it governs this federation alone, which would end with it"
+    assert (
+        failure.message
+        == "alpha cannot leave: this swarm governs the federation alone, so the federation would end without it"
+    )
 
 
 def test_where_the_creator_is_out_of_reach_nobody_leaves() -> None:
@@ -151,8 +154,7 @@ def test_where_the_creator_is_out_of_reach_nobody_leaves() -> None:
     failure = refused(sim.world.ask(sim["gamma"], Leave()))
     assert failure.kind is FailureKind.NO_QUORUM
     assert (
-        failure.message
-        == "gamma did not leave: alpha, which governs this federation, is out of reach: start its node"
+        failure.message == "gamma cannot leave: alpha, which governs this federation, is unreachable: start its node"
     )
 
 
@@ -162,7 +164,7 @@ def test_a_member_without_a_quorum_cannot_leave() -> None:
     sim.world.run(10 * SECOND)
     failure = refused(sim.world.ask(sim["beta"], Leave()))
     assert failure.kind is FailureKind.NO_QUORUM
-    assert failure.message.startswith("beta did not leave: 1 of 3 weight is in reach")
+    assert failure.message.startswith("beta cannot leave: 1 of 3 voting weight is reachable")
 
 
 @pytest.mark.long
@@ -171,7 +173,7 @@ def test_a_member_that_cannot_be_heard_is_told_that_it_is_still_a_member() -> No
     sim.world.tamper = lambda host, peer, send: None if host is sim["beta"] else send.message
     failure = refused(sim.world.ask(sim["beta"], Leave(), limit=90 * SECOND))
     assert failure.kind is FailureKind.NO_QUORUM
-    assert "is not decided" in failure.message
+    assert "has not been decided" in failure.message
 
 
 @pytest.mark.parametrize("size", [3, 4])

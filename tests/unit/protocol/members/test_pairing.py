@@ -76,7 +76,7 @@ def test_only_the_request_with_the_name_and_the_code_gets_a_ticket(sim: SimFeder
     bob.ask()
     assert not bob.end.ticket
     for name, code in (("eve", bob.end.code), ("bob", "000000")):
-        assert "nobody was admitted" in refused(admit(sim, name, code)).message
+        assert "cannot admit the swarm" in refused(admit(sim, name, code)).message
     assert result(admit(sim, "bob", bob.end.code))["state"] == "invited"
     assert listed(sim) == [("bob", impostor.end.code)]
     assert impostor.send().ticket == ""
@@ -110,7 +110,7 @@ def test_the_code_depends_on_both_ends_and_the_federation(sim: SimFederation) ->
 def test_a_machine_that_passes_the_messages_on_is_noticed(sim: SimFederation) -> None:
     bob, between = Guest(sim), Guest(sim, number=1)
     bob.end.hear(between.send(bob.end.request()))
-    with pytest.raises(ProtocolViolation, match="did not commit"):
+    with pytest.raises(ProtocolViolation, match="does not match the sender's commitment"):
         bob.end.hear(between.send(bob.end.request()))
     assert bob.end.code == ""
 
@@ -122,7 +122,7 @@ def test_a_member_cannot_choose_its_nonce_after_the_newcomers(sim: SimFederation
     assert bob.end.parties is not None
     chosen = sha256(b"chosen")
     bob.end.hear(replace(committed, value=bob.end.parties.commitment(chosen)))
-    with pytest.raises(ProtocolViolation, match="did not commit"):
+    with pytest.raises(ProtocolViolation, match="does not match the sender's commitment"):
         bob.end.hear(replace(committed, status=PairStatus.WAITING, value=chosen))
 
 
@@ -148,7 +148,7 @@ def test_every_guess_is_listed_and_guesses_are_few(sim: SimFederation) -> None:
         silent.hang_up()
     guessers = [Guest(sim, number=number).compare() for number in range(sim.config.max_pairings)]
     sim.world.run(sim.config.pairing_life - 5 * SECOND)
-    with pytest.raises(Rejected, match="too many others"):
+    with pytest.raises(Rejected, match="too many pairing requests"):
         Guest(sim, number=99).compare()
     guessers[0].ask()
     assert listed(sim) == [("bob", one.end.code) for one in guessers]
@@ -156,7 +156,7 @@ def test_every_guess_is_listed_and_guesses_are_few(sim: SimFederation) -> None:
     assert listed(sim) == []
     with pytest.raises(Rejected, match="has expired"):
         guessers[0].ask()
-    assert "nobody was admitted" in refused(admit(sim, "bob", guessers[0].end.code)).message
+    assert "cannot admit the swarm" in refused(admit(sim, "bob", guessers[0].end.code)).message
     assert Guest(sim, number=99).compare().end.code
 
 
@@ -171,12 +171,12 @@ def test_a_restarted_member_starts_no_second_attempt(sim: SimFederation) -> None
     bob = Guest(sim).compare()
     sim.restart("alpha")
     sim.settle()
-    with pytest.raises(Rejected, match="has started again"):
+    with pytest.raises(Rejected, match="has restarted"):
         bob.ask()
 
 
 def test_a_members_name_is_refused_at_once(sim: SimFederation) -> None:
-    with pytest.raises(Rejected, match="a member is called alpha already"):
+    with pytest.raises(Rejected, match="a member named alpha already exists"):
         Guest(sim, "alpha").ask()
 
 

@@ -81,7 +81,7 @@ def test_a_member_that_lost_every_file_joins_again_and_takes_the_term_after_the_
     sim.world.start(sim[lost])
     sim.world.run_until(lambda: isinstance(sim[lost].machine, Node))
     handover = result(sim.world.ask(sim[lost], GetStatus()))["consensus"]["handover"]
-    assert handover["reason"] == "as far as the blocks here show", "that its creator governs is long over"
+    assert handover["reason"] == "according to this node's copy of the chain", "that its creator governs is long over"
     sim.world.run_until(lambda: writes(sim, lost))
     sim.settle()
     assert (swarm.term, sim.node("gamma").context.chain.height) == (3, sim.node(lost).context.chain.height)
@@ -99,7 +99,8 @@ def test_more_lost_members_than_a_quorum_can_bear_are_told_so(size: int, lost: t
     sim.world.run(60 * SECOND)
     told = result(sim.world.ask(sim[lost[0]], GetStatus()))["read_only"]
     assert told.endswith(
-        f": impossible, as {lost[1]} lost its term too, and the others lack a quorum: found a new federation"
+        f": this cannot happen, because {lost[1]} also lost its term and the remaining voters have no quorum: create"
+        " a new federation"
     )
 
 
@@ -134,7 +135,7 @@ def test_an_abstaining_member_does_not_count_towards_the_reachable_quorum() -> N
         seen = result(sim.world.ask(sim[name], GetStatus()))["quorum"]
         assert seen["state"] == "MINORITY"
         assert "1 of 2 weight" in seen["reason"]
-        assert "beta (it does not vote now)" in seen["reason"]
+        assert "beta (not currently voting)" in seen["reason"]
     begin_anew(sim, "beta", "alpha", keep_disk=True)
     sim.world.run_until(lambda: writes(sim, "beta"))
     assert result(propose(sim, "beta"))["status"] == "APPROVED"

@@ -39,7 +39,7 @@ def test_an_expulsion_is_advised_only_with_a_quorum(size: int, can_expel: bool) 
     reason = refusal_of_namesake(sim)
     assert "`zenmesh recover --new-term --root-key FILE --home /data`" in for_home(reason, " --home /data")
     assert ("`zenmesh federation expel beta --reason reinstalled`" in reason) == can_expel
-    assert ("lack the quorum" in reason) != can_expel
+    assert ("have no quorum" in reason) != can_expel
 
 
 @pytest.mark.long

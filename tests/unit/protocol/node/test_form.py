@@ -69,10 +69,8 @@ def test_any_member_invites() -> None:
 @pytest.mark.parametrize(
     ("config", "why"),
     [
-        pytest.param(CREATORS_RULE, "the creator of the federation is out of reach", id="while it governs"),
-        pytest.param(
-            NodeConfig(), "the members cannot decide now: 1 of 2 weight is in reach", id="one of two queens"
-        ),
+        pytest.param(CREATORS_RULE, "the federation's creator is unreachable", id="while it governs"),
+        pytest.param(NodeConfig(), "1 of 2 voting weight is reachable", id="one of two queens"),
     ],
 )
 def test_a_join_waits_while_the_creator_is_away_and_says_so(config: NodeConfig, why: str) -> None:
@@ -200,7 +198,7 @@ def test_a_join_without_a_ticket_is_refused_and_never_shown_as_pending() -> None
         sim.world.run(SECOND // 1_000)
         seen.append(status(sim, "beta")["pending_join"])
     assert "pending" not in [one["state"] for one in seen]
-    assert "admits by ticket" in seen[-1]["reason"]
+    assert "requires a ticket" in seen[-1]["reason"]
 
 
 def test_an_expired_ticket_is_refused_by_the_federation() -> None:

@@ -24,7 +24,10 @@ def only_pings(host, peer, send):
 
 @pytest.mark.parametrize(
     ("what", "why"),
-    [("renew", "the new certificate is not ordered yet"), ("leave", "leaving is not decided yet")],
+    [
+        ("renew", "the new certificate has not been added to the chain"),
+        ("leave", "the request to leave has not been decided"),
+    ],
 )
 def test_a_request_times_out_even_if_the_chain_grows_meanwhile(what: str, why: str) -> None:
     sim = formed("alpha", "beta")
@@ -46,8 +49,8 @@ def test_a_request_times_out_even_if_the_chain_grows_meanwhile(what: str, why: s
 @pytest.mark.parametrize(
     ("profile", "within_s", "why"),
     [
-        (ProfileName.LAN, 6, "the certificate was not replaced: 1 of 2 weight is in reach"),
-        (ProfileName.SPEC, 21, "nothing was changed: no answer from alpha"),  # alpha counts as reachable for 100 s
+        (ProfileName.LAN, 6, "cannot replace the certificate: 1 of 2 voting weight is reachable"),
+        (ProfileName.SPEC, 21, "no response from alpha"),  # alpha counts as reachable for 100 s
     ],
 )
 def test_a_renewal_is_refused_when_nobody_answers_its_roll_call(profile, within_s, why) -> None:

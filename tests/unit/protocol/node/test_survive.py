@@ -265,7 +265,7 @@ def test_writes_are_refused_once_the_own_log_has_forked() -> None:
     context = sim.node("alpha").context
     context.replica.logs[context.me.author].flag = Flag.FORKED
     outcome = refused(sim.world.ask(sim["alpha"], MemoryPut(key="k", value=b"1")))
-    assert "two different records of this swarm's log" in outcome.message
+    assert "this swarm's log has forked" in outcome.message
 
 
 def test_own_batches_after_a_gap_on_disk_are_applied_once_peers_fill_the_gap(sim: SimFederation) -> None:

@@ -45,7 +45,7 @@ def test_a_hello_of_another_protocol_version_is_refused_with_the_version_spoken_
     sim.world.start(sim["beta"])
     sim.world.run_until(lambda: bool(refusals), 10 * SECOND)
     assert refusals[0].code == "other-version"
-    assert refusals[0].reason == "this node speaks protocol version 1, not 2: update the older"
+    assert refusals[0].reason == "this node uses protocol version 1, not 2: upgrade the older node"
     assert not sim.node("alpha").context.links.members()
     sim.world.tamper = None
     sim.settle()
@@ -144,8 +144,8 @@ def arrive_with(anchor: Anchor) -> SimFederation:
 @pytest.mark.parametrize(
     ("anchor", "why"),
     [
-        pytest.param(Anchor(1, 1, b"\1" * 32), "block 1 is not the one that our ticket names", id="another-block"),
-        pytest.param(Anchor(9, 9, b"\1" * 32), "its chain does not reach the block", id="not-so-far"),
+        pytest.param(Anchor(1, 1, b"\1" * 32), "block 1 does not match the anchor block", id="another-block"),
+        pytest.param(Anchor(9, 9, b"\1" * 32), "its chain does not reach the ticket's anchor block", id="not-so-far"),
     ],
 )
 def test_a_joiner_keeps_asking_if_the_chain_lacks_the_anchor_of_its_ticket(anchor: Anchor, why: str) -> None:
@@ -175,7 +175,7 @@ def test_a_member_takes_no_chain_with_another_block_where_its_ticket_names_one()
 
 def test_a_member_signs_nothing_on_a_chain_that_does_not_reach_what_its_ticket_names() -> None:
     sim = start_over_with(Anchor(9, 9, b"\1" * 32))
-    assert "does not reach the block that this swarm's ticket names" in read_only(sim, "gamma")
+    assert "has not reached the ticket's anchor block" in read_only(sim, "gamma")
     assert sim.node("gamma").context.chain.height > 0
     assert not sim.node("gamma").context.signing
 

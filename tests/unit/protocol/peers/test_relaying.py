@@ -144,9 +144,9 @@ def test_pipes_are_bounded_for_each_member_and_in_all() -> None:
     pipes = RelayedLinks(lambda peer: True)
     for number in range(PIPES_OF_ONE):
         assert pipes.open(A, PeerId(f"{number}")) == ""
-    assert pipes.open(A, B) == "it is at its limit of relayed links"
+    assert pipes.open(A, B) == "it has reached its limit of relayed connections"
     pipes.close(A, PeerId("0"))
     assert pipes.open(A, B) == ""
     for number in range(MAX_PIPES - PIPES_OF_ONE):
         assert pipes.open(PeerId(f"from {number}"), PeerId(f"to {number}")) == ""
-    assert pipes.open(B, C) == "it is at its limit of relayed links"
+    assert pipes.open(B, C) == "it has reached its limit of relayed connections"

@@ -181,12 +181,12 @@ def test_a_key_has_one_type_at_a_time() -> None:
 @pytest.mark.parametrize(
     ("operation", "why"),
     [
-        (SharedPut(key="k", value=b"{"), "nothing was written: this JSON cannot be stored"),
-        (SharedAdd(key="k", element=b"1e999"), "nothing was written: this JSON cannot be stored"),
-        (SharedAdd(key="k", element=b'"%s"' % (b"x" * 16_384)), "an entry has at most 16384 bytes"),
-        (SharedPut(key="ü" * 65, value=b"1"), "a key has 1 to 128 bytes, this one has 130"),
-        (SharedRemove(key="k"), "nothing is shared under 'k', as far as this node knows"),
-        (SharedGet(key="k"), "nothing is shared under 'k', as far as this node knows"),
+        (SharedPut(key="k", value=b"{"), "cannot write: invalid or unsupported JSON"),
+        (SharedAdd(key="k", element=b"1e999"), "cannot write: invalid or unsupported JSON"),
+        (SharedAdd(key="k", element=b'"%s"' % (b"x" * 16_384)), "exceeds the limit of 16384"),
+        (SharedPut(key="ü" * 65, value=b"1"), "a key must be 1 to 128 bytes long, got 130"),
+        (SharedRemove(key="k"), "key 'k' not found in this node's copy of the shared memory"),
+        (SharedGet(key="k"), "key 'k' not found in this node's copy of the shared memory"),
     ],
     ids=lambda value: type(value).__name__,
 )

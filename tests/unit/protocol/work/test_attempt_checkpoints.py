@@ -153,7 +153,7 @@ def test_a_turn_waits_for_the_work_of_the_cancelled_one(terms: Row, between: str
     ask(sim, "alpha", TaskStop(task=last["id"]))
     agents.runs[0].work.add("its last step")
     turn = submit(sim, continues=last["id"])
-    assert turn["reason"] == "the turn before still saves its work"
+    assert turn["reason"] == "the previous turn is still saving its work"
     if between == "a restart":
         restart(sim, "alpha")
     elif between == "a turn that never ran":
@@ -186,7 +186,7 @@ def test_the_next_attempt_starts_from_the_lost_one(end: Row) -> None:
     agents.ends = lambda run: {"value": None, "error": "no", "lost": True, **end} if run.host == "beta" else {}
     task = ended(sim, task)
     assert (task["state"], task["swarm"]) == ("DONE", "gamma")
-    assert "goes on from its checkpoint elsewhere" in task["warnings"][0]
+    assert "resume from its checkpoint at another lender" in task["warnings"][0]
     assert_goes_on(agents)
 
 
@@ -270,7 +270,9 @@ def test_the_next_turn_runs_elsewhere_when_its_lender_is_off() -> None:
     sim.world.crash(sim["beta"])
     turn = ended(sim, submit(sim, continues=first["id"]))
     assert (turn["state"], turn["swarm"]) == ("DONE", "gamma")
-    assert turn["warnings"] == ["beta is not reachable, so the conversation goes on from its checkpoint elsewhere"]
+    assert turn["warnings"] == [
+        "beta is unreachable, so the conversation will resume from its checkpoint at another lender"
+    ]
     assert_goes_on(agents)
 
 
@@ -304,7 +306,7 @@ def test_a_checkpoint_that_no_agent_can_read_ends_its_task() -> None:
     lost = TaskResult(name_of(agents.runs[0]), None, "no", lost=True, trouble=True, checkpoint=lie)
     forge(sim, "beta", "alpha", MessageType.TASK_RESULT, lost)
     sim.world.run(125 * SECOND)
-    assert "its work so far is that of unheard-of" in shown(sim, task)["error"]
+    assert "it was started with unheard-of" in shown(sim, task)["error"]
 
 
 def test_a_late_checkpoint_never_replaces_a_newer_one() -> None:
@@ -361,7 +363,7 @@ def test_a_private_history_stays_with_its_lender(terms: Row) -> None:
     sim.world.crash(sim["beta"])
     turn = submit(sim, continues=task["id"])
     sim.world.run(20 * SECOND)
-    assert shown(sim, turn)["reason"] == "its conversation is at beta, which is not reachable"
+    assert shown(sim, turn)["reason"] == "its conversation is stored at beta, which is unreachable"
     sim.world.start(sim["beta"])
     assert (ended(sim, turn)["swarm"], checkpoint_of(sim, turn).state) == ("beta", None)
     assert_goes_on(agents)
@@ -405,7 +407,7 @@ def test_the_oldest_history_goes_when_the_quota_is_full_and_its_borrower_brings_
     sim, agents, talks = three_conversations(coder(keep_mib=2 * HISTORY_SHARE), coder())
     assert kept_at(sim, "beta") == talks[1:]
     turn = ended(sim, submit(sim, continues=talks[0]))
-    assert "beta no longer has it" in turn["warnings"][0]
+    assert "beta no longer has this conversation" in turn["warnings"][0]
     assert start_of(agents, agents.runs[-1])[0] == work_of(agents.runs[0])
 
 
@@ -434,7 +436,7 @@ def test_only_pools_that_run_any_command_run_those_of_a_project(make: Callable[[
     agents.takes = SECOND
     task = ended(sim, submit(sim, setup="make deps", check="make test", **REPO))
     assert [run.order.project for run in agents.runs] == [Project(setup="make deps", check="make test")] * runs
-    assert ("run no commands of a project" in (task["error"] or "")) != runs
+    assert ("cannot run project commands" in (task["error"] or "")) != runs
 
 
 def test_a_program_that_runs_no_commands_takes_a_task_without_its_needs() -> None:
@@ -461,7 +463,10 @@ def test_services_go_only_to_nodes_that_know_them() -> None:
     assert agents.runs[0].order.project == Project(services=(Service("db", "redis-server", "redis-cli ping"),))
     only_beta = TaskSubmit(type="indexer", services=services, swarm="beta", **REPO)
     assert "needs zenmesh 0.5 or newer at beta" in refused(sim, "alpha", only_beta).message
-    assert "same name" in refused(sim, "alpha", TaskSubmit(type="indexer", services=services * 2, **REPO)).message
+    assert (
+        "service names must be unique"
+        in refused(sim, "alpha", TaskSubmit(type="indexer", services=services * 2, **REPO)).message
+    )
     assert submit(sim, check="make test", **REPO)["swarm"] == "beta"
 
 
@@ -525,4 +530,4 @@ def test_a_rewind_names_the_turn_that_has_left_no_history():
     first = ask(sim, "alpha", TaskSubmit(type="indexer", **REPO))
     ask(sim, "alpha", TaskStop(task=first["id"]))
     ended(sim, submit(sim, continues=first["id"], **REPO))
-    assert "has left no history" in refused(sim, "alpha", RewindConversation(task=first["id"])).message
+    assert "has no saved history" in refused(sim, "alpha", RewindConversation(task=first["id"])).message

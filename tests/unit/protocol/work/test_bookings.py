@@ -85,7 +85,7 @@ def test_a_busy_lender_offers_a_window_and_says_when_to_try_again() -> None:
     sim, _ = sim_of({"beta": (pool(cost_milli=5000),)})
     ask(sim, "gamma", RequestAgents(type="indexer", duration_s=HOUR_S))
     failure = refused(sim, "alpha", RequestAgents(type="indexer"))
-    assert "busy, and it offers 1 agent in 1h, for 2h, at 5 an hour" in failure.message
+    assert "busy, but offers 1 agent in 1h, for 2h, at 5 an hour" in failure.message
     assert failure.retry_after_s == pytest.approx(HOUR_S, abs=2)
     assert refused(sim, "alpha", order(sim, None, within_s=600)).retry_after_s == pytest.approx(3000, abs=2)
     assert starts_in_s(sim, book(sim, None, within_s=2 * HOUR_S)) == pytest.approx(HOUR_S, abs=2)
@@ -109,7 +109,7 @@ def test_a_window_lies_within_the_hours_of_its_pool() -> None:
     assert submit(sim)["expected_ms"] % (24 * HOUR_S * 1000) == 13 * HOUR_S * 1000
     starts = [starts_in_s(sim, book(sim, None, within_s=48 * HOUR_S)) / HOUR_S for _ in range(2)]
     assert starts == pytest.approx([5, 29], abs=0.02)
-    assert "no window of that length" in refused(sim, "alpha", order(sim, None, duration_s=2 * HOUR_S)).message
+    assert "no time window of that length" in refused(sim, "alpha", order(sim, None, duration_s=2 * HOUR_S)).message
 
 
 def test_the_hours_of_a_pool_follow_a_change_to_summer_time() -> None:
@@ -195,7 +195,7 @@ def test_a_booking_outlasts_a_drain_and_its_borrower_is_told() -> None:
     ask(sim, "beta", Drain())
     sim["beta"].clock_skew_ms += 15 * 60_000
     promised(sim), promised(sim)
-    assert [(row["state"], "its lender drains" in row["reason"]) for row in held(sim)] == [("open", True)]
+    assert [(row["state"], "the lender is draining" in row["reason"]) for row in held(sim)] == [("open", True)]
     ask(sim, "beta", Drain(undo=True))
     sim.world.run(SECOND)
     assert [(row["state"], row["reason"]) for row in held(sim)] == [("open", None)]
@@ -265,7 +265,11 @@ def test_a_lender_ends_bookings_by_hand_or_with_a_smaller_pool() -> None:
     ask(sim, "beta", CancelBooking(booking=first["booking"]))
     tell(sim, "beta", PoolsChanged(pools=(pool(),)))
     reasons = [row["reason"] for row in held(sim)]
-    assert reasons == ["its lender has cancelled it", None, "its agents are no longer lent on these terms"]
+    assert reasons == [
+        "the lender cancelled the booking",
+        None,
+        "the booked agents are no longer lent on these terms",
+    ]
     assert [row["booking"] for row in promised(sim)] == [second["booking"]]
 
 
@@ -282,11 +286,11 @@ def test_bookings_count_towards_the_policy() -> None:
 
 def test_requests_out_of_bounds_say_why() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
-    assert "has passed" in refused(sim, "alpha", order(sim, -600)).message
+    assert "is in the past" in refused(sim, "alpha", order(sim, -600)).message
     assert "within 30 days" in refused(sim, "alpha", order(sim, 31 * 24 * HOUR_S)).message
     for _ in range(MAX_BOOKINGS):
         book(sim, 60, within_s=24 * HOUR_S)
-    assert "which is the limit" in refused(sim, "alpha", order(sim, 48 * HOUR_S)).message
+    assert "reached the limit" in refused(sim, "alpha", order(sim, 48 * HOUR_S)).message
     forget_feature(sim, "beta", Feature.BOOKINGS)
     assert "0.5 or newer to take bookings" in refused(sim, "alpha", order(sim, 60)).message
 

@@ -65,7 +65,7 @@ def test_what_a_lost_lender_may_spend_stays_reserved_until_it_reports():
     restart(sim, "alpha")
     assert agents.runs[1].order.max_tokens == 300
     assert shown(sim, task)["warnings"] == [
-        "the attempt at beta may have spent 300 tokens more than it has reported, so that stays reserved"
+        "the attempt at beta may have spent up to 300 tokens more than it reported, so that amount remains reserved"
     ]
     spend(sim, agents.runs[0], 450)
     sim.world.heal()

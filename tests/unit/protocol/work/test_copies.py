@@ -132,7 +132,7 @@ def test_an_absent_lender_is_asked_when_she_returns_also_after_a_restart():
     sim.world.run(61 * SECOND)
     assert "not yet deleted at beta" in str(status(sim)["warnings"])
     sim.world.start(sim["beta"])
-    sim.world.run_until(lambda: "not yet deleted" not in str(status(sim)["warnings"]))
+    sim.world.run_until(lambda: "not yet been deleted" not in str(status(sim)["warnings"]))
     assert not has_decoy(sim, "beta")
 
 
@@ -143,7 +143,7 @@ def test_a_lender_that_has_left_is_named_once():
     sim.world.run(5 * SECOND)
     assert remove(sim, first)["lenders"] == remove(sim, second)["lenders"] == [{"swarm": "beta", "copies": "left"}]
     sim.world.run(61 * SECOND)
-    assert "not yet deleted" not in str(status(sim)["warnings"])
+    assert "not yet been deleted" not in str(status(sim)["warnings"])
     assert ask(sim, "alpha", TaskRemove(all=True))["lenders"] == []
 
 
@@ -241,7 +241,7 @@ def test_removing_a_task_leaves_its_change_to_the_review():
     sim = changing(1)
     change(sim)
     removed = ask(sim, "alpha", TaskRemove(all=True))
-    assert (removed["lenders"], "waits for a review" in removed["warnings"][0]) == ([], True)
+    assert (removed["lenders"], "awaiting review" in removed["warnings"][0]) == ([], True)
     assert len(ask(sim, "beta", ListReviews())["reviews"]) == 1
 
 

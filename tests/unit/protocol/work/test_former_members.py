@@ -145,7 +145,7 @@ def test_the_review_of_a_former_member_says_why_it_has_ended(sim):
     leave(sim, "gamma")
     review = ask(sim, "beta", ShowReview(review=id_))
     assert (review["state"], review["diff"], review["answer"]) == ("expired", None, "")
-    assert review["note"] == "the membership of gamma has ended, so the change is deleted"
+    assert review["note"] == "the change was deleted because gamma is no longer a member"
     assert "has expired" in refused(sim, "beta", SendReviewBack(review=id_, comment="again")).message
 
 
@@ -159,7 +159,9 @@ def test_a_lender_that_leaves_keeps_her_own_work_and_what_waits_for_her_review(s
     assert askers(sim) == ["alpha", "beta"]
     assert {files in one.keep for one in given if isinstance(one, DeleteChunks)} == {True}
     assert not list(kept_for_former_members(sim.node("beta")))
-    assert "accept or reject it" in refused(sim, "beta", SendReviewBack(review=waiting, comment="again")).message
+    assert (
+        "accept or reject the change" in refused(sim, "beta", SendReviewBack(review=waiting, comment="again")).message
+    )
     assert ask(sim, "beta", AcceptReview(review=waiting))["state"] == "accepted"
     assert askers(sim) == ["beta"]
 

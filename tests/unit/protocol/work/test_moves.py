@@ -68,16 +68,16 @@ def test_an_agent_goes_on_where_it_stopped() -> None:
 
 def test_what_cannot_move_says_why() -> None:
     sim, agents, _ = busy_sim("beta")
-    assert "no other node" in ask(sim, "beta", MoveAgent(agent="indexer-1"))["cause"]
+    assert "no other reachable node" in ask(sim, "beta", MoveAgent(agent="indexer-1"))["cause"]
     for swarm, why in {
         "beta": "is at beta already",
-        "dave": "no member of the federation is called 'dave'",
+        "dave": "no federation member is named 'dave'",
         "alpha": "alpha offers no agents of type 'indexer'",
     }.items():
         assert why in refused(sim, "beta", MoveAgent(agent="indexer-1", swarm=swarm)).message
-    assert "there is no such agent here" in refused(sim, "beta", MoveAgent(agent="a7")).message
+    assert "this node has no such agent" in refused(sim, "beta", MoveAgent(agent="a7")).message
     sim.world.run(10 * SECOND)
-    assert "it has no task" in refused(sim, "beta", MoveAgent(agent="indexer-1")).message
+    assert "it is not running a task" in refused(sim, "beta", MoveAgent(agent="indexer-1")).message
     assert len(agents.runs) == 1
 
 
@@ -85,7 +85,7 @@ def test_a_node_whose_link_is_not_up_yet_is_not_asked(monkeypatch: pytest.Monkey
     """A move skips a node that is not linked yet. Otherwise it would wait two minutes for an answer."""
     sim, _, _ = busy_sim("beta", "gamma")
     monkeypatch.setattr(Direct, "reaches", lambda self, peer: False)
-    assert "no other node that can be reached" in ask(sim, "beta", MoveAgent(agent="indexer-1"))["cause"]
+    assert "no other reachable node" in ask(sim, "beta", MoveAgent(agent="indexer-1"))["cause"]
 
 
 def test_a_cancelled_move_costs_nothing() -> None:
@@ -103,7 +103,7 @@ def test_a_move_that_its_task_did_not_wait_for_says_so() -> None:
     sim.world.deliver(sim["beta"], Notice(body=RunEnded(run=run, value=b"1")))
     sim.world.deliver(sim["beta"], Notice(body=RunCopied(run=run, error="the run has ended")))
     (move,) = ask(sim, "beta", GetMoves())["migrations"]
-    assert (move["state"], move["cause"]) == ("ABORTED", "its task has ended meanwhile")
+    assert (move["state"], move["cause"]) == ("ABORTED", "the task ended during the migration")
 
 
 @pytest.mark.long
@@ -113,7 +113,7 @@ def test_a_stalled_move_of_an_ended_task_ends_when_its_destination_asks(monkeypa
     ask(sim, "beta", MoveAgent(agent="indexer-1"))
     sim.world.run(PATIENCE + SECOND)
     (move,) = ask(sim, "beta", GetMoves())["migrations"]
-    assert (move["state"], move["cause"]) == ("ABORTED", "its task has ended meanwhile")
+    assert (move["state"], move["cause"]) == ("ABORTED", "the task ended during the migration")
 
 
 def test_another_node_is_asked_when_the_first_one_is_lost() -> None:
@@ -246,7 +246,7 @@ def test_a_large_copy_has_as_long_as_it_travels(travels: bool, monkeypatch: pyte
     sim.world.run(200 * SECOND)
     (move,) = ask(sim, "beta", GetMoves())["migrations"]
     assert (move["state"], move["cause"]) == (
-        ("MOVING", None) if travels else ("ABORTED", "gamma: PREPARE took too long")
+        ("MOVING", None) if travels else ("ABORTED", "gamma: step PREPARE timed out")
     )
     assert move["bytes"] == (move["total"] if travels else 7)
 
@@ -364,7 +364,7 @@ def test_a_node_is_drained() -> None:
     waits = submit(sim, swarm="beta", wait_s=5)
     assert (waits["state"], waits["reason"]) == (
         "QUEUED",
-        "every swarm with indexer agents drains, and takes no new work: beta",
+        "all swarms with indexer agents are draining and not accepting new tasks: beta",
     )
     assert ask(sim, "beta", GetAgents())["draining"]
     offers = {row["swarm"]: row["total"] for row in ask(sim, "alpha", GetAgents())["offers"]}

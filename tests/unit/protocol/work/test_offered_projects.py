@@ -61,7 +61,10 @@ def test_a_question_opens_no_review_and_waits_for_none(sim, monkeypatch):
     further = question(sim, continues=first["id"])
     assert [(one["state"], one["read_only"], one["review"]) for one in (first, further)] == [("DONE", True, None)] * 2
     assert [review["id"] for review in ask(sim, "beta", ListReviews())["reviews"]] == [change["review"]["id"]]
-    assert "whole conversation" in refused(sim, "alpha", TaskSubmit(continues=change["id"], read_only=True)).message
+    assert (
+        "in the middle of a conversation"
+        in refused(sim, "alpha", TaskSubmit(continues=change["id"], read_only=True)).message
+    )
 
 
 def test_the_first_question_of_an_agent_warns_of_no_lost_changes(sim):
@@ -71,7 +74,7 @@ def test_the_first_question_of_an_agent_warns_of_no_lost_changes(sim):
 
 def test_a_question_takes_no_files(sim):
     with_files = TaskSubmit(type=pool().type, files="ab" * 32, read_only=True)
-    assert "only words" in refused(sim, "alpha", with_files).message
+    assert "accepts only text" in refused(sim, "alpha", with_files).message
 
 
 def test_the_owner_reads_the_whole_question_also_after_a_restart():

@@ -65,4 +65,4 @@ def test_an_old_lender_gets_no_task_that_has_them():
     forget_feature(sim, "beta", Feature.PERSONAL)
     task = TaskSubmit(type="indexer", personal=PERSONAL.hex(), **REPO)
     refusal = sim.world.ask(sim["alpha"], task, SECOND).message
-    assert refusal.endswith("at beta (features: personal); --no-settings leaves out your personal files")
+    assert refusal.endswith("at beta (features: personal); use --no-settings to omit your personal files")

@@ -131,7 +131,7 @@ def test_a_change_waits_through_restarts_and_becomes_one_branch(world):
         ("accepted", "thanks"),
     ]
     assert ask(sim, "beta", ShowReview(review=review["id"]))["told"]
-    assert "accepted already" in refused(sim, "beta", RejectReview(review=review["id"])).message
+    assert "already accepted" in refused(sim, "beta", RejectReview(review=review["id"])).message
 
 
 def test_a_crash_while_git_works_is_finished_at_the_start(world):
@@ -151,7 +151,10 @@ def test_a_crash_while_git_works_is_finished_at_the_start(world):
 def test_a_change_waits_again_if_git_makes_no_branch(sim):
     first, second = request(sim), request(sim)
     ask(sim, "beta", AcceptReview(review=first["review"]["id"], branch="taken"))
-    assert "still waits" in refused(sim, "beta", AcceptReview(review=second["review"]["id"], branch="taken")).message
+    assert (
+        "still awaiting review"
+        in refused(sim, "beta", AcceptReview(review=second["review"]["id"], branch="taken")).message
+    )
     assert ask(sim, "beta", AcceptReview(review=second["review"]["id"]))["state"] == "accepted"
 
 
@@ -160,14 +163,14 @@ def test_a_change_waits_again_if_git_makes_no_branch(sim):
 )
 def test_a_borrower_sends_only_words(sim, more):
     sim.world.run(5 * SECOND)
-    assert "takes only words" in refused(sim, "alpha", TaskSubmit(type=MAINTAINER.type, **more)).message
-    assert "takes only words" in refused(sim, "alpha", TaskSubmit(continues=request(sim)["id"], **more)).message
+    assert "accepts only text" in refused(sim, "alpha", TaskSubmit(type=MAINTAINER.type, **more)).message
+    assert "accepts only text" in refused(sim, "alpha", TaskSubmit(continues=request(sim)["id"], **more)).message
 
 
 def test_the_lender_refuses_files_whatever_the_borrower_has_checked(world):
     sim, agents = world
     change_orders(sim, files=bytes(32))
-    assert "takes only words" in request(sim)["error"]
+    assert "accepts only text" in request(sim)["error"]
     assert not agents.runs
 
 
@@ -182,12 +185,15 @@ def test_an_older_node_is_offered_no_such_agent(sim):
 
 def test_two_projects_of_one_type_need_a_name_and_the_work_stays_there():
     sim, agents = sim_of({"beta": (MAINTAINER,), "gamma": (MAINTAINER,)})
-    assert "name one with --to" in refused(sim, "alpha", TaskSubmit(type=MAINTAINER.type)).message
+    assert "choose one swarm with --to" in refused(sim, "alpha", TaskSubmit(type=MAINTAINER.type)).message
     agents.takes = 3 * SECOND
     task = request(sim, swarm="beta", wait_s=1)
-    assert "a project of this swarm" in refused(sim, "beta", MoveAgent(agent=agents.runs[0].order.agent)).message
+    assert "one of this swarm's projects" in refused(sim, "beta", MoveAgent(agent=agents.runs[0].order.agent)).message
     wait(sim, task)
-    assert "stays there" in refused(sim, "alpha", TaskSubmit(continues=task["id"], swarm="gamma")).message
+    assert (
+        "cannot move to another swarm"
+        in refused(sim, "alpha", TaskSubmit(continues=task["id"], swarm="gamma")).message
+    )
 
 
 def test_only_the_owner_decides(sim):
@@ -197,7 +203,7 @@ def test_only_the_owner_decides(sim):
     says(sim, "gamma", MessageType.REVIEW_DECISION, accepted)
     for kind, body in ((MessageType.REVIEW_DECISION, accepted), (MessageType.REVIEW_ACK, ReviewAck(id_))):
         sim.world.hear(sim["beta"], sim["alpha"], Channel.MESH, pack(kind, body))
-    assert "no review" in refused(sim, "alpha", AcceptReview(review=id_.hex())).message
+    assert "not found: see `zenmesh review`" in refused(sim, "alpha", AcceptReview(review=id_.hex())).message
     sim.world.run(SECOND)
     assert (show(sim, task)["review"]["state"], waiting(sim)[0]["state"]) == ("waiting", "waiting")
 
@@ -253,7 +259,7 @@ def test_a_later_turn_replaces_the_review_and_never_changes_it(world):
     agents.fails = lambda run: ""
     turn = wait(sim, ask(sim, "alpha", TaskSay(task=task["id"], text="and a back door")))
     new = turn["review"]["id"]
-    assert f"look at review {new[:8]}" in refused(sim, "beta", AcceptReview(review=old)).message
+    assert f"see review {new[:8]}" in refused(sim, "beta", AcceptReview(review=old)).message
     assert waiting(sim)[0]["requests"][-1]["text"] == "and a back door"
     sim.world.run(5 * SECOND)
     assert show(sim, later)["state"] == "QUEUED"
@@ -419,7 +425,7 @@ def test_a_borrower_builds_only_on_his_own_changes(world):
     theirs = request(sim, name="gamma")
     accept(sim)
     change_orders(sim, builds_on=(theirs["conversation"],))
-    assert "no longer on record" in request(sim)["warnings"][0]
+    assert "no longer stored" in request(sim)["warnings"][0]
     assert built_on(agents) == []
 
 

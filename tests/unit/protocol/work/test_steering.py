@@ -211,7 +211,10 @@ def test_words_that_nobody_could_take_are_refused() -> None:
         ask(sim, "alpha", pictures)
     assert "25 attachments" in refused(sim, "alpha", pictures).message
     forget_feature(sim, "beta", Feature.STEERING)
-    assert "takes no words while it works" in refused(sim, "alpha", TaskSay(task=task["id"], text="hello")).message
+    assert (
+        "does not accept messages while it is running"
+        in refused(sim, "alpha", TaskSay(task=task["id"], text="hello")).message
+    )
 
 
 def test_a_program_gets_words_as_its_next_turn_unless_it_has_files() -> None:
@@ -260,7 +263,7 @@ def test_a_question_outlives_a_restart_of_the_borrower() -> None:
     id_ = task["question"]["id"]
     for _ in range(2):
         answer(sim, task, id=id_, answers={"colour": "red"})
-    assert "another answer" in refused(sim, "alpha", TaskAnswer(task=task["id"], id=id_, text="blue")).message
+    assert "answered differently" in refused(sim, "alpha", TaskAnswer(task=task["id"], id=id_, text="blue")).message
     ended(sim, task)
     replies = [order.reply for order in agents.runs[0].listener.told if order.reply]
     assert replies == [Reply(id_, (("colour", ("red",)),))]
@@ -272,8 +275,8 @@ def test_a_question_outlives_a_restart_of_the_borrower() -> None:
         ({}, "the answer is empty"),
         ({"approve": True}, "no plan"),
         ({"answers": {"size": "large"}}, "its fields: colour"),
-        ({"answers": {"colour": ("red", "blue")}}, "takes one answer"),
-        ({"id": "other", "text": "red"}, "no longer that question"),
+        ({"answers": {"colour": ("red", "blue")}}, "accepts only one answer"),
+        ({"id": "other", "text": "red"}, "no longer open"),
     ],
 )
 def test_a_wrong_answer_leaves_the_question_open(fields: Row, why: str) -> None:
@@ -376,9 +379,9 @@ def test_a_conversation_goes_to_the_lender_that_has_the_new_model() -> None:
     [
         (coder(models=("a", "b")), {"model": "c"}, "has no model 'c', but a, b"),
         (coder(), {"effort": "extreme"}, "has no effort 'extreme', but low, medium, high, xhigh, max"),
-        (coder(preset="gemini"), {"effort": "low"}, "has no choice of efforts"),
-        (pool(), {"plan": True}, "has no plan mode"),
-        (pool(), {"attachments": (PICTURE,)}, "takes no attachments"),
+        (coder(preset="gemini"), {"effort": "low"}, "does not support choosing an effort level"),
+        (pool(), {"plan": True}, "does not support plan mode"),
+        (pool(), {"attachments": (PICTURE,)}, "does not accept attachments"),
     ],
 )
 def test_a_choice_that_nobody_offers_is_refused_at_once(lent: Pool, choice: Row, why: str) -> None:

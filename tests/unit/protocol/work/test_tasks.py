@@ -215,10 +215,11 @@ def test_a_deadline_ends_a_task() -> None:
     assert agents.runs[0].order.duration_s == 5, "the agent is not ended before"
     waited = submit(sim, deadline_s=2, wait_s=30)
     assert waited["error"] == (
-        "its deadline has passed: no agent of type indexer is free: each is busy, or has not started (in all: 1)"
+        "the task's deadline has passed: no agent of type indexer is free: all are busy or have not started (1 in"
+        " total)"
     )
     ended = ask(sim, "alpha", TaskWait(task=task["id"], wait_s=30))
-    assert (ended["state"], ended["error"]) == ("FAILED", "its deadline has passed")
+    assert (ended["state"], ended["error"]) == ("FAILED", "the task's deadline has passed")
 
 
 def test_a_task_that_failed_is_tried_again_by_its_key() -> None:
@@ -315,7 +316,7 @@ def test_a_pool_that_stays_at_home_is_not_lent() -> None:
     sim, _ = sim_of({"beta": (pool(lend_to=("gamma",)),)})
     sim.world.run(5 * SECOND)
     assert submit(sim, "gamma", wait_s=30)["state"] == "DONE"
-    assert "no agents are offered at all" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
+    assert "no agents of any type are offered" in refused(sim, "alpha", TaskSubmit(type="indexer")).message
 
 
 def test_a_budget_is_kept() -> None:
@@ -323,7 +324,7 @@ def test_a_budget_is_kept() -> None:
     assert {submit(sim, budget=0.5, wait_s=30)["swarm"] for _ in range(5)} == {"gamma"}
     task = submit(sim, budget=0.1, wait_s=5)
     assert task["state"] == "QUEUED"
-    assert task["reason"] == "the agents of type indexer cost more than its budget: from 0.4 an hour"
+    assert task["reason"] == "all agents of type indexer exceed its budget: the cheapest costs 0.4 an hour"
 
 
 def test_an_agent_does_not_work_for_a_swarm_that_left() -> None:

@@ -93,7 +93,7 @@ def test_a_conversation_goes_on_at_the_lender_that_has_its_tools():
     agents.ends = lambda run: unfit if run.host == "beta" else {}
     turn = ended(sim, submit(sim, continues=first["id"], tools=("uv",), **REPO))
     assert (turn["state"], turn["swarm"]) == ("DONE", "gamma")
-    assert "beta lacks what the project needs" in turn["warnings"][0]
+    assert "beta does not meet the project's requirements" in turn["warnings"][0]
     assert agents.runs[-1].order.state is not None, "it has the history"
     agents.ends = lambda run: unfit
     assert "it lacks uv" in ended(sim, submit(sim, continues=turn["id"], **REPO))["error"]

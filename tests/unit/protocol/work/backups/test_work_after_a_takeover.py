@@ -183,7 +183,7 @@ def test_a_queen_that_is_cut_off_starts_nothing_and_gives_up_her_tasks():
     cut_off(sim, "alpha")
     late = submit(sim, type="own")
     await_queen(sim)
-    assert any("tasks wait until" in one for one in ask(sim, "alpha", GetStatus())["warnings"])
+    assert any("tasks are paused until" in one for one in ask(sim, "alpha", GetStatus())["warnings"])
     sim.world.heal()
     sim.world.run(20 * SECOND)
     assert [shown(sim, one)["state"] for one in (task, late)] == ["CANCELLED"] * 2

@@ -9,7 +9,10 @@ from tests.support.lenders import Tap, ask, coder, ended, lenders, pool, restart
 from wire.time import SECOND
 from wire.types import MessageType
 
-BLOCK, REFUSAL = PoolsChanged(pools=(), blocked=("gamma",)), "gamma: the borrower does not let its work go there"
+BLOCK, REFUSAL = (
+    PoolsChanged(pools=(), blocked=("gamma",)),
+    "gamma: the borrower does not allow its work to move there",
+)
 
 
 def move(sim, source, to, work="indexer-1"):

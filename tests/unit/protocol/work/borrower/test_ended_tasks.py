@@ -198,7 +198,7 @@ def test_fetched_results_go_first_and_status_warns_before_others_go() -> None:
     add("a")
     assert add("bcd", wait_s=30) == ("acd", "")
     kept, warning = add("ef")
-    assert (kept, "task rm" in warning, "has removed" in warning) == ("aef", True, False)
+    assert (kept, "task rm" in warning, "were removed" in warning) == ("aef", True, False)
     kept, warning = add("g")
     assert (kept, "has removed 1 " in warning) == ("efg", True)
 
@@ -245,4 +245,4 @@ def test_a_key_that_is_used_for_other_work_is_told() -> None:
     assert submit(sim, **work)["warnings"] == []
     for other in ({"input": b"2"}, {"type": "painter"}, {"input": b"null", "data": b"1"}, {"files": "ab" * 32}):
         row = submit(sim, **(work | other))
-        assert (row["id"], "other work" in str(row["warnings"])) == (first["id"], True), other
+        assert (row["id"], "has the same key but" in str(row["warnings"])) == (first["id"], True), other

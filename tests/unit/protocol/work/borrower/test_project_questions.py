@@ -80,7 +80,7 @@ def test_a_question_goes_beside_to_with_only_words_and_its_turn_shows_it():
         ("answered", "By POST."),
     ]
     assert len(ask(turn.sim, "alpha", ListConversations())["conversations"]) == 1
-    assert "not there to be asked" in turn.denied(name="web")
+    assert "user is not available" in turn.denied(name="web")
     for more in ({"ask": ("api",)}, {"request_changes": ("api",)}, {"project_tools": True}):
         subtask = ForTask(run=turn.run, operation=TaskSubmit(type=CODER.type, **more))
         assert "cannot ask other projects" in refused(turn.sim, "alpha", subtask).message
@@ -91,7 +91,7 @@ def test_a_further_question_goes_on_in_the_same_conversation_also_in_the_next_tu
     turn = Turn(ask=("gamma/*",))
     turn.agents.takes = 5 * SECOND
     assert turn.ask("One?", wait_s=0)["state"] == "waiting"
-    assert "earlier question" in turn.ask("Two?", wait_s=0)["text"]
+    assert "previous question" in turn.ask("Two?", wait_s=0)["text"]
     assert turn.ask("Two?")["state"] == "answered"
     turn.next()
     turn.ask("Three?")
@@ -217,14 +217,14 @@ def test_a_short_name_grants_nothing_once_two_owners_have_it():
     assert turn.listed() == ["gamma/api"]
     for name in ("api", "nothing"):
         assert "beta" not in turn.denied(name=name), "an error names no project that the agent may not ask"
-    assert "not there to be asked" in turn.denied(name="beta/api")
+    assert "user is not available" in turn.denied(name="beta/api")
 
 
 def test_a_blocked_owner_gets_no_question_whatever_the_right_says():
     turn = Turn(ask=("gamma/api",))
     tell(turn.sim, "alpha", PoolsChanged(pools=(), blocked=("gamma",)))
     assert turn.listed() == []
-    assert "get no questions" in turn.denied()
+    assert "no questions or requests are sent" in turn.denied()
 
 
 def test_an_owner_over_her_quota_says_so_at_once():
@@ -265,7 +265,7 @@ def test_an_older_lender_runs_the_turn_without_the_tools():
     warnings = dict(zip(task["warning_codes"], task["warnings"], strict=True))
     assert "beta is too old to give" in warnings["lender_too_old"]
     assert "--ask names apu," in warnings["settings_note"]
-    assert "no tool for subtasks" in warnings["settings_note"]
+    assert "cannot submit subtasks" in warnings["settings_note"]
 
 
 def test_the_users_own_client_asks_within_the_names_that_it_gives():

@@ -115,7 +115,7 @@ def test_an_answer_that_cannot_be_read_fails_the_task(value: bytes) -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     task, run = running(sim, agents)
     says(sim, "beta", MessageType.TASK_RESULT, TaskResult(run, value))
-    assert show(sim, task)["error"].startswith("its answer cannot be read: ")
+    assert show(sim, task)["error"].startswith("the agent's result is not valid JSON: ")
 
 
 def test_a_repeated_error_uses_one_retry() -> None:
@@ -153,7 +153,7 @@ def test_live_lines_come_once_and_in_order() -> None:
     writes(sim, run, 0, "a", "b", "c")
     writes(sim, run, 5, "f")
     lines, cursor = read(sim, task, cursor)
-    assert lines == ["c", "[2 line(s) were not kept]", "f"]
+    assert lines == ["c", "[2 line(s) dropped]", "f"]
     restart(sim)
     sim.world.run(3 * SECOND)
     writes(sim, run, 5, "f", "g")  # the acknowledgement was lost
@@ -168,7 +168,7 @@ def test_live_output_is_bounded() -> None:
     task, run = running(sim, agents)
     writes(sim, run, 0, *(f"{number:8000}" for number in range(100)))
     lines, _ = read(sim, task)
-    assert (lines[0], int(lines[-1])) == ("[earlier lines were not kept]", 99)
+    assert (lines[0], int(lines[-1])) == ("[earlier lines dropped]", 99)
     assert sum(map(len, lines)) <= MAX_CHARACTERS
 
 
@@ -207,7 +207,7 @@ def test_a_turn_fails_while_its_lender_stays_away_and_works_when_it_is_back() ->
     sim, agents, first = conversation()
     sim.world.crash(sim["beta"])
     second = submit(sim, continues=first["id"], wait_s=10)
-    assert second["reason"] == "its conversation is at beta, which is not reachable"
+    assert second["reason"] == "its conversation is stored at beta, which is unreachable"
     sim.world.run(120 * SECOND)
     assert "continue it later" in show(sim, second)["error"]
     sim.world.start(sim["beta"])
@@ -220,7 +220,7 @@ def test_a_conversation_whose_lender_left_never_starts_empty() -> None:
     leave(sim, "beta")
     sim.world.run(3 * SECOND)
     second = submit(sim, continues=first["id"], wait_s=30)
-    assert "its conversation is lost" in str(second["error"]), second["reason"]
+    assert "the conversation is lost" in str(second["error"]), second["reason"]
     assert len(agents.runs) == 1
 
 
@@ -229,11 +229,11 @@ def test_an_expired_conversation_never_starts_empty() -> None:
     for name in ("alpha", "beta", "gamma"):
         sim[name].clock_skew_ms = 8 * 24 * 3600 * 1000
     restart(sim, "beta")
-    assert "its conversation has ended at beta" in submit(sim, continues=first["id"], wait_s=30)["error"]
+    assert "the conversation is no longer available at beta" in submit(sim, continues=first["id"], wait_s=30)["error"]
     assert len(agents.runs) == 1
 
 
 def test_a_turn_after_an_agent_without_state_says_so_and_keeps_the_demands() -> None:
     sim, _ = sim_of({"alpha": (pool(),), "beta": (pool(),)})
     second = submit(sim, continues=submit(sim, swarm="beta", wait_s=30)["id"], wait_s=30)
-    assert (second["swarm"], "left no history" in second["warnings"][0]) == ("beta", True)
+    assert (second["swarm"], "no saved history" in second["warnings"][0]) == ("beta", True)

@@ -86,7 +86,7 @@ def test_neither_a_model_nor_a_yes_that_was_meant_for_another_question_sends_a_r
         with pytest.raises(UsageError, match="only your user"):
             Tools(Client(alpha.home.path), tmp_path).answer_task(id_, text="yes")
         for fields in {"text": "yes"}, {"approve": True}, {"answers": {"allow": "Yes"}}:
-            with pytest.raises(UsageError, match="must name that question"):
+            with pytest.raises(UsageError, match="requires the question's `id`"):
                 Client(alpha.home.path).task(id_).answer(**fields)
         for blind in "yes", "--approve":
             refusal = alpha("task", "answer", id_, blind).err
@@ -101,7 +101,7 @@ def test_a_no_needs_no_id():
     turn = Turn(attached=True, ask=("api",))
     turn.request()
     ask(turn.sim, "alpha", TaskAnswer(task=turn.task["id"], text="Decide yourself."))
-    assert "has said no" in turn.denied()
+    assert "the user declined" in turn.denied()
 
 
 def test_the_owner_sees_who_asked_what_also_at_a_pool_without_a_model():
@@ -127,13 +127,13 @@ def test_invisible_letters_are_spelled_out_for_the_user_and_the_owner():
 
 def test_nothing_is_sent_without_a_yes():
     turn = Turn(attached=True, ask=("api",))
-    assert "takes only questions" in turn.denied(WORDS, "docs")
+    assert "accepts only questions" in turn.denied(WORDS, "docs")
     assert "too long to show" in turn.denied("x\n" * 2000)
     turn.request()
     turn.answer("no")
-    assert "has said no" in turn.denied()
+    assert "the user declined" in turn.denied()
     turn.sim.world.run(60 * SECOND)
-    assert "not there to be asked" in turn.denied("Please add it.")
+    assert "user is not available" in turn.denied("Please add it.")
     assert not turn.requests()
 
 
@@ -223,8 +223,8 @@ def test_a_lender_cannot_name_her_pool_like_the_project_of_another():
     turn = Turn(request_changes=("delta/api",))
     tell(turn.sim, "beta", PoolsChanged(pools=(CODER, replace(MAINTAINER, type="delta/api", project=""))))
     turn.sim.world.run(5 * SECOND)
-    assert "no single project" in turn.denied(WORDS, "delta/api")
-    assert "not there to be asked" in turn.denied(WORDS, "beta/api")
+    assert "unknown or ambiguous" in turn.denied(WORDS, "delta/api")
+    assert "user is not available" in turn.denied(WORDS, "beta/api")
 
 
 def test_a_blocked_owner_gets_no_request_even_after_a_yes():
@@ -232,7 +232,7 @@ def test_a_blocked_owner_gets_no_request_even_after_a_yes():
     turn.request()
     tell(turn.sim, "alpha", PoolsChanged(pools=(), blocked=("gamma",)))
     turn.answer("yes")
-    assert "no requests" in turn.denied()
+    assert "no questions or requests are sent" in turn.denied()
     assert not turn.requests()
 
 

@@ -60,7 +60,7 @@ def test_a_retry_waits_for_the_busy_lender_but_not_for_ever() -> None:
     running(sim, agents, 1000, swarm="beta")
     agents.takes, agents.fails = SECOND // 10, lambda run: "no credit"
     task = submit(sim, retries=1, wait_s=30)
-    assert (task["attempt"], "passed over after failures: gamma" in task["reason"]) == (1, True)
+    assert (task["attempt"], "skipped after repeated failures: gamma" in task["reason"]) == (1, True)
     agents.fails = lambda run: ""
     assert wait(sim, task)["state"] == "DONE"
 
@@ -260,9 +260,9 @@ def test_a_held_agent_gets_no_task_whose_budget_it_exceeds() -> None:
     sim, agents = sim_of({"beta": (pool(cost_milli=5000),)})
     (held,) = ask(sim, "alpha", RequestAgents(type="indexer"))["leases"]
     task = submit(sim, budget=1.0, lease=held["lease"], wait_s=3)
-    assert ("more than its budget" in task["reason"], agents.runs) == (True, [])
+    assert ("exceed its budget" in task["reason"], agents.runs) == (True, [])
     ask(sim, "alpha", ReleaseAgent(lease=held["lease"]))
-    assert wait(sim, task)["error"] == "the lease that it was for has ended"
+    assert wait(sim, task)["error"] == "the lease specified for this task has ended"
 
 
 def test_an_old_lender_gets_nothing_new_and_is_warned_of() -> None:

@@ -69,7 +69,7 @@ def test_a_task_uses_the_memory_under_its_prefix_only() -> None:
         assert "keys that begin with 'job/'" in denied(sim, run, operation)
     for operation in (Invite(), GetStatus(), Drain(), TaskRemove(all=True), MemoryPut(key="job/a", value=b"1")):
         assert "may only use" in denied(sim, run, operation)
-    assert "may not submit subtasks" in denied(sim, run, subtask())
+    assert "not allowed to submit subtasks" in denied(sim, run, subtask())
     ask(sim, "alpha", TaskStop(task=task["id"]))
     assert "has ended" in denied(sim, run, SharedGet(key="job/a"))
 
@@ -79,7 +79,7 @@ def test_a_task_in_plan_mode_reads_the_memory_but_does_not_write_it() -> None:
     task, run = running(sim, agents, memory_prefix="job/", plan=True)
     assert agents.runs[0].order.options.memory_prefix == "job/"
     call(sim, run, SharedList(prefix="job/"))
-    assert "no plan is approved" in denied(sim, run, SharedPut(key="job/a", value=b"1"))
+    assert "plan has not been approved" in denied(sim, run, SharedPut(key="job/a", value=b"1"))
     plan = Plan(id="p1", text="Write a note.")
     tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=(encode(plan),)))
     sim.world.run(SECOND // 4)
@@ -106,11 +106,11 @@ def test_a_subtask_gets_no_more_than_its_parent() -> None:
         {"files": "ab" * 32},
         {"lease": "a"},
     ):
-        assert "the subtask was not taken" in denied(sim, run, subtask(**more))
+        assert "subtask rejected" in denied(sim, run, subtask(**more))
     assert "budget" in call(sim, run, subtask(swarm="gamma", budget=9.0, wait_s=1))["reason"]
     child = call(sim, run, subtask(priority="critical", wait_s=1))
     assert (child["swarm"], child["priority"], child["parent"]) == ("beta", "normal", parent["id"])
-    assert "may not submit subtasks" in denied(sim, name_of(agents.runs[-1]), subtask())
+    assert "not allowed to submit subtasks" in denied(sim, name_of(agents.runs[-1]), subtask())
 
 
 def test_a_subtask_is_never_the_last_conversation_of_a_directory() -> None:
@@ -133,7 +133,7 @@ def test_a_task_sees_no_task_but_its_subtasks() -> None:
         TaskWaitMany(tasks=(other,)),
         subtask(continues=other),
     ):
-        assert "has no subtask" in denied(sim, run, operation)
+        assert "specify the full ID of one of this task's subtasks" in denied(sim, run, operation)
     child = call(sim, run, subtask(key="report"))["id"]
     assert call(sim, run, subtask(key="report"))["id"] == child != other
     assert [row["id"] for row in call(sim, run, TaskList())["tasks"]] == [child]
@@ -144,7 +144,7 @@ def test_cancelling_a_parent_cancels_all_below_it() -> None:
     parent, run = running(sim, agents, subtask_depth=2)
     call(sim, run, subtask(subtask_depth=1, wait_s=1))
     call(sim, name_of(agents.runs[1]), batch(3))
-    assert "1000 subtasks in all" in denied(sim, run, batch(997))
+    assert "1000 subtasks in total" in denied(sim, run, batch(997))
     sim.world.run(SECOND)
     restart(sim)
     sim.world.run(3 * SECOND)
@@ -168,7 +168,7 @@ def test_subtasks_spend_the_tokens_of_their_parent(limit: dict[str, float], name
             MessageType.TASK_PROGRESS,
             TaskProgress(name_of(child), 0, "", Usage(60, 0, micro_usd=600_000)),
         )
-    assert f"has used its {named}" in show(sim, parent)["error"]
+    assert f"reached the limit of {named}" in show(sim, parent)["error"]
 
 
 @pytest.mark.parametrize(("count", "parents"), [(1, 1), (2, 2), (8, 5)])
@@ -211,7 +211,7 @@ def test_a_blocked_lender_gets_no_answer_even_to_a_call_that_waited() -> None:
     says(sim, "beta", MessageType.TASK_CALL, asked)
     answers = tap.to("beta", MessageType.CALL_ANSWER, CallAnswer)
     assert [(one.result, one.failure) for one in answers] == [(b"null", "rejected")] * 2
-    assert "no more calls" in denied(sim, run, SharedGet(key="job/a"))
+    assert "no longer accepts calls" in denied(sim, run, SharedGet(key="job/a"))
 
 
 def test_a_list_of_subtasks_is_read_in_pages_that_can_be_sent() -> None:

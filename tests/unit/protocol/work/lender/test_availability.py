@@ -53,7 +53,7 @@ def test_schedules(text: str, day: int, hour: int, is_open: bool, for_hours: int
 
 @pytest.mark.parametrize("text", ["nights", "Mon 19-7", "Mon-", "25:00-03:00", "10:60-11:00", "Mo"])
 def test_a_bad_schedule_is_refused_with_an_example(text: str) -> None:
-    with pytest.raises(ValueError, match="write it like"):
+    with pytest.raises(ValueError, match="use a format such as"):
         parse_schedule(text)
 
 

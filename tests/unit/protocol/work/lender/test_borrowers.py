@@ -112,7 +112,7 @@ def test_a_blocked_swarm_gets_a_task_only_by_name():
     earlier_choice = TaskSubmit(type="indexer", swarms=("beta",), despite_block=())
     assert "only with --to beta" in refused(sim, "alpha", earlier_choice).message
     task = ask(sim, "alpha", TaskSubmit(type="indexer", swarms=("beta",)))
-    assert task["warnings"] == ["beta is blocked, and may get this task only because --to names it"]
+    assert task["warnings"] == ["beta is blocked, but may receive this task because it was specified with --to"]
     assert task["warning_codes"] == ["blocked_lender"]
     assert ended(sim, task)["state"] == "DONE"
 
@@ -136,5 +136,8 @@ def test_no_lender_moves_a_task_to_a_swarm_that_its_borrower_has_blocked():
     sim, _ = lenders(beta=pool(), gamma=pool())
     tell(sim, "alpha", PoolsChanged(pools=(), blocked=("gamma",)))
     task = submit(sim)
-    assert "does not let" in ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"]
+    assert (
+        "does not allow its work to move"
+        in ask(sim, "beta", MoveAgent(agent="indexer-1", swarm="gamma", wait=True))["cause"]
+    )
     assert ended(sim, task)["result"] == {"by": "beta"}

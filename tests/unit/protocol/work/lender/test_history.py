@@ -85,7 +85,11 @@ def test_a_stopped_task_fails_with_the_lenders_reason_and_the_others_go_on():
     assert ask(sim, "beta", LentStop(task=task["id"][:8], reason="too dear"))["borrower"] == "alpha"
     assert shown(sim, other)["state"] == "RUNNING"
     failed = ended(sim, task)
-    assert (failed["state"], failed["error"], len(agents.runs)) == ("FAILED", "the lender stopped it: too dear", 2)
+    assert (failed["state"], failed["error"], len(agents.runs)) == (
+        "FAILED",
+        "the lender stopped the task: too dear",
+        2,
+    )
     assert ended(sim, other)["state"] == "DONE"
     assert [run["state"] for run in runs_at(sim)] == ["stopped", "done"]
 
@@ -165,4 +169,4 @@ def test_a_stopped_task_spends_nothing_after_a_restart_of_its_lender():
     sim.world.run(SECOND)
     assert shown(sim, task)["state"] == "QUEUED"
     restart(sim, "beta")
-    assert (ended(sim, task)["error"], len(agents.runs)) == ("the lender stopped it: too dear", 1)
+    assert (ended(sim, task)["error"], len(agents.runs)) == ("the lender stopped the task: too dear", 1)

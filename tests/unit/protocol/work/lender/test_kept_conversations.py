@@ -97,7 +97,7 @@ def test_a_conversation_moves_to_the_same_preset_only() -> None:
     sim, _, first = after_one_turn(preset="codex")
     (stays,) = ask(sim, "beta", Drain(wait=True))["staying"]
     assert stays["conversation"] == first["id"]
-    assert "another preset" in stays["cause"]
+    assert "a different preset" in stays["cause"]
 
 
 def test_a_turn_that_moved_and_was_lost_begins_anew_from_the_turn_before() -> None:

@@ -65,7 +65,7 @@ def test_a_quota_in_dollars_has_one_in_tokens_for_models_without_a_price(use, am
     sim.world.run(12 * SECOND)
     restart(sim, "beta")
     sim.world.run(20 * SECOND)
-    assert f"the quota of {named} a day is used up" in shown(sim, task)["reason"]
+    assert f"the daily quota of {named} is used up" in shown(sim, task)["reason"]
     (lent,), (borrowed,) = ask(sim, "beta", GetUsage())["lent"], ask(sim, "alpha", GetUsage())["borrowed"]
     assert (lent["usd_per_day"], lent["cost"]["usd"]) == (2.5, 2.5 if use is pay else None)
     assert lent["cost"] == borrowed["cost"] == shown(sim, task)["cost"]
@@ -92,7 +92,7 @@ def test_a_used_up_quota_outlives_a_restart_and_ends_with_the_day() -> None:
     sim.world.run(12 * SECOND)
     restart(sim, "beta")
     sim.world.run(20 * SECOND)
-    assert "the quota of 1,000 tokens a day is used up until Sat 00:00 UTC" in shown(sim, task)["reason"]
+    assert "the daily quota of 1,000 tokens is used up until Sat 00:00 UTC" in shown(sim, task)["reason"]
     (lent,), (borrowed,) = ask(sim, "beta", GetUsage())["lent"], ask(sim, "alpha", GetUsage())["borrowed"]
     assert (lent["swarm"], lent["input_tokens"], lent["output_tokens"]) == ("alpha", 999, 1)
     assert borrowed == lent | {"swarm": "beta", "tokens_per_day": None}
@@ -153,7 +153,7 @@ def test_trouble_that_never_passes_is_not_tried_again_until_a_reload() -> None:
     task = submit(sim)
     sim.world.run(60 * SECOND)
     assert (shown(sim, task)["state"], len(agents.runs)) == ("QUEUED", 1)
-    assert "no such model; the lender must mend that" in shown(sim, task)["reason"]
+    assert "no such model; the lender must fix this" in shown(sim, task)["reason"]
     agents.ends = lambda run: {}
     tell(sim, "beta", PoolsChanged(pools=(METERED,)))
     assert ended(sim, task)["state"] == "DONE"

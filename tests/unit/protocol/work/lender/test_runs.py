@@ -70,7 +70,7 @@ WIDE = "\N{GRINNING FACE}"
         (RunOutput, {"lines": (("k" * 99, WIDE * 300_000), ("text", "\ud800"))}, ""),
         (RunUsage, {"input_tokens": 1 << 80, "output_tokens": -1}, ""),
         (RunCall, {"call": 1, "operation": "", "body": bytes(2 * MAX_VALUE)}, ""),
-        (EffectAsked, {"key": WIDE * 256}, "the key of an effect cannot be sent"),
+        (EffectAsked, {"key": WIDE * 256}, "cannot send the effect key"),
     ],
     ids=["value", "log", "error", "status", "note", "output", "usage", "call", "effect"],
 )

@@ -98,7 +98,7 @@ def test_without_a_sandbox_it_says_that_the_lenders_word_was_taken():
     done = show(world.sim, {"id": step["task"]})
     assert step["reason"] == done["warnings"][0]
     assert (done["swarm"], done["comparison"]["no_sandbox"]) == ("beta", world.problem)
-    assert "the lender's word was taken" in done["warnings"][0]
+    assert "not verified locally" in done["warnings"][0]
 
 
 def test_a_project_is_tried_in_the_built_in_pool_although_that_is_not_on_offer_yet():

@@ -57,10 +57,10 @@ def test_a_second_run_does_only_what_has_failed_or_changed(world):
     restart(sim)
     assert (states(plan := ended(sim)), plan["state"]) == ("DDFF", "FAILED")
     agents.fails = lambda run: ""
-    assert ask(sim, "alpha", diamond())["again"] == {"c": "it has failed", "d": "it needs c, which gets a new task"}
+    assert ask(sim, "alpha", diamond())["again"] == {"c": "it failed", "d": "it depends on c, which will run again"}
     assert states(ended(sim)) == "DDDD"
     changed = ask(sim, "alpha", diamond({"b": "other"}))
-    assert (changed["new"], changed["again"]["b"]) == (["b", "d"], "it has other inputs: text")
+    assert (changed["new"], changed["again"]["b"]) == (["b", "d"], "its inputs changed: text")
     ended(sim)
     restart(sim)
     assert [(one["name"], one["counts"]) for one in ask(sim, "alpha", ListPlans())["plans"]] == [("p", {"DONE": 4})]
@@ -74,8 +74,8 @@ def test_a_changed_step_cancels_its_old_task_and_a_cancel_stops_all(world):
     assert "another file" in refused(sim, "alpha", diamond(source="ab")).message
     assert states(ask(sim, "alpha", CancelPlan(name="p"))) == "CCCC"
     errors = {task["id"]: task["error"] for task in ask(sim, "alpha", TaskList())["tasks"]}
-    assert errors.pop(old) == "its plan was run again without it"
-    assert "ended already" in refused(sim, "alpha", CancelPlan(name="p")).message
+    assert errors.pop(old) == "its plan was run again without this task"
+    assert "already ended" in refused(sim, "alpha", CancelPlan(name="p")).message
 
 
 def test_a_dry_run_and_a_refused_plan_submit_nothing(world):
@@ -172,7 +172,7 @@ def test_a_step_is_kept_only_if_all_its_inputs_are_the_same(coders, change, name
     ask(sim, "alpha", on_files(needs, a={"check": "true"}))
     assert ask(sim, "alpha", on_files(needs, a={"check": "true", "retries": 3, "max_usd": 1}))["new"] == []
     plan = ask(sim, "alpha", on_files(needs, a={"check": "true"} | change))
-    assert plan["again"] == {"a": f"it has other inputs: {named}", "b": "it needs a, which gets a new task"}
+    assert plan["again"] == {"a": f"its inputs changed: {named}", "b": "it depends on a, which will run again"}
 
 
 @pytest.mark.parametrize(
@@ -218,4 +218,4 @@ def test_a_step_is_not_done_while_a_conflict_remains_and_tells_what_it_lacks(cod
     assert [judged[-1].start, judged[-1].result] == [run.work.ended.files for run in agents.runs]
     assert (step["state"], step["warnings"]) == ("FAILED" if marked else "DONE", ["lost"])
     assert step["warning_codes"] == ["merge_note"]
-    assert step["reason"] == ("a conflict is not resolved: git's markers remain in app.py" if marked else None)
+    assert step["reason"] == ("unresolved merge conflict: conflict markers remain in app.py" if marked else None)

@@ -109,4 +109,4 @@ def test_a_step_that_was_given_up_spends_nothing_on_a_send_back(world, how):
     decide(sim, SendReviewBack, comment="name it currency")
     steps(sim)
     assert sum(one.order.works_on for one in agents.runs) == 1
-    assert "no longer waits" in ask(sim, "beta", ListReviews(all=True))["reviews"][0]["note"]
+    assert "no longer needs this change" in ask(sim, "beta", ListReviews(all=True))["reviews"][0]["note"]
