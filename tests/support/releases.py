@@ -11,12 +11,12 @@ COMMITS = {
     "0.5": "492ce47",
     "0.6": "5b59583",
 }
-_BEFORE_FEATURES = {"0.1": "shared memory; decisions", "0.2": "tasks; moves"}
+_BEFORE_FEATURES = {"0.1": "shared memory; decisions", "0.2": "tasks; migration"}
 
 
 def table() -> str:
     """Return a row for each release, with the rules and the features that it was the first to know."""
-    rows = ["| version | rules | what needs it |", "|---|---|---|"]
+    rows = ["| Version | Rules | Features that require it |", "|---|---|---|"]
     for release in dict.fromkeys([*COMMITS, *(one.since for one in Feature)]):
         name = f"{release} (`{COMMITS[release]}`)" if release in COMMITS else release
         rules = ", ".join(str(number) for number, since in RULES_SINCE.items() if since == release)
