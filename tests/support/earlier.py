@@ -27,10 +27,11 @@ BEFORE_CHECKPOINTS = "df3967e"  # the last version whose lenders keep only whole
 BEFORE_ONE_TREE = "ae92933"  # the last version whose tasks do not record which tree was checked
 BEFORE_LAUNCHER = "492ce47"  # the last version that starts its child processes with `python -m`
 BEFORE_FLEETS = "5b59583"  # the last version that cannot join by a secret
+BEFORE_MESSAGES = "fae74d2"  # the last version without publish and subscribe
 # These offered every public name. Later releases offer what docs/reference/stability.md lists.
 ALL_NAMES_OFFERED = ("8eff742", BEFORE_FEATURES, BEFORE_CHECKPOINTS, BEFORE_ONE_TREE)
 # Programs written against these keep working. The newest is last.
-SUPPORTED = (*ALL_NAMES_OFFERED, BEFORE_LAUNCHER, BEFORE_FLEETS)
+SUPPORTED = (*ALL_NAMES_OFFERED, BEFORE_LAUNCHER, BEFORE_FLEETS, BEFORE_MESSAGES)
 _PIP = [
     "-m",
     "pip",

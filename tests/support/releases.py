@@ -10,6 +10,7 @@ COMMITS = {
     "0.4": "ae92933",
     "0.5": "492ce47",
     "0.6": "5b59583",
+    "0.7": "fae74d2",
 }
 _BEFORE_FEATURES = {"0.1": "shared memory; decisions", "0.2": "tasks; migration"}
 
