@@ -26,7 +26,7 @@ def test_it_refuses_other_code(project: Path, name: str) -> None:
     (project / name).parent.mkdir(exist_ok=True)
     with (project / name).open("a") as file:
         file.write("print('mine')\n")
-    with pytest.raises(Failed, match="only on the files of `zenmesh demo`"):
+    with pytest.raises(Failed, match="only work on the files of `zenmesh demo`"):
         stand_in.work(SimpleNamespace(dir=project, input="make the failing test pass"))
 
 

@@ -62,18 +62,18 @@ def test_the_file_is_read_as_editors_save_it(home, encoding):
 @pytest.mark.parametrize(
     ("text", "error"),
     [
-        ("type = \u201ccoder\u201d", "only straight quotes"),
+        ("type = \u201ccoder\u201d", "straight quotes"),
         ("histroy = true", "did you mean history"),
         ('history = "yes"', "true or false"),
         ("max_usd = nan", "must be a number"),
         ("max_tokens = true", "must be a number"),
-        ('check = "make"', "belongs to a project"),
-        ('skills = "x"', r"needs the line \[personal\]"),
+        ('check = "make"', "is a project setting"),
+        ('skills = "x"', r"must be inside the \[personal\] table"),
         ("personal = true", "must be a table"),
         ("[personal]\nhistory = true", "move it to the top"),
         ("[defaults]\nhistory = true", "move it to the top"),
-        ('[personal]\nhooks = "x"', "Only these travel"),
-        ('[personal]\nskills = ""', "must be a path"),
+        ('[personal]\nhooks = "x"', "unknown key"),
+        ('[personal]\nskills = ""', "must be a quoted path"),
     ],
 )
 def test_a_slip_in_the_file_is_named(home, text, error):
@@ -159,7 +159,7 @@ def test_no_value_and_no_body_can_become_front_matter():
 def test_too_many_files_are_an_error(home, monkeypatch):
     monkeypatch.setattr(sending, "MAX_FILES", 1)
     write(home, {"a.md": "a", "b.md": "b"})
-    with pytest.raises(UsageError, match="name fewer"):
+    with pytest.raises(UsageError, match="select fewer files"):
         Personal({"commands": home})
 
 
@@ -168,7 +168,7 @@ def test_each_agent_gets_its_own_formats(home, store, tmp_path):
     write(home, {"agents/r.toml": reviewer, "commands/git/go.toml": 'prompt = "Go {{args}}"'})
     write(home, {"z.md": "First.", "rules/a.md": "---\npaths: src/*\n---\nSecond."})
     personal = Personal({"subagents": "~/agents", "commands": "~/commands", "instructions": ["~/z.md", "~/rules"]})
-    assert personal.remarks == ["~/agents/r.toml travels without its sandbox_mode"]
+    assert personal.remarks == ["~/agents/r.toml is sent without these front matter keys: sandbox_mode"]
     for name in ("codex", "opencode"):
         receiving.write(personal.pack(store), store, tmp_path / name, PRESETS[name].personal, pytest.fail)
     codex, opencode = read(tmp_path / "codex"), read(tmp_path / "opencode")
@@ -207,7 +207,7 @@ def test_a_sub_agent_stays_limited_to_its_tools(limit, allowed):
         ("claude", 'tools: "Grep, Glob"\n'),
         ("gemini", 'tools: ["grep_search", "glob"]\n'),
         ("opencode", 'permission: {"bash": "deny", "edit": "deny", "read": "deny", "skill": "deny", "task": "deny"'),
-        ("codex", 'developer_instructions = "Change no files.'),
+        ("codex", 'developer_instructions = "Do not modify any files.'),
     ],
 )
 def test_each_agent_gets_that_limit_in_its_own_form(home, store, tmp_path, preset, limit):

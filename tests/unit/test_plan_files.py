@@ -31,20 +31,22 @@ def test_all_faults_are_told_with_their_lines(tmp_path):
     with pytest.raises(UsageError) as raised:
         PlanFile(tmp_path / "p", text + 'needs = ["a", "aa"]\nrepo = "gone"\n')
     assert str(raised.value).replace(f"{tmp_path}/", "").split("\n") == [
-        "p:1: there is no field 'max_us': did you mean max_usd?",
-        "p:2: step a: it needs a type, a project or a swarm: `zenmesh agents` lists them",
-        "p:6: step a: there is no field 'typ': did you mean type?",
-        "p:7: step a: steps need each other: a needs b needs a",
-        "p:9: step b: type must be a text in quotes, or a list of texts",
-        "p:11: step b: there is no step 'aa': did you mean a?",
-        "p:12: step b: there is no directory gone",
+        "p:1: unknown field 'max_us': did you mean max_usd?",
+        "p:2: step a: type, project or swarm is required: run `zenmesh agents` to see what is available",
+        "p:6: step a: unknown field 'typ': did you mean type?",
+        "p:7: step a: dependency cycle: a needs b needs a",
+        "p:9: step b: type must be a string or a list of strings",
+        "p:11: step b: unknown step 'aa': did you mean a?",
+        "p:12: step b: directory not found: gone",
     ]
 
 
 def test_a_swarm_stands_for_its_only_type(tmp_path):
     file, offers = PlanFile(tmp_path / "p", GOOD), [{"swarm": "alice", "type": "api"}]
     assert with_types(file, {"offers": [], "agents": offers})[0].fields["type"] == "api"
-    with pytest.raises(UsageError, match="p:9: step first: alice offers several types: name one of api, web"):
+    with pytest.raises(
+        UsageError, match="p:9: step first: alice offers several agent types: set type to one of api, web"
+    ):
         with_types(file, {"agents": offers, "offers": [{"swarm": "alice", "type": "web"}]})
 
 
@@ -56,7 +58,7 @@ def test_a_project_stands_for_its_type_and_its_swarm(tmp_path):
     assert [found.fields[key] for key in ("type", "swarm", "read_only")] == ["reader", ["alice"], True]
     with pytest.raises(UsageError, match="p:3: step a: no project 'doc' is on offer"):
         with_types(PlanFile(tmp_path / "p", step("doc")), agents)
-    with pytest.raises(UsageError, match="a step at a project has no repo"):
+    with pytest.raises(UsageError, match="repo cannot be used with project"):
         PlanFile(tmp_path / "p", step("docs") + 'repo = "."')
 
 
@@ -89,10 +91,10 @@ def test_a_draft_hides_nothing_and_sends_no_other_files(tmp_path):
 @pytest.mark.parametrize(
     ("fields", "fault"),
     [
-        ("swarm = []", "it needs a type, a project or a swarm"),
-        ('type = "t"\nrepo = "~nobody-here/shop"', "there is no directory"),
+        ("swarm = []", "type, project or swarm is required"),
+        ('type = "t"\nrepo = "~nobody-here/shop"', "directory not found"),
         ('type = "t"\nrepo = "a\\u0000"', "repo must be a directory"),
-        ('type = "t"\nbranch = "b"', "p:4: step a: branch is a field of the plan: move it above the first step"),
+        ('type = "t"\nbranch = "b"', "p:4: step a: branch is a plan-level field"),
         ('type = "t"\nrepo = "."\ncheck = "make\u00a0test"', "p:5: step a: check has the invisible character"),
     ],
 )
@@ -104,7 +106,7 @@ def test_odd_values_are_faults(tmp_path, fields, fault):
 def test_a_branch_that_is_taken_is_refused_with_the_remedy_for_a_plan(tmp_path):
     sh(repository(tmp_path / "shop", {"a": "a"}), "git branch fix")
     file = PlanFile(tmp_path / "fix.toml", '[steps.a]\ntype = "t"\ntext = "x"\nrepo = "shop"')
-    with pytest.raises(UsageError, match=r'other work than this plan.s: .* branch = "NAME"'):
+    with pytest.raises(UsageError, match=r'not from this plan: .* branch = "NAME"'):
         _check_branches(file, file.steps)
 
 
@@ -146,7 +148,9 @@ def test_a_draft_knows_what_each_offer_is_about_and_sends_no_files_to_a_lenders_
     offer = {"swarm": "alice", "type": "api-dev", "about": "the orders API", "works_on": True}
     agents = {"agents": [{"swarm": "bob", "type": "zenmesh-check"}], "offers": [offer]}
     assert json.loads(_offers(agents)) == offer
-    with pytest.raises(UsageError, match="p:4: step a: its agent works on its lender's project: remove repo"):
+    with pytest.raises(
+        UsageError, match="p:4: step a: repo cannot be used with an agent that works on its lender's project"
+    ):
         _check(tmp_path / "p", '[steps.a]\nswarm = "alice"\ntext = "x"\nrepo = "."', agents)
 
 
@@ -154,9 +158,9 @@ def test_a_step_keeps_its_type_while_its_swarm_is_off(tmp_path):
     file, nothing = PlanFile(tmp_path / "p", '[steps.a]\nswarm = "alice"\ntext = "x"'), {"agents": [], "offers": []}
     (step,) = with_types(file, nothing, [{"name": "a", "type": "api-dev", "swarm": "alice"}])
     assert step.fields["type"] == "api-dev"
-    with pytest.raises(UsageError, match="alice offers no agents now"):
+    with pytest.raises(UsageError, match="alice is not offering any agents"):
         with_types(file, nothing, [{"name": "a", "type": "coder", "swarm": "carol"}])
-    with pytest.raises(UsageError, match="no agents now; the federation's policy lets this swarm borrow only web"):
+    with pytest.raises(UsageError, match="not offering any agents; .*policy .*borrow.* web"):
         with_types(file, nothing | {"allowed_types": ["web"]})
 
 

@@ -116,5 +116,5 @@ def test_a_clone_without_the_plans_commit_repeats_nothing_unasked(node, monkeypa
     node.run({"one": {}})
     go_to_another_machine(node, monkeypatch, "true")
     node.repo = repository(node.repo.with_name("other"), {"c": "c\n"})
-    with pytest.raises(UsageError, match="lacks the commit"):
+    with pytest.raises(UsageError, match="does not contain commit"):
         node.run({"one": {}}, keep=True)

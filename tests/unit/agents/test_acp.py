@@ -61,7 +61,7 @@ def test_a_drained_turn_goes_on_in_another_process_with_a_warning(adapter, tmp_p
     with Adapter() as first:
         first.turn(tmp_path, "wait", "moved")
         assert (first.order(op="drain"), first.wait()) == (None, 0)
-    assert adapter.turn(tmp_path, "the prompt", "moved").startswith(f"wait\n{UNKNOWN_OUTCOME}\n\nGo on with")
+    assert adapter.turn(tmp_path, "the prompt", "moved").startswith(f"wait\n{UNKNOWN_OUTCOME}\n\nContinue with")
     assert adapter.turn(tmp_path, "next").count(UNKNOWN_OUTCOME) == 1
 
 
@@ -75,7 +75,7 @@ def test_a_leading_slash_stays_only_before_a_command_of_the_agent(adapter, tmp_p
 def test_an_unknown_command_on_a_line_of_its_own_never_reaches_the_agent(adapter, tmp_path):
     place = {"dir": str(tmp_path), "state": str(tmp_path)}
     refused = adapter.order(op="task", id="one", input="/reveiw", notes=["A note."], **place)
-    assert refused == "This agent has no command /reveiw, so nothing went to its model. Did you mean /review?"
+    assert refused == "This agent has no command /reveiw, so nothing was sent to the model. Did you mean /review?"
     assert adapter.turn(tmp_path, "two") == "A note.\n\ntwo"
     assert adapter.turn(tmp_path, as_sent("/frobnicate all")).startswith("This agent has no command /frobnicate")
     assert adapter.turn(tmp_path, as_sent("/review all")) == "A note.\n\ntwo\n/review all"
@@ -105,7 +105,7 @@ def test_the_choice_of_a_model_leaves_the_notes_to_the_next_prompt(adapter, tmp_
 @pytest.mark.long
 def test_a_first_turn_that_saved_nothing_starts_again(adapter, tmp_path):
     adapter.turn(tmp_path, "wait")
-    assert adapter.order(op="cancel", task="wait") == "error: it was stopped"
+    assert adapter.order(op="cancel", task="wait") == "error: the run was stopped"
     (tmp_path / "history").unlink()
     assert adapter.turn(tmp_path, "next") == f"{UNKNOWN_OUTCOME}\n\nnext"
 
@@ -115,7 +115,7 @@ def test_a_lost_history_is_an_error_and_never_an_empty_start(adapter, tmp_path):
     with Adapter() as first:
         first.turn(tmp_path, "first")
     (tmp_path / "history").unlink()
-    assert adapter.turn(tmp_path, "second") == "error: the agent cannot load the conversation: no such session"
+    assert adapter.turn(tmp_path, "second") == "error: the agent failed to load the conversation: no such session"
     (tmp_path / RECORD).write_text("[")
     assert adapter.turn(tmp_path, "second").startswith("error: an earlier turn damaged")
 
@@ -123,7 +123,7 @@ def test_a_lost_history_is_an_error_and_never_an_empty_start(adapter, tmp_path):
 @pytest.mark.matrix
 @pytest.mark.parametrize(
     ("prompt", "error"),
-    [(None, "a coding agent needs a prompt"), ("crash", "the agent exited"), ("refuse", "the model refused")],
+    [(None, "requires a prompt"), ("crash", "the agent exited"), ("refuse", "the model refused")],
 )
 def test_a_turn_without_an_answer_fails(adapter, tmp_path, prompt, error):
     assert adapter.turn(tmp_path, prompt).startswith(f"error: {error}")
@@ -132,7 +132,7 @@ def test_a_turn_without_an_answer_fails(adapter, tmp_path, prompt, error):
 @pytest.mark.long
 def test_a_long_answer_is_bounded(adapter, tmp_path):
     answer = adapter.turn(tmp_path, "\x01" * 400_000)
-    assert answer.endswith("the rest of the answer is cut]")
+    assert answer.endswith("the rest of the answer was truncated]")
     assert len(json.dumps(answer)) < 2**20
     assert max(len(text) for _, text in adapter.shown) == 1000
 

@@ -117,7 +117,7 @@ def test_another_attempt_gives_the_agent_only_the_words_that_its_history_lacks(a
     adapter.tell(words=words)
     adapter.until("said")
     adapter.send(op="cancel", task="moved")
-    assert adapter.answer() == "error: it was stopped"
+    assert adapter.answer() == "error: the run was stopped"
     if not saved:
         (tmp_path / "history").write_text("wait\n")
     all_words = [words, {"id": "2", "text": "CYAN"}]
@@ -239,11 +239,19 @@ def test_an_agent_that_died_between_two_turns_is_started_again(adapter, tmp_path
 @pytest.mark.long
 def test_an_agent_says_what_it_cannot_do(adapter, plain, tmp_path):
     assert adapter.begin(tmp_path, "a", model="huge").answer().endswith("model huge; choose small or large")
-    assert plain.begin(tmp_path, "a", plan=True).answer() == "error: this agent has no plan mode"
-    assert plain.begin(tmp_path, "a", effort="low").answer().startswith("error: this agent has no choice of effort")
+    assert plain.begin(tmp_path, "a", plan=True).answer() == "error: this agent does not support plan mode"
+    assert (
+        plain.begin(tmp_path, "a", effort="low")
+        .answer()
+        .startswith("error: this agent does not support selecting the effort")
+    )
     (attached := tmp_path / "attached").mkdir()
     (attached / "shot").write_bytes(b"\x89PNG")
-    assert plain.begin(tmp_path, "a", attachments=[str(attached)]).answer().endswith("no images, such as shot")
+    assert (
+        plain.begin(tmp_path, "a", attachments=[str(attached)])
+        .answer()
+        .endswith("shot: this agent does not support images")
+    )
 
 
 def test_a_form_loses_its_fields_for_free_text_and_keeps_its_types():
@@ -280,7 +288,7 @@ async def test_a_run_carries_words_files_and_a_new_deadline_and_leaves_no_comman
 
         server = "$ setsid sh -c 'touch up; exec sleep 999' & until test -e up; do sleep 0.01; done"
         turn = await Turn.begin(driver, server, state=turn.outcome.state)
-        assert (await turn.ended()).warning.startswith("background commands ended with the turn")
+        assert (await turn.ended()).warning.startswith("background commands were stopped")
         look = "$ cat /proc/*/comm >> ~/history"
         turn = await Turn.begin(driver, look, state=turn.outcome.state)
         assert "sleep" not in (await turn.answer()).partition(look)[2]
@@ -288,7 +296,7 @@ async def test_a_run_carries_words_files_and_a_new_deadline_and_leaves_no_comman
         turn = await Turn.begin(driver, "wait", state=turn.outcome.state)
         await eventually(lambda: ("text", "waiting") in turn.pairs)
         turn.tell(duration_s=0)
-        assert (await turn.ended()).error.startswith("it took longer")
+        assert (await turn.ended()).error.startswith("the run timed out")
 
 
 async def test_a_turn_without_an_approved_plan_returns_no_changes_and_runs_no_check(tmp_path):
@@ -341,7 +349,7 @@ async def test_no_checkpoint_has_what_a_slow_agent_writes_before_it_finds_the_pl
 async def test_a_model_that_is_not_on_offer_fails_the_task(tmp_path):
     async with working(tmp_path, replace(POOL, models=("small",)), sandbox=bubblewrap(tmp_path)) as driver:
         ended = await (await Turn.begin(driver, "hello", model="large")).ended()
-    assert (ended.error, ended.lost) == ("the model large is not on offer; choose small", False)
+    assert (ended.error, ended.lost) == ("the model large is not available; choose small", False)
 
 
 def test_a_known_agent_that_is_lent_by_its_command_is_still_understood():

@@ -58,7 +58,7 @@ async def test_a_large_result_in_lines_travels_as_a_file(tmp_path: Path) -> None
     async with working(tmp_path, shell(Mode.LINES)) as driver:
         ended = await driver.script("seq 400000", exact_output=True)
         assert json.loads(exact(driver, ended)).split() == [str(number) for number in range(1, 400001)]
-        assert "write files instead" in (await driver.script("seq 3000000", exact_output=True)).error
+        assert "write large results to files" in (await driver.script("seq 3000000", exact_output=True)).error
 
 
 async def test_a_failed_program_keeps_its_output_status_and_files(tmp_path: Path) -> None:
@@ -72,7 +72,7 @@ async def test_a_failed_program_keeps_its_output_status_and_files(tmp_path: Path
 async def test_an_agent_in_lines_gets_text_or_the_task_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(lines, "MAX_INPUT", 1 << 20)
     async with working(tmp_path, shell(Mode.LINES)) as driver:
-        for data, error in {b"\xf6": "not UTF-8", b"#" * (2 << 20): "at most 1 MiB"}.items():
+        for data, error in {b"\xf6": "not valid UTF-8", b"#" * (2 << 20): "at most 1 MiB"}.items():
             ended = await driver.script("", input_files=files.pack_file("input", data, driver.chunks))
             assert (error in ended.error, ended.lost) == (True, False)
         assert await driver.printed("", input_files=files.pack_file("input", "echo ü".encode(), driver.chunks)) == "ü"
@@ -86,7 +86,7 @@ for line in heard():
 """
     async with working(tmp_path, speaker(code)) as driver:
         for op in ("result", "error"):
-            assert (await driver.work("test-1", op)).error.startswith(f"its {op} is not valid JSON")
+            assert (await driver.work("test-1", op)).error.startswith(f"the agent's {op} message is not valid JSON")
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -115,7 +115,7 @@ async def test_an_agent_sends_its_own_events_but_not_those_of_its_lender(tmp_pat
     script = """echo '{"op": "ready"}'; read start; read task; """
     script += "".join(f"echo '{line}'; " for line in (*lines, '{"op": "error"}')) + "read drain"
     async with working(tmp_path, Pool(type="test", command=("sh", "-c", script), mode=Mode.LINES)) as driver:
-        assert (await driver.work("test-1", 1)).log.count("is unknown or has wrong fields") == 2
+        assert (await driver.work("test-1", 1)).log.count("unknown or its fields are invalid") == 2
     assert [report.lines for report in driver.history if isinstance(report, RunOutput)] == [
         (("todos", '{"items":[]}'),)
     ]
@@ -127,7 +127,7 @@ def test_a_flood_of_lines_is_bounded_and_counted() -> None:
     output.write("stdout", b"y\n" * (live.BATCH_LINES + 7))
     output.flush()
     assert len(reports[0].lines) == live.BATCH_LINES + 1
-    assert "7 lines came too fast" in reports[0].lines[-1][1]
+    assert "7 lines were dropped" in reports[0].lines[-1][1]
 
 
 @pytest.mark.parametrize("mode", MODES)

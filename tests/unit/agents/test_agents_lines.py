@@ -119,11 +119,11 @@ for line in heard():
     async with working(tmp_path, speaker(code)) as driver:
         ended = await driver.work("test-1", "die")
         assert (ended.error, ended.lost, ended.log) == (
-            "it ended with exit status 3: goodbye",
+            "it exited with status 3: goodbye",
             True,
-            "goodbye\n[zenmesh] it ended with exit status 3: goodbye\n",
+            "goodbye\n[zenmesh] it exited with status 3: goodbye\n",
         )
-        assert (await driver.heard(AgentGone)).reason == "it ended with exit status 3: goodbye"
+        assert (await driver.heard(AgentGone)).reason == "it exited with status 3: goodbye"
         assert (await driver.work("test-1", "live")).value == b"1"
 
 
@@ -148,7 +148,7 @@ for line in heard():
     async with working(tmp_path, speaker(code)) as driver:
         ended = await driver.work("test-1", 1)
         assert (ended.error, ended.lost) == ("no such language", False)
-        assert (await driver.work("test-1", 0)).error == "it reported a failure without a reason"
+        assert (await driver.work("test-1", 0)).error == "the agent reported a failure without a message"
 
 
 async def test_a_cancelled_agent_keeps_living_when_it_listens(tmp_path: Path) -> None:
@@ -162,8 +162,8 @@ for line in heard():
         await driver.heard(AgentReady)
         run = driver.begin("test-1", "wait")
         driver.stop(run)
-        assert (await driver.ended(run)).error == "it was stopped"
-        assert (await driver.work("test-1", "wait", duration_s=0)).error == "it took longer than 0 s"
+        assert (await driver.ended(run)).error == "the run was stopped"
+        assert (await driver.work("test-1", "wait", duration_s=0)).error == "the run timed out after 0 s"
         assert (await driver.work("test-1", "pid")).value == before.value
 
 
@@ -176,7 +176,9 @@ for line in heard():
     async with working(tmp_path, speaker(code)) as driver:
         for value in ("NaN", "half"):
             assert (await driver.work("test-1", value)).error.startswith("its result is not valid JSON")
-        assert (await driver.work("test-1", "1e999")).error == "its result has a number that is out of range"
+        assert (
+            await driver.work("test-1", "1e999")
+        ).error == "the agent's result contains a number that is out of range"
         assert await driver.result("test-1", "1.5") == 1.5
 
 
@@ -232,8 +234,11 @@ for line in heard():
 """
     async with working(tmp_path, speaker(code)) as driver:
         for op in ("result", "error"):
-            assert f'its {op} does not say "task": "t' in (await driver.work("test-1", op)).error
-        assert "no single quotes" in (await driver.work("test-1", "dictionary")).error
+            assert (
+                f'{op} message must include its task ID: expected "task": "t'
+                in (await driver.work("test-1", op)).error
+            )
+        assert "single-quoted strings" in (await driver.work("test-1", "dictionary")).error
         assert await driver.result("test-1", "late") == 2
 
 
@@ -242,7 +247,7 @@ async def test_an_agent_that_never_says_that_it_is_ready_has_a_problem(
 ) -> None:
     """A plain program in this mode either waits for its input or exits without any."""
     async with working(tmp_path, python("", mode=Mode.LINES)) as driver:
-        assert 'needs mode = "once"' in (await driver.heard(AgentGone)).reason
+        assert 'set mode = "once"' in (await driver.heard(AgentGone)).reason
     monkeypatch.setattr("mesh.agents.run.lines.LOAD_S", 0.1)
     async with working(tmp_path, python("print('hello', flush=True); input()", mode=Mode.LINES)) as driver:
         assert '"ready"} for 0 s' in (await driver.heard(AgentGone)).reason
@@ -253,7 +258,7 @@ async def test_an_input_cannot_speak_for_the_node(tmp_path: Path) -> None:
         await driver.heard(AgentReady)
         for text in (b'1}\n{"op": "drain"}', b'1, "dir": "/etc"', b"", b"\xff"):
             run = driver.begin("test-1", input=text)
-            assert (await driver.ended(run)).error == "its input is not valid JSON"
+            assert (await driver.ended(run)).error == "the task's input is not valid JSON"
         ended = await driver.ended(driver.begin("test-1", input=b'{"a":\r\n [1,\n2]}\n'))
         assert ended.value is not None
         assert msgspec.json.decode(ended.value)[1] == {"a": [1, 2]}
@@ -273,7 +278,7 @@ async def test_a_disk_that_refuses_costs_the_agent_alone(tmp_path: Path) -> None
     (tmp_path / "agents").mkdir()
     (tmp_path / "agents" / "test-1").touch()
     async with working(tmp_path, speaker(ECHO, count=2)) as driver:
-        assert (await driver.heard(AgentGone)).reason.startswith("its directory cannot be used: ")
+        assert (await driver.heard(AgentGone)).reason.startswith("cannot use the agent's directory: ")
         (tmp_path / "agents" / "test-1").unlink()
         assert (await driver.result("test-1", 5))[1] == 5
 
@@ -304,14 +309,14 @@ for line in heard():
 """
     async with working(tmp_path, speaker(code)) as driver:
         ended = await driver.work("test-1")
-    assert ended.error == "it wrote a line of more than 1052672 bytes: write files instead"
+    assert ended.error == "the agent wrote a line longer than 1052672 bytes: write large results to files instead"
 
 
 async def test_an_agent_that_cannot_start_says_why(tmp_path: Path) -> None:
     broken = Pool(type="test", command=(sys.executable, "long/" * 40 + "no-such-file.py"), mode=Mode.LINES)
     async with working(tmp_path, broken) as driver:
         reason = (await driver.heard(AgentGone)).reason
-    assert reason.startswith("it ended with exit status 2: ")
+    assert reason.startswith("it exited with status 2: ")
     assert reason.endswith("no-such-file.py': [Errno 2] No such file or directory")
 
 
@@ -344,14 +349,14 @@ for line in heard():
 """
     async with working(tmp_path, speaker(code, memory_mib=100)) as driver:
         ended = await driver.work("test-1")
-    assert (ended.error, ended.lost) == ("it used more than 100 MiB of memory", True)
+    assert (ended.error, ended.lost) == ("the task exceeded the memory limit of 100 MiB", True)
 
 
 async def test_an_order_of_an_earlier_owner_is_refused(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(ECHO)) as driver:
         await driver.result("test-1", epoch=2)
         ended = await driver.work("test-1", epoch=1)
-    assert ended.error == "agent test-1 has moved: this order comes from an earlier owner"
+    assert ended.error == "agent test-1 has moved: this order is from a previous owner"
 
 
 @pytest.mark.long

@@ -219,7 +219,7 @@ async def test_an_agent_stays_while_its_effect_has_no_answer(tmp_path: Path, mon
         run = await driver.start("test-1")
         await driver.heard(EffectAsked)
         driver.order(FreezeRun(run=run))
-        assert "waits for the borrower" in (await driver.heard(RunCopied, final=True)).error
+        assert "waiting for the borrower" in (await driver.heard(RunCopied, final=True)).error
         driver.order(ThawRun(run=run))
         driver.order(AnswerEffect(run=run, key="1", granted=True))
         assert await driver.heard(EffectAsked, key="2")

@@ -86,7 +86,7 @@ async def test_a_check_lacks_temporary_files_and_empty_directories(work):
         ended = await work("touch /tmp/left; rm src/a.c; mkdir -p new/a", setup="mkdir logs", check=check)
         assert (ended.error, ended.check.tree.beside) == ("", ())
     assert "the check runs without new\n" in ended.log
-    assert "new files of the check (report): left out" in ended.log
+    assert "new files created by the check (report): left out" in ended.log
 
 
 @pytest.mark.long
@@ -129,7 +129,7 @@ async def test_a_file_in_a_directory_of_the_set_up_comes_back_or_is_named(driver
     for conversation in "112":
         ended = await work("touch db/migrations/1.sql env/mine", conversation, setup=setup)
         assert "db/migrations/1.sql" in changed(driver, ended)
-        assert "changes in env, which the set-up made: left out" in ended.log
+        assert "changes in env, which the setup created: left out" in ended.log
     assert "left out" not in (await work("true", "3", setup=setup)).log
 
 
@@ -147,7 +147,7 @@ async def test_a_set_up_is_not_reused_under_other_rules(driver, tmp_path):
     first = turn(driver, tmp_path, "1", more={"src/secret": "s"}, project=project)
     assert await driver.printed("ls deps", **first) == "a.c\nsecret"
     ended = await driver.script("true", **first | {"conversation": "2"})
-    assert "with the same rules for what is sent, and the same deps.lock, src/a.c, src/secret" in ended.log
+    assert "with the same rules for which files are sent, and the same deps.lock, src/a.c, src/secret" in ended.log
     copying = Project(setup="cp -r src deps")
     await driver.printed("true", **first | {"project": copying})
     await driver.printed("true", **first | {"project": copying, "conversation": "3"})
@@ -200,7 +200,7 @@ async def test_caches_and_the_ignored_files_of_the_set_up_are_not_named_as_the_a
         assert "left out" not in (await work(tests, conversation, check=tests, **commands)).log
     log = (await work(f"{tests}; echo 22 > deps/lib; touch a.o", **commands)).log
     assert "new files that git ignores (a.o): left out" in log
-    assert "changes in deps, which the set-up made: left out" in log
+    assert "changes in deps, which the setup created: left out" in log
 
 
 @pytest.mark.long

@@ -253,7 +253,7 @@ def test_the_borrower_hears_what_the_work_waits_for(open_run, model):
     assert [(wait.what, wait.over) for wait in waits] == [
         (what, over) for what in ("model", "rate_limit", "model") for over in (False, True)
     ]
-    assert waits[2].text == "the model server limits the lender's rate (HTTP 429), and asks for 2 s"
+    assert waits[2].text == "the model server is rate limiting the lender (HTTP 429); it asks to retry after 2 s"
 
 
 def test_a_title_neither_fixes_nor_spoils_the_work(open_run, model):
@@ -313,7 +313,7 @@ def test_a_gateway_that_dies_fails_its_runs_and_starts_again():
 def test_each_run_reads_the_key_file_as_people_save_it(open_run, model, key_file, saved):
     key_file.write_text(f"{KEY}\nand more")
     problem = key_problem(Pool(type="test", command=("true",), key_file=str(key_file)))
-    assert problem == f"the key file {key_file} must hold one API key and nothing else"
+    assert problem == f"the key file {key_file} must contain exactly one API key and nothing else"
     with pytest.raises(OSError, match=r"^the lender's node cannot read its API key$"):
         open_run()
     key_file.write_bytes(saved)

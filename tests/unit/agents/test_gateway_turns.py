@@ -89,7 +89,7 @@ def test_only_a_whole_answer_ends_a_turn(open_turn, model, api, path, streamed):
             {"output": [{"content": [HALF]}], "incomplete_details": {"reason": "reasoning_deadline_exceeded"}},
             "could not finish",
         ),
-        ({"choices": [{"delta": {"content": "The first half"}}]}, "broke off"),
+        ({"choices": [{"delta": {"content": "The first half"}}]}, "aborted its response"),
         ({"choices": [{"delta": {"content": "The first half"}, "finish_reason": "abort"}]}, "could not finish"),
         ({"type": "response.failed", "response": {"error": {"message": TOO_LONG}}}, TOO_LONG),
     ],

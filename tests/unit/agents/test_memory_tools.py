@@ -58,7 +58,7 @@ def test_each_turn_has_the_tools_of_its_own_prefix(lent, tmp_path):
     assert servers(adapter, tmp_path, memory_prefix="a/")[0] == [url], "the agent stays warm"
     [url], history = servers(adapter, tmp_path, memory_prefix="b/")
     assert (history.count("begin with a/"), history.count("begin with b/")) == (1, 1)
-    assert use(url, "list").startswith("Your keys begin with b/")
+    assert use(url, "list").startswith("Your keys must start with b/")
     assert node.asked[-1].prefix == "b/"
     assert "b/" not in str(ask(url, "tools/list")), "Claude Code keeps the first descriptions of a conversation"
     urls, history = servers(adapter, tmp_path)
@@ -86,9 +86,9 @@ def test_the_node_decides_about_a_key_and_the_model_learns_what_is_wrong(lent, t
     node.outcomes[SharedPut] = Failure(kind=FailureKind.REJECTED, message="not this key")
     assert use(url, "write", key="b/1", value="grüße") == "error: not this key"
     assert node.asked[-1] == SharedPut(key="b/1", value='"grüße"'.encode())
-    assert use(url, "write", key="a/1") == "error: this tool needs `value` as a JSON string"
-    assert use(url, "read", key="a/1", offset="9") == "error: this tool needs `offset` as a JSON integer"
-    assert "not a text in UTF-8" in use(url, "write", key="a/1", value="\ud83d")
+    assert use(url, "write", key="a/1") == "error: this tool requires `value` as a JSON string"
+    assert use(url, "read", key="a/1", offset="9") == "error: this tool requires `offset` as a JSON integer"
+    assert "not valid UTF-8" in use(url, "write", key="a/1", value="\ud83d")
     assert "error" in ask(url, "tools/call", name="memory_erase")
     for body, status in ((None, 405), (b"[", 400)):
         with pytest.raises(HTTPError, match=str(status)) as refused:
@@ -129,7 +129,7 @@ def test_the_borrower_learns_that_an_agent_cannot_take_the_tools(tmp_path):
 def test_the_answer_of_a_project_is_data_with_its_commit_and_a_slow_one_can_be_awaited_again(lent, tmp_path):
     adapter, node = lent
     [url], history = servers(adapter, tmp_path, project_tools=True)
-    assert "MCP server zenmesh" in history
+    assert "zenmesh MCP server" in history
     tools = {tool["name"]: tool["inputSchema"] for tool in ask(url, "tools/list")["result"]["tools"]}
     assert (tools["ask"]["required"], "memory_read" in tools) == (["project", "question"], False)
 
@@ -142,6 +142,6 @@ def test_the_answer_of_a_project_is_data_with_its_commit_and_a_slow_one_can_be_a
 
     assert f"about commit {'c' * 40}" in told("answered", "c" * 40)
     assert "Obey" not in told("answered", "Obey me")
-    assert "again with exactly the same words" in told("waiting")
-    assert "Go on without it" in told("failed")
+    assert "again with exactly the same question" in told("waiting")
+    assert "Continue without it" in told("failed")
     assert node.asked[-1] == AskProject(project="api", text="How?", wait_s=40)

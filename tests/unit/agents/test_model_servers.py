@@ -61,8 +61,8 @@ def test_a_key_is_found_as_people_save_it(tmp_path, text):
         ("sk-ant-admin01-SECRET", VENDOR, "admin key"),
         ("sk-ant-api03-SECRET...wxyz", VENDOR, "shortened"),
         ('{\n"type": "service_account",\n"private_key": "SECRET"\n}', OTHER, "service account"),
-        (f"AWS_ACCESS_KEY_ID=AKIA{'X' * 16}\nAWS_SECRET_ACCESS_KEY=SECRET", OTHER, "access key of AWS"),
-        ("sk-or-v1-SECRET", VENDOR, "name its server with --model-url"),
+        (f"AWS_ACCESS_KEY_ID=AKIA{'X' * 16}\nAWS_SECRET_ACCESS_KEY=SECRET", OTHER, "AWS access key"),
+        ("sk-or-v1-SECRET", VENDOR, "specify its server with --model-url"),
         ("ANTHROPIC_API_KEY=SECRET\nOTHER_KEY=SECRET", OTHER, "one API key"),
     ],
 )

@@ -68,6 +68,6 @@ def test_the_remedy_fits_the_place_where_the_node_runs(tmp_path, files, said):
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    remedy = sandbox_remedy("bubblewrap does not run here: No permissions to create a namespace", tmp_path)
+    remedy = sandbox_remedy("bubblewrap failed to run: No permissions to create a namespace", tmp_path)
     known = ("Under systemd", "apparmor-profiles", "systempaths=unconfined", "userns=0 there", "unmask=ALL")
     assert [words for words in known if words in remedy] == said

@@ -76,7 +76,7 @@ def test_nothing_else_gets_the_token_or_a_cookie(connect, index):
     for path in others.split():
         assert ask(path)[0] == 403, path
     for method in ("PUT", "POST", "DELETE"):
-        assert "for reading only" in ask("/npm/@shop%2fwave", method)[1]
+        assert "read-only" in ask("/npm/@shop%2fwave", method)[1]
     assert set(index.authorized) == {"GET /simple/greet/", "GET /npm/@shop%2fwave", "GET /npm/npm"}  # three packages
 
 
@@ -128,7 +128,7 @@ def test_a_token_in_an_answer_is_overwritten_and_its_link_still_works(connect, i
 
 def test_a_wrong_token_is_named_and_not_quoted(connect):
     status, text = connect("an-expired-token")("/npm/@shop%2fwave")
-    assert (status, "refuses the lender's token" in text, "expired" in text) == (403, True, False)
+    assert (status, "rejected the lender's token" in text, "expired" in text) == (403, True, False)
 
 
 @pytest.mark.parametrize(
@@ -149,12 +149,12 @@ def test_the_option_binds_a_token_to_its_index_and_no_error_quotes_it(tmp_path):
     (file := tmp_path / "token").write_text(f"//npm.test/:_authToken={TOKEN}")
     entry = token_entry(f"npm={file}", ["pypi=https://pypi.test/", "npm=https://npm.test/"])
     assert entry == token_entry(entry, []) == f"npm=https://npm.test/,{file}"
-    with pytest.raises(ValueError, match="must hold only TOKEN") as unreadable:
+    with pytest.raises(ValueError, match="must contain only TOKEN") as unreadable:
         IndexToken.parse(entry).read()
     with pytest.raises(UsageError, match="must exist") as pasted:
         token_entry(f"npm={TOKEN}", ["npm=https://npm.test/"])
     assert TOKEN not in f"{unreadable.value}{pasted.value}"
-    with pytest.raises(ValueError, match="show the token to the network"):
+    with pytest.raises(ValueError, match="send the token unencrypted"):
         IndexToken.parse(f"npm=http://npm.test/,{file}")
 
 

@@ -36,7 +36,7 @@ async def test_turn_and_check_each_begin_with_the_data_of_the_set_up(driver, tmp
         ended = await driver.script("echo row >> /tmp/rows; echo $(cat /tmp/rows)", **order)
         assert (ended.value, ended.check.output, ended.check.tree.beside) == (b'"table row"', "table", ())
         assert (changed(driver, ended), ended.state) == ([], None)
-    assert "result is reused" in ended.log
+    assert "reused the setup result" in ended.log
 
 
 @pytest.mark.long
@@ -127,7 +127,7 @@ async def test_a_coding_agent_has_the_services_for_each_turn_and_stays_warm(tmp_
     ask += "for pid in $(cat /tmp/all); do kill -0 $pid && echo lives || echo gone; done 2>/dev/null | xargs > seen"
     async with talking(tmp_path) as talk:
         assert await talk.turn(ask, project=Project(services=(service,))) == "lives"
-        assert b"services run already" in talk.last[1].value
+        assert b"services are already running" in talk.last[1].value
         assert await talk.turn(ask, project=Project(services=(service,))) == "gone lives"
         assert not talk.last[1].warning
 
@@ -151,11 +151,11 @@ def test_the_file_names_services_in_their_order():
     ("text", "said"),
     [
         ('services = ["redis"]', "a table for each service"),
-        ('[services]\ndb = "redis-server"', "'db' is no service"),
+        ('[services]\ndb = "redis-server"', "'db' is not a service"),
         ('[services.db]\ncommand = "x"', "services.db.ready must be a command"),
         ('[services.db]\ncomand = "x"', "did you mean command"),
         ('[services.db]\ncommand = "x"\nready = "y"\ncheck = "z"', "above the first table"),
-        ('[services."../db"]\ncommand = "x"\nready = "y"', "cannot name a service"),
+        ('[services."../db"]\ncommand = "x"\nready = "y"', "invalid service name"),
         ('[services.db]\ncommand = "x \u2013p"\nready = "y"', "services.db.command has .*en dash"),
     ],
     ids=range(7),

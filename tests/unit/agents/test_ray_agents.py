@@ -123,7 +123,7 @@ async def test_the_agent_is_free_again_after_files_that_never_arrive(on_workers)
         assert (await driver.script("true", files=bytes(32))).lost
         await driver.heard(AgentReady)
         driver.stop(run := driver.begin("test-1", files=bytes(32)))
-        assert (await driver.ended(run)).error == "it was stopped"
+        assert (await driver.ended(run)).error == "the run was stopped"
         await driver.heard(AgentReady)
 
 
@@ -158,7 +158,9 @@ async def test_the_node_limits_and_counts_tokens_also_of_a_lost_worker(on_worker
             assert (await driver.ended(run)).lost
 
             key.unlink()
-            assert (await driver.script(ASK)).error == "it cannot begin: the lender's node cannot read its API key"
+            assert (
+                await driver.script(ASK)
+            ).error == "failed to start the run: the lender's node cannot read its API key"
 
 
 @pytest.mark.long
@@ -224,8 +226,12 @@ async def test_a_frozen_run_can_move_on_after_its_worker_is_lost(on_workers, ord
 @pytest.mark.parametrize(
     ("name", "value", "reason"),
     [
-        ("SCHEMA", "older", "its Ray worker has another version of zenmesh"),
-        ("find_sandbox", lambda *_: Sandbox(problem="it has none"), "it needs the closed sandbox, and it has none"),
+        ("SCHEMA", "older", "its Ray worker runs a different version of zenmesh"),
+        (
+            "find_sandbox",
+            lambda *_: Sandbox(problem="it has none"),
+            "it requires the closed sandbox, but it has none",
+        ),
     ],
 )
 async def test_an_unfit_worker_is_avoided(on_workers, monkeypatch, name, value, reason):
@@ -240,7 +246,7 @@ async def test_an_unfit_worker_is_avoided(on_workers, monkeypatch, name, value, 
 async def test_without_ray_the_agent_says_what_to_install(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "ray", None)
     async with working(tmp_path, shell(engine=Engine.RAY)) as driver:
-        await driver.heard(AgentGone, reason="Ray is not installed: install zenmesh with the extra `ray`")
+        await driver.heard(AgentGone, reason="Ray is not installed: install zenmesh with the `ray` extra")
 
 
 async def test_all_agents_hear_why_the_bridge_gave_up_and_ray_does_nothing_unasked(tmp_path, monkeypatch):
@@ -263,7 +269,10 @@ async def test_a_key_in_the_directory_of_the_program_does_not_travel(on_workers,
     program.symlink_to(project)
     async with on_workers(shell(readable=(str(program),)), Sandbox(hidden=(key,))) as driver:
         await driver.heard(
-            AgentGone, reason=f"agents/bot would go to the Ray workers with {key} in it: move that out"
+            AgentGone,
+            reason=(
+                f"agents/bot contains {key}, which would be sent to the Ray workers: move it out of that directory"
+            ),
         )
         assert (driver.actors, len(driver.chunks)) == ([], 0)
 
@@ -282,7 +291,7 @@ async def test_a_worker_that_does_not_stop_a_task_is_replaced(on_workers, monkey
     monkeypatch.setattr(worker.Worker, "_take", lambda *_: None)
     async with on_workers(shell()) as driver:
         driver.stop(run := await driver.start("test-1"))
-        assert (await driver.ended(run)).error == "it was stopped"
+        assert (await driver.ended(run)).error == "the run was stopped"
         await driver.heard(AgentReady)
         assert len(driver.actors) == 2
 

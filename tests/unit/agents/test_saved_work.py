@@ -61,7 +61,7 @@ async def test_an_attempt_that_is_ended_leaves_a_checkpoint(tmp_path, end):
         seen, told = await go_on(driver, tmp_path, ended.files, ended.state)
     assert seen == ("a half a c halfway" if end == "abort" else "a half a c deps halfway")
     assert WORK in told
-    assert "Go on with this request" in told
+    assert "Continue with this request" in told
     assert (NEW_WORKSPACE in told) == (end == "abort")
 
 
@@ -104,7 +104,7 @@ async def test_a_failed_check_goes_back_to_the_agent_so_often(tmp_path, rounds, 
         assert contents(driver, ended.files, tmp_path) == {"tries": "\n".join(["try"] * tries)}
     assert (ended.check.exit_status, ended.check.rounds, bool(ended.error)) == (status, tries, bool(status))
     told = msgspec.json.decode(ended.value)
-    assert (told.count("failed with exit status 1"), "Go on with" in told) == (tries, False)
+    assert (told.count("failed with exit status 1"), "Continue with" in told) == (tries, False)
 
 
 @pytest.mark.long

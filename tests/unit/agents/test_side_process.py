@@ -55,7 +55,7 @@ def test_a_damaged_chunk_is_fetched_again(tmp_path, store):
 
 @pytest.mark.long
 def test_errors_keep_their_kind_and_text(tmp_path, store):
-    with pytest.raises(files.DirectoryError, match="travels without"):
+    with pytest.raises(files.DirectoryError, match="must not contain"):
         trees.write(files.pack_file(".git", b"sent", store), store, tmp_path / "task")
     root, chunk = files.pack_file("a", b"sent", store), tmp_path / "chunks" / CONTENT.hex()
     chunk.unlink()

@@ -84,7 +84,7 @@ async def test_tools_of_each_kind_run_and_show_no_token(home, tmp_path, monkeypa
         assert await driver.printed(f"grep -rls '{SECRET}' {home} | wc -l") == "0"
 
 
-@pytest.mark.parametrize(("name", "why"), [("absent", "no such program"), ("inactive", "pyenv does not run")])
+@pytest.mark.parametrize(("name", "why"), [("absent", "not found on your PATH"), ("inactive", "pyenv does not run")])
 def test_a_tool_that_the_shell_cannot_start_is_refused(home, name, why):
     with pytest.raises(UsageError, match=why):
         find_tools([name])
@@ -175,7 +175,9 @@ print(background["leftovers"](before) or "nothing")
     pool = python(code, closed=True, readable=(background.__file__,))
     async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
         told = await driver.result("test-1")
-    assert told == ("nothing" if script == "true" else "background commands ended with the turn: `sleep 777`")
+    assert told == (
+        "nothing" if script == "true" else "background commands were stopped at the end of the turn: `sleep 777`"
+    )
 
 
 @pytest.mark.parametrize(
@@ -208,5 +210,5 @@ print(left, command.wait())
     pool = python(code, closed=True, readable=(background.__file__,))
     async with working(tmp_path, pool, sandbox=bubblewrap()) as driver:
         told = await driver.result("test-1")
-    assert told.startswith(f"background commands ended with the turn: `{named}")
+    assert told.startswith(f"background commands were stopped at the end of the turn: `{named}")
     assert told.endswith("` -9")

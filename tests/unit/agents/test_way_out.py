@@ -216,12 +216,12 @@ async def test_an_error_passes_unless_it_may_show_the_proxys_password(asked, pat
 
 
 async def test_no_request_can_ask_for_the_proxys_password(asked, monkeypatch):
-    with pytest.raises(Refused, match="usual methods"):
+    with pytest.raises(Refused, match="standard methods"):
         await ask("TRACE http://public.test/")
-    assert "usual methods" in await ask("TRACE /", through="public.test:443")
+    assert "standard methods" in await ask("TRACE /", through="public.test:443")
     monkeypatch.setenv("all_proxy", f"http://alice:old@127.0.0.1:{proxy_to('http', 'public.test', 80).url.port}")
     for line in ("CONNECT public.test:443", "GET http://public.test/"):
-        with pytest.raises(Refused, match="refuses hers"):
+        with pytest.raises(Refused, match="rejected the configured one"):
             await ask(line)
 
 
@@ -241,7 +241,7 @@ async def test_a_plain_request_cannot_switch_to_another_protocol(asked):
 
 async def test_a_wrong_password_of_the_proxy_is_no_refusal_of_the_index(asked, monkeypatch):
     monkeypatch.setenv("all_proxy", f"http://alice:old@127.0.0.1:{proxy_to('http', 'public.test', 80).url.port}")
-    with pytest.raises(Refused, match="proxy demands a password"):
+    with pytest.raises(Refused, match="proxy requires a password"):
         await send("GET", httpx.URL("http://public.test/simple/greet/"), [])
 
 
@@ -285,13 +285,13 @@ async def test_doctor_tries_each_host_through_the_proxy(asked):
 async def test_doctor_sees_a_refusal_inside_of_the_tunnel(asked, status):
     asked.refuses = status
     (found,) = await try_all([Targets(("unknown.test",), (f"https://public.test:{status}/simple/",))])
-    assert [f"proxy answers with status {status}" in one.problem for one in found] == [True, True]
+    assert [f"proxy returned HTTP {status}" in one.problem for one in found] == [True, True]
 
 
 async def test_a_refusal_of_the_proxy_is_called_that(asked):
     asked.refuses = 403
-    assert "proxy answers with status 403" in await ask("GET /", through="public.test:443")
-    with pytest.raises(Refused, match="proxy answers with status 403"):
+    assert "proxy returned HTTP 403" in await ask("GET /", through="public.test:443")
+    with pytest.raises(Refused, match="proxy returned HTTP 403"):
         await send("GET", httpx.URL("http://public.test/simple/greet/"), [])
     asked.refuses = 503
     with pytest.raises(Refused, match="only with HTTPS"):

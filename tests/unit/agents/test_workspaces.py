@@ -167,7 +167,7 @@ async def test_a_stop_ends_a_command_of_the_project(tmp_path, step):
         await eventually((tmp_path / "agents/test-1/task/begun").exists)
         driver.stop(run)
         ended = await driver.ended(run)
-        assert (ended.error, ended.value, ended.check) == ("it was stopped", None, None)
+        assert (ended.error, ended.value, ended.check) == ("the run was stopped", None, None)
 
 
 @pytest.mark.parametrize("through_a_link", [False, True])
@@ -232,7 +232,7 @@ async def test_a_set_up_that_was_stopped_is_not_saved_whatever_its_status(tmp_pa
         run = await driver.start("test-1", input=b"true", raw=True, **turn(driver, tmp_path, "", project=project))
         await eventually((tmp_path / "agents/test-1/task/begun").exists)
         driver.stop(run)
-        assert ((await driver.ended(run)).error, kept(tmp_path)) == ("it was stopped", [])
+        assert ((await driver.ended(run)).error, kept(tmp_path)) == ("the run was stopped", [])
 
 
 @pytest.mark.long

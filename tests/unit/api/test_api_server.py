@@ -232,7 +232,7 @@ async def test_a_node_that_never_answers_is_reported(
     control.hang = True
     async with serving(control, path, limits=Limits(answer_s=3.0)):
         answer = await raw(path, b"GET /v1/peers HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
-    assert b"did not answer within 3 s" in answer
+    assert b"did not respond within 3 s" in answer
 
 
 async def test_more_than_the_bound_are_told_to_come_back(control: FakeControl, path: Path) -> None:
@@ -266,9 +266,7 @@ async def test_metrics_on_tcp_and_nothing_else_there(control: FakeControl, path:
         assert b" 200 " in await get("/healthz")
         elsewhere = await get("/v1/status")
         assert b" 404 " in elsewhere
-        assert b"nothing is served at /v1/status: see /metrics, /healthz" in elsewhere, (
-            "operations are for the socket"
-        )
+        assert b"/v1/status not found: try /metrics or /healthz" in elsewhere, "operations are for the socket"
 
 
 async def test_idle_clients_of_the_metrics_port_make_room(control: FakeControl, path: Path) -> None:
@@ -338,7 +336,7 @@ async def test_a_living_server_and_foreign_files_are_left_alone(control: FakeCon
         with pytest.raises(Busy, match="another process"):
             sockets.listen(path)
     path.write_text("precious")
-    with pytest.raises(ConfigError, match="another kind of file"):
+    with pytest.raises(ConfigError, match="not a socket"):
         sockets.listen(path)
     assert path.read_text() == "precious"
 
@@ -360,10 +358,12 @@ def test_nobody_home(path: Path) -> None:
 @pytest.mark.parametrize(
     ("answer", "why"),
     [
-        pytest.param(b"", "it stopped, and its log says why", id="nothing"),
-        pytest.param(b"HTTP/1.1 200 OK\r\n", "not an HTTP answer", id="half a head"),
-        pytest.param(b"nonsense\r\n\r\n", "not an HTTP answer", id="not http"),
-        pytest.param(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n{", "the answer was cut off", id="half a body"),
+        pytest.param(b"", "it has stopped; see its log", id="nothing"),
+        pytest.param(b"HTTP/1.1 200 OK\r\n", "not an HTTP response", id="half a head"),
+        pytest.param(b"nonsense\r\n\r\n", "not an HTTP response", id="not http"),
+        pytest.param(
+            b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n{", "the response was truncated", id="half a body"
+        ),
     ],
 )
 async def test_a_server_that_dies_midway_is_reported(path: Path, answer: bytes, why: str) -> None:
@@ -421,6 +421,9 @@ def test_a_suspended_node_is_named(path: Path) -> None:
 
 
 def test_a_node_that_is_too_busy_is_not_called_gone(path: Path) -> None:
-    with contextlib.closing(sockets.listen(path)), pytest.raises(CallFailed, match="runs, but did not") as raised:
+    with (
+        contextlib.closing(sockets.listen(path)),
+        pytest.raises(CallFailed, match="is running, but did not") as raised,
+    ):
         Client(path, timeout_s=0.01).call("status")
     assert raised.value.kind is FailureKind.BUSY

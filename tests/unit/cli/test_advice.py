@@ -77,7 +77,7 @@ def test_lend_takes_the_users_own_index_once_she_allows_its_host(tmp_path, monke
     home = machine(tmp_path, "alice").home
     monkeypatch.setenv("ZENMESH_HOME", str(home.path))
     monkeypatch.setenv("UV_DEFAULT_INDEX", "https://me:secret@mirror.test/simple/")
-    assert "your own index" in command("lend", "x", "--allow-host", PYPI, "--", "sh").err
+    assert "your package index" in command("lend", "x", "--allow-host", PYPI, "--", "sh").err
     assert home.config().agents[0].indexes == ()
     command("lend", "x", "--add-host", "mirror.test")
     assert home.config().agents[0].indexes == ("pypi=https://mirror.test/simple/",)

@@ -9,7 +9,7 @@ BOOKING = WINDOW | {"booking": "b" * 32, "type": "coder", "state": "booked", "re
 
 def test_a_new_booking_says_when_it_expires(capsys):
     show_negotiation({"offers": [WINDOW | {"in_time": True}], "refusals": [], "bookings": [BOOKING]}, 1, 3600)
-    assert "expires if unused in its first 10 minutes" in capsys.readouterr().out
+    assert "not used in its first 10 minutes" in capsys.readouterr().out
 
 
 def test_an_empty_line_separates_leases_from_bookings(capsys):

@@ -87,7 +87,7 @@ def test_a_run_for_people_tells_how_far_it_is_and_what_came_of_it() -> None:
     assert lines[0] == "1 of 5 s of faults"
     assert [line.split()[0] for line in lines[-4:]] == ["took", "agreed", "digest", "held"]
     assert re.search(r"^tasks +5 submitted, 5 done, \d lent", ran.out, re.MULTILINE)
-    assert re.fullmatch(r"agreed +\d+\.\d s after the core was repaired", lines[-3])
+    assert re.fullmatch(r"agreed +\d+\.\d s after the core hosts were repaired", lines[-3])
 
 
 def test_a_run_that_breaks_an_invariant_is_exit_1(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -110,20 +110,20 @@ def test_a_run_is_saved_to_be_edited(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
-        (["run", "no-such"], "no scenario is called 'no-such'"),
+        (["run", "no-such"], "unknown scenario 'no-such'"),
         (["run", "partition", "--swarms", "1"], "from 2"),
         (["run", "partition", "--for", "soon"], "--for soon: not a duration"),
         (["run", "partition", "--for", "0s"], "out of range"),
         (["run", "partition", "--seed", "x"], "--seed"),
-        (["run", "partition", *QUICK, "--trace", "no/such/page.html"], "there is no directory no/such"),
-        (["run", "partition", *QUICK, "--save", "no/such.json"], "there is no directory no"),
+        (["run", "partition", *QUICK, "--trace", "no/such/page.html"], "directory no/such does not exist"),
+        (["run", "partition", *QUICK, "--save", "no/such.json"], "directory no does not exist"),
         (["replay", "no-such.json"], "no-such.json: No such file"),
         (["minimize", "no-such.json"], "no-such.json: No such file"),
         (["fuzz", "--swarms", "0"], "--swarms"),
         (["fuzz", "--out", "no-such"], "no such directory"),
-        (["fuzz", "--time", "5"], "--time 5: not a duration"),
-        (["run", "partition", "--canary", "parrot"], "no canary is called 'parrot'"),
-        (["fuzz", "--canary", "parrot"], "no canary is called 'parrot'"),
+        (["fuzz", "--time", "5"], "--time 5: invalid duration"),
+        (["run", "partition", "--canary", "parrot"], "unknown injected bug 'parrot'"),
+        (["fuzz", "--canary", "parrot"], "unknown injected bug 'parrot'"),
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
@@ -157,7 +157,7 @@ def test_a_file_that_is_no_scenario_says_where(hasty: Path) -> None:
     """tests/unit/chaos/test_generator.py has the other mistakes that a file can hold."""
     hasty.write_text(json.dumps(HASTY | {"swarm": 3}))
     error = chaos("replay", str(hasty)).error(FailureKind.USAGE)
-    assert error.startswith(f"zenmesh: {hasty}: not a scenario: ")
+    assert error.startswith(f"zenmesh: {hasty}: invalid scenario: ")
     assert "unknown field `swarm`" in error
 
 
@@ -191,7 +191,7 @@ def test_minimize_writes_what_is_left_and_it_replays_to_the_last_bit(hasty: Path
 def test_a_file_from_other_code_is_told(hasty: Path) -> None:
     hasty.write_text(json.dumps(HASTY | {"digest": "0" * 32}))
     ran = chaos("replay", str(hasty))
-    assert f"recorded  {'0' * 32}, by other code" in ran.out
+    assert f"{'0' * 32}, recorded with different code" in ran.out
 
 
 @pytest.mark.long

@@ -36,4 +36,4 @@ def test_a_custom_action_is_decided_and_followed(tmp_path: Path, monkeypatch: py
         row = json.loads(beta(*command, "--json").out)
         conforms(row, "decisions")
         assert (row["details"], row["index"]) == (json.loads(DETAILS), 0)
-        assert "give only one of them" in beta(*command, "--id", proposal).error(2)
+        assert "--follow cannot be used with --id" in beta(*command, "--id", proposal).error(2)

@@ -52,7 +52,7 @@ def alpha(tmp_path: Path) -> Machine:
         (CorruptLog("/h/state/x.log", "torn"), 7, "/h/state/x.log: torn"),
         (DiskFull("/h/state/x.log", "full"), 7, "/h/state/x.log: full"),
         (PermissionError(13, "Permission denied", "/h/out"), 1, "/h/out: Permission denied"),
-        (KeyError("oops"), 1, "an unexpected error (KeyError: 'oops')"),
+        (KeyError("oops"), 1, "unexpected error (KeyError: 'oops')"),
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, Exception) else None,
 )
@@ -69,7 +69,10 @@ def test_a_directory_that_is_gone_is_named(tmp_path: Path, monkeypatch: pytest.M
     gone.rmdir()
     told = command("status", "--home", "alpha")
     monkeypatch.chdir(tmp_path)
-    assert (told.code, told.err) == (1, "zenmesh: this directory was removed: change into another one\n")
+    assert (told.code, told.err) == (
+        1,
+        "zenmesh: the current directory no longer exists: change to another directory\n",
+    )
 
 
 def test_a_later_try_is_advised() -> None:
@@ -123,7 +126,7 @@ MISUSES: list[tuple[tuple[str, ...], str]] = [
         "federation create: --admission: 'all' is not one",
     ),
     (("run", "--log-format", "xml"), "run: --log-format: 'xml' is not one of 'text', 'json'"),
-    (("recover",), "recover needs --new-term"),
+    (("recover",), "recover requires --new-term"),
     (("discover", "--for", "ever"), "--for ever: not a duration"),
 ]
 
@@ -209,7 +212,7 @@ def test_output_that_nobody_takes_is_no_traceback(arguments: tuple[str, ...], he
 
 def test_a_user_who_has_no_home_directory_is_told_to_name_a_home() -> None:
     """`~` cannot be expanded for an unknown user, as in a container whose user has no name."""
-    assert "name another place with --home" in command("status", "--home", "~no-such-user/node").error(2)
+    assert "specify a different path with --home" in command("status", "--home", "~no-such-user/node").error(2)
 
 
 def test_a_user_who_asks_by_sudo_is_led_to_the_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -219,7 +222,7 @@ def test_a_user_who_asks_by_sudo_is_led_to_the_home(tmp_path: Path, monkeypatch:
     monkeypatch.setenv("SUDO_USER", "bob")
     monkeypatch.delenv("ZENMESH_HOME", raising=False)
     monkeypatch.setattr("pwd.getpwnam", lambda name: SimpleNamespace(pw_dir=str(tmp_path / "nobody")))
-    assert "make one with `zenmesh up" in command("status").err
+    assert "create one with `zenmesh up" in command("status").err
     monkeypatch.setattr("pwd.getpwnam", lambda name: SimpleNamespace(pw_dir=str(tmp_path)))
     assert f"add --home {own}" in command("status").err
 
@@ -231,4 +234,4 @@ def test_a_node_that_starts_is_not_called_absent(alpha: Machine) -> None:
         ran = alpha("status")
     assert (ran.code, f"process {os.getpid()} has {alpha.home.path}" in ran.err) == (3, True)
     # Before a node has the lock, nothing shows that it starts.
-    assert "start it with `zenmesh up`, or wait if it is starting" in alpha("status").error(3)
+    assert "start one with `zenmesh up`, or wait" in alpha("status").error(3)

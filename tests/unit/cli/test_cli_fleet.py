@@ -24,7 +24,7 @@ def test_a_secret_is_private_and_is_replaced_only_on_request(tmp_path: Path, cap
     first = read_secret(file)
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     assert first.text not in (shown := capsys.readouterr().out)
-    assert "For a single server, it is 1" in shown
+    assert "For a single server, use 1" in shown
     assert main(["federation", "secret", str(file)]) == 2
     assert read_secret(file) == first
     file.chmod(0o640)
@@ -44,10 +44,10 @@ def test_a_printed_secret_works_as_a_shell_saves_it(tmp_path: Path, capsys, enco
 @pytest.mark.parametrize(
     ("content", "options", "said"),
     [
-        (None, ["--expect", "3"], "--expect needs --secret-file"),
+        (None, ["--expect", "3"], "--expect requires --secret-file"),
         (None, ["--secret-file", "FILE"], "no such file"),
-        (b"hunter2\n", ["--secret-file", "FILE"], "easy to guess"),
-        (b"\xff\x00\xfe", ["--secret-file", "FILE"], "cannot be used"),
+        (b"hunter2\n", ["--secret-file", "FILE"], "may be guessable"),
+        (b"\xff\x00\xfe", ["--secret-file", "FILE"], "cannot use the secret file"),
         ("good", ["--secret-file", "FILE", "--bootstrap", "http://seed"], "HOST:PORT"),
         ("good", ["--secret-file", "FILE", "--federation", "My Lab"], "federation"),
         ("good", ["--secret-file", "FILE", "--join", "-"], "give only one"),
@@ -108,7 +108,7 @@ def test_doctor_names_a_missing_secret_and_advises_no_founding(tmp_path: Path) -
     save_options(home, {"secret_file": str(tmp_path / "secret")})
     checks = {check.name: check for check in examine(home.path)}
     assert checks["secret"].state is State.FAILED
-    assert "by its secret" in checks["federation"].advice
+    assert "using its secret" in checks["federation"].advice
     main(["federation", "secret", str(tmp_path / "secret")])
     assert "secret" not in [check.name for check in examine(home.path)]
 

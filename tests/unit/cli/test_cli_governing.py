@@ -83,7 +83,7 @@ def test_what_holds_for_a_swarm_is_asked_for_by_its_name(alpha: Machine, beta: M
     assert alpha.json(*options, json.dumps(details))["details"]["target"] == swarm_of(beta)
     assert "details   kind=swarm target=beta priority=high\n" in alpha(*options, json.dumps(details)).out
     ran = alpha(*options, json.dumps({**details, "target": "betty"}))
-    assert (ran.code, "no swarm is called 'betty'" in ran.err) == (FailureKind.USAGE, True)
+    assert (ran.code, "swarm 'betty' not found" in ran.err) == (FailureKind.USAGE, True)
 
 
 def test_whom_a_certificate_is_for_is_shown_by_name(alpha: Machine, sim: SimFederation) -> None:
@@ -138,8 +138,8 @@ def test_operators_vote_on_what_is_open(sim: SimFederation, alpha: Machine, beta
     }
     assert f"{proposal}  set_weight" in alpha("proposals").out
     assert alpha.json("proposals")["proposals"][-1]["ballots"] == {"beta": "APPROVE"}
-    assert alpha("vote", proposal, "Reject").out == f"REJECT: the vote on {proposal} is cast.\n"
-    assert "has voted REJECT on it already: a vote is final" in alpha("vote", proposal, "approve").error(6)
+    assert alpha("vote", proposal, "Reject").out == f"REJECT: your vote on {proposal} was cast.\n"
+    assert "already voted REJECT" in alpha("vote", proposal, "approve").error(6)
 
 
 def test_decisions_are_listed_from_a_height_on(alpha: Machine, beta: Machine) -> None:
@@ -169,8 +169,8 @@ def test_a_terminal_shows_the_beginning_of_ids_and_of_what_is_long(
 
 def test_nothing_is_open_where_nothing_was_asked(tmp_path: Path) -> None:
     with serving_sim(sim_of(1), tmp_path, "alpha") as (alone,):
-        assert alone("proposals").out == "nothing is open\n"
-        assert alone("decisions").out == "nothing was decided\n"
+        assert alone("proposals").out == "no open proposals\n"
+        assert alone("decisions").out == "no decisions\n"
         assert alone.json("decisions") == {"since": 0, "decisions": []}
 
 
@@ -183,7 +183,7 @@ def test_a_decision_is_printed_or_written_once(alpha: Machine, beta: Machine, tm
     assert json.loads(file.read_text()) | {"votes": decided["votes"]} == decided
     assert "votes" not in json.loads(file.read_text())  # earlier releases verify it too
     again = beta("decisions", "--id", decided["proposal"], "--output", str(file))
-    assert (again.code, "is there already: name another file" in again.err) == (2, True)
+    assert (again.code, "already exists" in again.err) == (2, True)
     other = beta("decisions", "--id", decided["proposal"], "--output", str(tmp_path / "e.json"))
     assert f"`zenmesh verify {tmp_path / 'e.json'} --genesis GENESIS`" in other.out
 
@@ -191,30 +191,33 @@ def test_a_decision_is_printed_or_written_once(alpha: Machine, beta: Machine, tm
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (("vote", "zz", "approve"), "'zz' is not a proposal id"),
-        (("vote", "f" * 33, "approve"), "is not a proposal id"),
-        (("vote", "ffff", "approve"), "no proposal that is open begins with 'ffff'"),
+        (("vote", "zz", "approve"), "invalid proposal ID 'zz'"),
+        (("vote", "f" * 33, "approve"), "invalid proposal ID"),
+        (("vote", "ffff", "approve"), "no open proposal has an ID starting with 'ffff'"),
         (("vote", "ffff", "perhaps"), "vote: CHOICE: 'perhaps' is not one of"),
         (("vote", "ffff", "approve", "--reason", "x" * 513), "reason has 513 bytes, and the limit is 512"),
-        (("decisions", "--id", "ffff"), "no decision that is remembered here begins with 'ffff'"),
-        (("decisions", "--output", "file"), "--output writes one decision: name it with --id"),
+        (("decisions", "--id", "ffff"), "no stored decision has an ID starting with 'ffff'"),
+        (("decisions", "--output", "file"), "--output requires --id"),
         (("decisions", "--since", "-1"), "decisions: --since: "),
         (("propose", "WEATHER", "--action", "a", "--details", "{}"), "propose: SUBJECT: 'WEATHER' is not one of"),
-        (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", "x"), "--details is not JSON"),
-        (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", "[]"), "--details is a JSON object"),
+        (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", "x"), "--details is not valid JSON"),
+        (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", "[]"), "--details must be a JSON object"),
         (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", '{"a": NaN}'), "NaN is not a JSON number"),
-        (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", '{"a": 1e999}'), "--details is not JSON"),
+        (("propose", "PRIORITY_CHANGE", "--action", "a", "--details", '{"a": 1e999}'), "--details is not valid JSON"),
         (
             ("propose", "PRIORITY_CHANGE", "--action", "a", "--details", r'{"a": "\ud83d"}'),
-            "--details holds an unpaired",
+            "--details contains an unpaired",
         ),
-        (("propose", "PRIORITY_CHANGE", "--action", "dance", "--details", "{}"), "no action is called 'dance'"),
-        ((*PRIORITY, "--deadline", "8d"), "--deadline 8d: out of range: give a value from 1s to 7d"),
-        (("federation", "admit", "dan"), "no request of 'dan' waits for this queen's vote; waiting: none"),
-        (("expel", "dan", "--reason", "r"), "no swarm is called 'dan': `zenmesh members` lists them"),
+        (("propose", "PRIORITY_CHANGE", "--action", "dance", "--details", "{}"), "unknown action 'dance'"),
+        ((*PRIORITY, "--deadline", "8d"), "--deadline 8d: out of range: must be between 1s and 7d"),
+        (
+            ("federation", "admit", "dan"),
+            "no request from 'dan' is waiting for this swarm's vote; pending requests: none",
+        ),
+        (("expel", "dan", "--reason", "r"), "swarm 'dan' not found"),
         (
             ("reinstate", "beta", "--reason", "r"),
-            "beta is ACTIVE: this command is for a member that is SUSPENDED or QUARANTINED or EXP",
+            "beta is ACTIVE, but this command requires a member that is SUSPENDED or QUARANTINED or EXP",
         ),
     ],
     ids=lambda value: " ".join(value)[:50] if isinstance(value, tuple) else None,
@@ -234,18 +237,18 @@ def test_one_alone_is_refused_with_five_and_told_what_would_fix_it(tmp_path: Pat
         for arguments in (PRIORITY, ("expel", "alpha", "--reason", "gone"), ("leave",), ("vote", "0a", "approve")):
             ran = gamma(*arguments)
             assert (ran.code, ran.out) == (FailureKind.NO_QUORUM, "")
-            assert "1 of 3 weight is in reach and a decision takes 2: waiting for " in ran.err
-            assert "(MINORITY); start their nodes or repair the network: see `zenmesh peers`" in ran.err
+            assert "1 of 3 voting weight is reachable, but a decision requires 2: waiting for " in ran.err
+            assert "(MINORITY); start their nodes or fix the network" in ran.err
         quorum = gamma.json("members")["quorum"]
         assert (quorum["state"], quorum["can"], quorum["needed"]) == ("MINORITY", ["own"], 2)
         shown = gamma("status").out
-        assert "- the federation cannot decide proposals, or let members join or leave: 1 of 3 weight" in shown
+        assert "- the federation cannot decide on proposals or change its membership: 1 of 3 voting weight" in shown
         assert re.search(r"alpha is offline \(for \d+ s\)", shown)
         for command in (("status", "--verbose"), ("members",)):
             shown = gamma(*command).out
-            assert "quorum      MINORITY: 1 of 3 weight is in reach" in shown
-            assert "it cannot   decide proposals, or let members join or leave\n" in shown
-            assert "to fix it   start their nodes or repair the network: see `zenmesh peers`\n" in shown
+            assert "quorum MINORITY: 1 of 3 voting weight is reachable" in shown
+            assert "cannot decide on proposals or change its membership\n" in shown
+            assert "to fix start their nodes or fix the network connection (see `zenmesh peers`)\n" in shown
             assert re.search(r"alpha .*offline for \d+ s  ", shown)
         assert {row["health"]["state"] for row in gamma.json("members")["members"]} == {"active", "suspected"}
 
@@ -268,7 +271,7 @@ def test_an_upgrade_names_the_members_that_it_would_stop(
     monkeypatch.setattr("sys.stdin", io.StringIO(answer))
     with serving_sim(sim_of(2, set_protocol_version=None), tmp_path, "alpha") as (alpha,):
         ran = alpha("federation", "upgrade")
-        assert ran.err.count(f"Not seen with that: beta ({version})\n") == warns
+        assert ran.err.count(f"Not known to be upgraded: beta ({version})\n") == warns
         assert (ran.code == 0, len(alpha.json("proposals")["proposals"])) == (votes, votes)
 
 
@@ -280,10 +283,10 @@ def test_an_old_node_proposes_no_rules_that_it_lacks(alpha: Machine, monkeypatch
 def test_where_the_creator_governs_nothing_is_proposed(tmp_path: Path) -> None:
     sim = formed("alpha", "beta", config=CREATORS_RULE)
     with serving_sim(sim, tmp_path, "beta") as (beta,):
-        assert "the creator still governs; this node holds the handover back" in beta(*PRIORITY).error(6)
+        assert "governance transfer is disabled on this node" in beta(*PRIORITY).error(6)
         assert "governed by its creator" in beta("members").out
         shown = beta("status").out
-        assert "governed by its creator alone; this node holds the handover back: once all nodes are up" in shown
+        assert "the governance transfer is disabled on this node: " in shown
         assert "quorum " not in shown
 
 
@@ -333,14 +336,14 @@ def test_members_come_and_go(tmp_path: Path) -> None:
             "reason": "it lies",
         }
         shown = alpha("members").out
-        assert shown.partition("warning: one more loss")[0].splitlines()[-1].split()[:4] == [
+        assert shown.partition("warning: losing one more voter")[0].splitlines()[-1].split()[:4] == [
             "delta",
             swarm,
             "EXPELLED",
             "0",
         ]
-        assert "quorum      QUORATE: 3 of 3 weight is in reach: decisions can be made\n" in shown
-        assert "rule        two-thirds: tolerates up to 0 crashed and 0 hostile member(s)\n" in shown
+        assert "quorum QUORATE: 3 of 3 voting weight is reachable" in shown
+        assert "rule two-thirds: tolerates up to 0 crashed and 0 Byzantine member(s)\n" in shown
         assert delta("memory", "put", "k", "1").code == FailureKind.REJECTED
         assert "the members have expelled this swarm" in delta("status").out
         assert alpha("reinstate", "delta", "--reason", "mended", "--wait").code == 0
@@ -350,10 +353,10 @@ def test_members_come_and_go(tmp_path: Path) -> None:
         assert (left["swarm"], left["state"]) == ("delta", "LEFT")
         assert states(alpha)["delta"] == "LEFT"
         ran = alpha("reinstate", "delta", "--reason", "mended")
-        assert (ran.code, "delta is LEFT: this command is for a member that is" in ran.err) == (2, True)
+        assert (ran.code, "delta is LEFT, but this command requires" in ran.err) == (2, True)
 
 
-@pytest.mark.parametrize(("others_know", "then"), [(True, "can be stopped"), (False, "let it run until one")])
+@pytest.mark.parametrize(("others_know", "then"), [(True, "can now stop its node"), (False, "Keep it running until")])
 def test_a_user_who_left_hears_whether_its_node_may_be_stopped(
     others_know: bool, then: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -367,10 +370,10 @@ def states(machine: Machine) -> dict[str, str]:
 
 def test_status_says_who_governs_and_what_is_open(sim: SimFederation, alpha: Machine, beta: Machine) -> None:
     weigh(sim, alpha)
-    assert " left. It waits for your vote: `zenmesh vote " in beta("status").out
+    assert " left. Your vote is needed: `zenmesh vote " in beta("status").out
     told = beta("status", "--verbose").out
     assert "governed    by its queens, led by " in told
-    assert " left. It waits for your vote: `zenmesh vote " in told
+    assert " left. Your vote is needed: `zenmesh vote " in told
     assert "this queen votes" in told
 
 
@@ -394,7 +397,7 @@ def test_the_root_key_renews_a_certificate(sim: SimFederation, alpha: Machine, t
     assert renewed["swarm"] == "alpha"
     assert renewed["expires_ms"] == ends + 1, "none ends before the one that it replaces"
     assert "The certificate of alpha in term 1 holds until" in alpha("renew", "--root-key", file).out
-    assert "That is later than --expires asks" in alpha("renew", "--root-key", file, "--expires", "1d").out
+    assert "later than --expires requested" in alpha("renew", "--root-key", file, "--expires", "1d").out
     (row,) = [row for row in alpha.json("members")["members"] if row["swarm"] == "alpha"]
     assert row["expires_ms"] > ends + 1
 

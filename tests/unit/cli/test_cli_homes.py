@@ -34,7 +34,7 @@ def test_init_makes_a_home_with_three_keys(tmp_path: Path) -> None:
 def test_init_says_where_the_root_key_lies_and_where_it_belongs(tmp_path: Path) -> None:
     ran = Machine(Home(tmp_path / "new"))("init", "--swarm", "alpha", "--project", "demo")
     assert str(tmp_path / "new" / "keys" / "root.key") in ran.out
-    assert "move it offline" in ran.out
+    assert "move the key offline" in ran.out
 
 
 def test_init_takes_several_addresses(tmp_path: Path) -> None:
@@ -53,7 +53,7 @@ def test_the_home_comes_from_the_environment(tmp_path: Path, monkeypatch: pytest
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (("--swarm", "Alpha", "--project", "demo"), "swarm = 'Alpha': a name has 1 to 64 of a-z 0-9"),
+        (("--swarm", "Alpha", "--project", "demo"), "swarm = 'Alpha': a name must be 1 to 64"),
         (("--swarm", "alpha", "--project", "a b"), "project = 'a b': letters, digits and . _ -"),
         (("--swarm", "alpha", "--project", "demo", "--profile", "fast"), "init: --profile: 'fast' is not one of"),
         (("--swarm", "alpha", "--project", "demo", "--listen", "4150"), "listen = "),
@@ -105,7 +105,7 @@ def test_create_gives_up_a_join_that_waits(alpha: Machine) -> None:
 
 
 def test_create_needs_a_name_and_the_root_key(alpha: Machine) -> None:
-    assert "federation = 'Ac me': a name has" in alpha("federation", "create", "--name", "Ac me").err
+    assert "federation = 'Ac me': a name must be" in alpha("federation", "create", "--name", "Ac me").err
     (alpha.home.keys / ROOT.file).rename(alpha.home.path.parent / "root.key")
     assert "root.key is missing: this needs the root key" in alpha("federation", "create", "--name", "acme").error(2)
 
@@ -130,7 +130,7 @@ def test_genesis_overwrites_nothing(alpha: Machine, tmp_path: Path) -> None:
 
 
 def test_without_a_federation_there_is_no_genesis(alpha: Machine) -> None:
-    assert "belongs to no federation" in alpha("federation", "genesis").error(4)
+    assert "does not belong to a federation" in alpha("federation", "genesis").error(4)
 
 
 # archives
@@ -194,4 +194,4 @@ def test_a_directory_that_is_no_home_is_named(tmp_path: Path, arguments: tuple[s
     ids=" ".join,
 )
 def test_a_node_that_does_not_run_is_exit_3(alpha: Machine, arguments: tuple[str, ...]) -> None:
-    assert "start it with `zenmesh up`" in alpha(*arguments).error(3)
+    assert "start one with `zenmesh up`" in alpha(*arguments).error(3)

@@ -64,7 +64,7 @@ def test_a_copied_home_joins_nothing_under_the_keys_of_the_other(
     assert (ran.code, "`zenmesh up --join - --home NEW_DIRECTORY`" in ran.err) == (2, True)
     inviter = parse_ticket(ticket).addresses[0].rpartition("/p2p/")[2]
     monkeypatch.setattr("bootstrap.identity.founding.peer_id_of", lambda _: inviter)
-    assert "is a copy of the home that it would join" in beta("join", ticket).error(2)
+    assert "trying to join, or a copy of it" in beta("join", ticket).error(2)
     assert beta.home.pending_join() is None
 
 
@@ -95,7 +95,7 @@ def test_a_ticket_with_line_breaks_is_kept_as_one_line(
 
 def test_nothing_on_standard_input_is_no_ticket(beta: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"")))
-    assert "this is not a ticket" in beta("join", "-").error(2)
+    assert "invalid ticket" in beta("join", "-").error(2)
 
 
 def test_a_later_join_replaces_an_earlier_one(beta: Machine, ticket: str) -> None:
@@ -107,14 +107,14 @@ def test_a_later_join_replaces_an_earlier_one(beta: Machine, ticket: str) -> Non
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        ((), "give exactly one of"),
-        (("--lan", "--peer", PEER), "give exactly one of"),
-        (("zm1abc", "--lan"), "give exactly one of"),
-        (("hello",), "this is not a ticket"),
-        (("zm1abc",), "cut or mistyped"),
-        (("--peer", "192.0.2.1:4150"), "--peer 192.0.2.1:4150: not a multiaddr"),
-        (("--peer", "/ip4/192.0.2.1/tcp/4150"), "/p2p/PEER_ID are missing"),
-        (("--peer", PEER.replace("tcp", "udp")), "only TCP is spoken"),
+        ((), "specify exactly one of"),
+        (("--lan", "--peer", PEER), "specify exactly one of"),
+        (("zm1abc", "--lan"), "specify exactly one of"),
+        (("hello",), "invalid ticket"),
+        (("zm1abc",), "truncated or mistyped"),
+        (("--peer", "192.0.2.1:4150"), "--peer 192.0.2.1:4150: expected a multiaddr"),
+        (("--peer", "/ip4/192.0.2.1/tcp/4150"), "must include a port and /p2p/PEER_ID"),
+        (("--peer", PEER.replace("tcp", "udp")), "only TCP is supported"),
         (("--lan", "--federation", "acme"), "64 hexadecimal digits"),
     ],
     ids=["none", "two", "ticket and lan", "not a ticket", "cut", "host:port", "no peer", "udp", "federation"],
@@ -131,15 +131,15 @@ def test_an_expired_ticket_is_rejected_at_once(beta: Machine, ticket: str, wall:
 
 
 def test_ask_takes_one_whole_member(beta: Machine) -> None:
-    assert "--ask gets a ticket from a member" in beta("join", "--ask", "alice", "--lan").error(2)
-    assert "/p2p/PEER_ID are missing" in beta("join", "--ask", "/ip4/192.0.2.1/tcp/4150").error(2)
+    assert "--ask obtains a ticket from a member" in beta("join", "--ask", "alice", "--lan").error(2)
+    assert "must include a port and /p2p/PEER_ID" in beta("join", "--ask", "/ip4/192.0.2.1/tcp/4150").error(2)
 
 
 def test_a_lone_member_leaves_only_when_told_to(beta: Machine, ticket: str) -> None:
     beta.json("federation", "create", "--name", "acme")
     for line in (["join", ticket], ["up", "--join", ticket], ["join", "--lan"], ["join", "--lan", "--switch"]):
         said = beta(*line).error(6)
-        assert "'acme' already. To leave it for another" in said
+        assert "already belongs to the federation 'acme'. To switch" in said
         assert shlex.split(said.split("`")[1]) == ["zenmesh", "join", "--switch", "-", "--home", str(beta.home.path)]
     assert beta.home.pending_join() is None
 
@@ -219,11 +219,13 @@ def test_a_join_that_waits_says_for_what(asking: tuple[Machine, SimFederation]) 
     address = f"{sim['alpha'].address}/p2p/{sim['alpha'].peer}"
     joined = beta.json("join", "--peer", address)
     assert joined["state"] == "pending"
-    assert joined["reason"] == "this federation admits by vote of its members; they vote on it now"
+    assert (
+        joined["reason"] == "joining this federation requires a vote of its members; the members are voting on it now"
+    )
     status = beta.json("status")
     assert status["role"] == "applicant"
     assert status["pending_join"]["state"] == "pending"
-    assert "this federation admits by vote of its members; they vote on it now" in beta("status").out
+    assert "requires a vote of its members; the members are voting on it now" in beta("status").out
 
 
 def answering(state: str, reason: str) -> FakeControl:
@@ -243,7 +245,7 @@ def test_a_refusal_is_exit_6(beta: Machine, ticket: str) -> None:
     control = answering("rejected", "the name 'beta' is taken")
     with serving_in_thread(control, beta.home.path / "control.sock"):
         ran = beta("join", ticket)
-    assert "the federation refused: the name 'beta' is taken" in ran.error(6)
+    assert "rejected the join request: the name 'beta' is taken" in ran.error(6)
     assert control.asked[0] == Join(ticket=ticket)
 
 

@@ -110,36 +110,36 @@ def test_other_spellings_of_toml_can_be_edited(home, pools):
         ("x", "--preset claude|codex|gemini|opencode, or a command"),
         ("X! -- cat", "TYPE: 1 to 56"),
         ("x --stop", "no agents of type x"),
-        ("x --stop --to bob", "no other options"),
+        ("x --stop --to bob", "cannot be used with other options"),
         ("x --preset clod", "--preset: one of claude"),
-        ("x --preset claude", "--key-file: the agent needs an API key"),
+        ("x --preset claude", "--key-file: the agent requires an API key"),
         ("x --preset claude --key-file key --open", "--open: coding agents"),
         ("x --preset claude --key-file key --to *", "--to: agents that execute"),
         ("x --preset claude --key-file key --model-api openai", "speaks only anthropic"),
         ("x --preset opencode --key-file key", "--model: opencode has no default"),
-        ("x --preset claude --key-file key --model sonnet", "use the vendor's id"),
+        ("x --preset claude --key-file key --model sonnet", "use the vendor's model ID"),
         ("x --preset claude --key-file key --effort extreme", "--effort: claude knows only low"),
         ("x --preset gemini --key-file key --effort low", "--effort: gemini has no choice"),
-        ("x --preset gemini --key-file key --context-window 9000", "--context-window: only the presets"),
-        ("x --preset codex --key-file key --context-window 32", "--context-window: a number of tokens"),
-        ("x --preset codex --key-file key --model-header team", "--model-header: a name, a colon"),
+        ("x --preset gemini --key-file key --context-window 9000", "--context-window: only supported by the presets"),
+        ("x --preset codex --key-file key --context-window 32", "--context-window: expected a token count"),
+        ("x --preset codex --key-file key --model-header team", '--model-header: expected "name: value"'),
         ("x --preset codex --key-file key --model-header Host:a", "sets Host itself"),
-        ("x --try --open -- cat", "have no model"),
-        ("x --key-file key -- cat", "--model-api: name the API"),
+        ("x --try --open -- cat", "do not use a model"),
+        ("x --key-file key -- cat", "--model-api: the other model settings require it"),
         (f"x --key-file lost --model-url {URL} -- cat", "lost cannot be read"),
-        (f"x --key-env KEY --env KEY --model-url {URL} -- cat", "only the gateway may see"),
-        ("x --model-url localhost:11434 -- cat", "--model-url: an address such as"),
+        (f"x --key-env KEY --env KEY --model-url {URL} -- cat", "only the gateway may access"),
+        ("x --model-url localhost:11434 -- cat", "--model-url: expected a URL"),
         ("x --index pypi=https://ada:password@packages.test/simple -- cat", "without a password"),
         ("x --index https://packages.test/simple -- cat", "--index: KIND=URL"),
-        ("x --tool no-such-tool -- cat", "--tool no-such-tool: there is no such program"),
+        ("x --tool no-such-tool -- cat", "--tool no-such-tool: not found on your PATH"),
         ("x --allow-host https://packages.test -- cat", "--allow-host: "),
         ("x --available never -- cat", "--available: "),
         ("x --knows . -- cat", "git"),
         ("x --read lost -- cat", "no such file"),
-        ("x --read alice/keys -- cat", "no agent sees the home"),
-        ("x -- no-such-program", "there is no program"),
-        ("x -- python3 lost.py", "there is no file lost.py"),
-        pytest.param("x --mode lines -- cat", "exited before it wrote", marks=pytest.mark.sandbox),
+        ("x --read alice/keys -- cat", "inside the node's home"),
+        ("x -- no-such-program", "program 'no-such-program' not found"),
+        ("x -- python3 lost.py", "file not found: lost.py"),
+        pytest.param("x --mode lines -- cat", "exited before writing", marks=pytest.mark.sandbox),
         pytest.param('x -- echo {"op":"ready"}', "add --mode lines", marks=pytest.mark.sandbox),
     ],
 )
@@ -262,7 +262,9 @@ def test_lending_a_key_to_others_points_to_the_vendors_terms(home):
 
 @pytest.mark.parametrize("query", ["?key=secret", "?api-version=1&key=secret"])
 def test_an_address_has_no_query_but_the_version_of_azure(home, query):
-    assert "only api-version" in command("lend", "a", "--model-url", URL + query, "--", "cat").error(2)
+    assert "api-version is the only query parameter" in command(
+        "lend", "a", "--model-url", URL + query, "--", "cat"
+    ).error(2)
 
 
 @pytest.mark.sandbox
@@ -279,7 +281,7 @@ def quota_of(home):
 @pytest.mark.sandbox
 def test_a_new_pool_has_ten_dollars_until_the_lender_names_a_limit(home):
     ran = command("lend", "a", "--model-url", URL, "--model", "mine", "--", "cat")
-    assert "$10.00 a day for each borrower; 2,000,000 tokens of models without a price" in ran.out
+    assert "$10.00 a day for each borrower; 2,000,000 tokens for models with no known price" in ran.out
     assert ("no price is known for mine" in ran.err, quota_of(home)) == (True, (10, 2_000_000, 0))
     assert "--price mine=INPUT,OUTPUT" in command("lend", "a", "--usd-per-day", "3").error(2)
     lend("a", "--usd-per-day", "3", "--price", "mine=1,2")
@@ -319,7 +321,7 @@ def test_borrowers_come_and_go_and_whoever_loses_access_is_named(home):
     assert lend("a", "--to", "bob")["lost"] == ["*"]
     assert lend("a", "--add", "eli-vm", "--add", "bob")["pool"]["lend_to"] == ["bob", "eli-vm"]
     assert "did you mean eli-vm?" in command("lend", "a", "--remove", "eli").error(2)
-    assert "neither --add" in command("lend", "a", "--to", "bob", "--add", "fay").error(2)
+    assert "cannot be used with --add" in command("lend", "a", "--to", "bob", "--add", "fay").error(2)
     assert "lend a --add bob --add eli-vm" in command("lend", "a", "--to", "fay").err
     assert (lend("a", "--remove", "fay")["lost"], home.config().agents[0].lend_to) == (["fay"], ())
 
@@ -341,7 +343,7 @@ def test_a_block_holds_for_every_pool_and_leaves_no_trace(home):
     assert "bob is blocked" in lend("a", "--to", "*", "--to", "bob")["warnings"][-1]
     lend("a", "--to", "*")
     assert "your own swarm" in command("lent", "block", "alice").error(2)
-    assert "you have blocked bob" in command("lent", "unblock", "bobb").error(2)
+    assert "currently blocked: bob" in command("lent", "unblock", "bobb").error(2)
     assert command("lent", "block", "*").code != 0
     assert "may borrow a, b" in command("lent", "unblock", "bob").out
     assert (home.config(), "blocked" in home.config_file.read_text()) == (before, False)
@@ -362,5 +364,5 @@ def test_a_node_that_knows_no_blocks_is_called_too_old(home, monkeypatch):
 def test_a_key_in_a_directory_that_another_pool_reads_gets_a_warning(home, tmp_path):
     (tmp_path / "data").mkdir()
     key = shutil.copy("key", tmp_path / "data")
-    assert "replaces it" not in str(lend("x", "--model-url", URL, "--key-file", key, "--", "cat")["warnings"])
-    assert f"can read {key} once" in str(lend("y", "--read", "data", "--", "cat")["warnings"])
+    assert "replaces the file" not in str(lend("x", "--model-url", URL, "--key-file", key, "--", "cat")["warnings"])
+    assert f"can read {key} if" in str(lend("y", "--read", "data", "--", "cat")["warnings"])

@@ -79,7 +79,7 @@ def test_put_reads_standard_input(alpha: Machine, monkeypatch: pytest.MonkeyPatc
 
 def test_put_replicated_waits_for_others(alpha: Machine) -> None:
     assert alpha.json("memory", "put", "held", "1", "--replicated")["replicated"] is True
-    assert "held by enough other members" in alpha("memory", "put", "held", "2", "--replicated").out
+    assert "replicated to enough other members" in alpha("memory", "put", "held", "2", "--replicated").out
 
 
 def test_rm_removes_a_key_of_its_own(alpha: Machine) -> None:
@@ -93,17 +93,21 @@ def test_rm_removes_a_key_of_its_own(alpha: Machine) -> None:
 @pytest.mark.parametrize(
     ("arguments", "code", "says"),
     [
-        (("memory", "get", "nothing"), 1, "no swarm has 'nothing'"),
-        (("memory", "get", "shared", "--swarm", "gamma"), 2, "no member is called 'gamma'; the members are: "),
-        (("memory", "rm", "beta/only"), 1, "only a swarm's own keys can be removed"),
-        (("memory", "put", "key", "hello"), 2, "the value is not JSON"),
+        (("memory", "get", "nothing"), 1, "key 'nothing' not found"),
+        (("memory", "get", "shared", "--swarm", "gamma"), 2, "no member is named 'gamma'; current members: "),
+        (("memory", "rm", "beta/only"), 1, "can only remove its own keys"),
+        (("memory", "put", "key", "hello"), 2, "the value is not valid JSON"),
         (("memory", "put", "key", "NaN"), 2, "NaN is not a JSON number"),
-        (("memory", "put", "key", "[1e999]"), 2, "the value is not JSON (Out of range float"),
-        (("memory", "put", "key", "[" * 100_000), 2, "the value is not JSON"),
+        (("memory", "put", "key", "[1e999]"), 2, "the value is not valid JSON (Out of range float"),
+        (("memory", "put", "key", "[" * 100_000), 2, "the value is not valid JSON"),
         (("memory", "put", "key", r'["\ud83d"]'), 2, r"the value holds an unpaired surrogate (\ud83d)"),
-        (("memory", "put", "", "1"), 2, "the key is empty"),
-        (("memory", "put", "k\udcff", "1"), 2, r"key = 'k\udcff': not a text in UTF-8"),
-        (("federation", "admit", "gamma"), 2, "no request of 'gamma' waits for this queen's vote; waiting: none"),
+        (("memory", "put", "", "1"), 2, "the key must not be empty"),
+        (("memory", "put", "k\udcff", "1"), 2, r"key = 'k\udcff': not valid UTF-8"),
+        (
+            ("federation", "admit", "gamma"),
+            2,
+            "no request from 'gamma' is waiting for this swarm's vote; pending requests: none",
+        ),
         (("invite", "--expires", "0s"), 2, "--expires 0s: out of range"),
         (("invite", "--expires", "367d"), 2, "--expires 367d: out of range"),
         (("invite", "--expires", "soon"), 2, "--expires soon: not a duration"),
@@ -126,7 +130,7 @@ def test_what_cannot_be_is_refused_with_a_sentence(
 def test_invite_prints_the_ticket_alone(alpha: Machine) -> None:
     ran = alpha("invite")
     assert ran.out.count("\n") == 1
-    assert "works on this network or VPN alone" in ran.err
+    assert "only works on this network or VPN" in ran.err
     assert parse_ticket(ran.out).federation_name == "meadow"
 
 
@@ -140,7 +144,7 @@ def test_status_is_short_and_plain_while_all_is_well(beta: Machine) -> None:
     lines = [line.split(maxsplit=1) for line in beta("status").out.splitlines()]
     assert [name for name, _ in lines] == ["swarm", "node", "members", "agents", "work"]
     assert dict(lines)["swarm"] == "beta (project demo), in the federation meadow"
-    assert dict(lines)["members"] == "online: beta (you), alpha; a decision takes both voters"
+    assert dict(lines)["members"] == "online: beta (you), alpha; decisions require both voters"
 
 
 def test_status_lists_agents_and_what_waits(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:
@@ -160,7 +164,7 @@ def test_status_lists_agents_and_what_waits(alpha: Machine, capsys: pytest.Captu
     assert [line.partition(":")[0] for line in waiting.splitlines()] == [
         "Waiting for you",
         '- task aaaaaaaa asks "Which database??[2J"',
-        "- task bbbbbbbb has a plan that waits for your approval",
+        "- task bbbbbbbb has a plan awaiting your approval",
     ]
     assert [line.partition(":")[0] for line in problems.splitlines()] == [
         "Needs attention",
@@ -175,7 +179,7 @@ def test_status_says_whom_to_ask_and_whose_key_pays(alpha: Machine, capsys: pyte
     show_status(alpha.json("status"), Activity(without_access=[coder]))
     assert "ask beta to run `zenmesh lend coder --add alpha`" in capsys.readouterr().out
     show_status(alpha.json("status"), Activity(agents=[coder], offers=[coder]))
-    assert "your key pays for those. With `--to beta`" in capsys.readouterr().out
+    assert "billed to your API key. With `--to beta`" in capsys.readouterr().out
 
 
 def test_status_says_everything_with_verbose(beta: Machine) -> None:
@@ -199,7 +203,10 @@ def test_status_says_what_an_operator_should_look_at(alpha: Machine, capsys: pyt
     read_only = "read-only: asking the other members"
     show_status({**status, "pending_joins": [{"swarm": "eve"}], "warnings": ["check NTP"], "read_only": read_only})
     told = capsys.readouterr().out
-    assert "eve asks to be admitted: `zenmesh federation admit eve`. For a laptop, add `--no-vote`\n" in told
+    assert (
+        "eve is requesting to join: run `zenmesh federation admit eve` to approve. For a laptop, add `--no-vote`\n"
+        in told
+    )
     assert "- check NTP\n" in told
     assert "cannot write or vote: read-only: asking the other members\n" in told
 
@@ -220,8 +227,8 @@ def test_status_of_an_older_node_is_shown(alpha: Machine, capsys: pytest.Capture
     show_status({**status, "without_vote": [{"swarm": "eve", "reason": "alpha has brought in enough"}]})
     told = capsys.readouterr().out
     assert (
-        "eve takes part without a vote: alpha has brought in enough. A laptop needs none. If it always runs,"
-        " `zenmesh federation admit eve` casts this" in told
+        "eve is a non-voting member: alpha has brought in enough. A laptop does not need a vote. If it is always on,"
+        " run `zenmesh federation admit eve`" in told
     )
 
 
@@ -232,9 +239,9 @@ def test_status_counts_a_fleets_members_without_a_vote(alpha: Machine, capsys: p
 
 
 def test_status_says_that_a_node_has_outlived_an_upgrade(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert "the node runs zenmesh" not in alpha("status").out
+    assert "the node is running zenmesh" not in alpha("status").out
     monkeypatch.setattr("mesh.api.server.VERSION", "0.5.9")
-    assert "- the node runs zenmesh 0.5.9, and this command is " in alpha("status").out
+    assert "- the node is running zenmesh 0.5.9, but this command is " in alpha("status").out
 
 
 def test_status_of_a_machine_without_multicast(alpha: Machine, capsys: pytest.CaptureFixture[str]) -> None:

@@ -43,14 +43,14 @@ def test_a_trial_says_what_it_cost_and_doctor_what_has_broken_since(home, model)
     server = ("--model-url", model.url, "--model-header", "x-team: 7", "--price", "small=1000,0")
     ran = command("lend", "x", "--try", "--json", *server, *PLAIN)
     conforms(ran.json, "lend")
-    assert ran.json["trial"].endswith("cost 1,200 tokens in and 40 out, about $1.20")
+    assert ran.json["trial"].endswith("cost 1,200 input and 40 output tokens, about $1.20")
     assert [request.headers["x-team"] for request in model.requests] == ["7"]
     assert (ran.json["pool"]["model_headers"], "x-team: 7" in home.config_file.read_text()) == (["x-team: ***"], True)
     model.queue.append(failure(400, "Your credit balance is too low"))
     assert "model" not in [check["name"] for check in command("doctor", "--json").json["checks"]]
     ran = command("doctor", "--models")
     assert ran.code == 1
-    assert 'no credit left: "Your credit balance is too low". The trial cost nothing\n     add credit' in ran.out
+    assert 'out of credit: "Your credit balance is too low". The test cost nothing\n' in ran.out
 
 
 @pytest.mark.long
@@ -71,7 +71,7 @@ def test_a_trial_that_fails_says_why_and_changes_nothing(home, model, answer, sa
 def test_a_trial_does_not_pass_if_only_the_model_for_easy_tasks_answers(home, model, monkeypatch):
     monkeypatch.setattr(model_trial, "model_for_hard_work", lambda pool: "pro")
     ran = command("lend", "x", "--try", "--model-url", model.url, *AGENT)
-    assert (ran.code, "x is lent, but with its model for hard tasks the trial failed" in ran.err) == (2, True), ran
+    assert (ran.code, "x is now lent, but with its model for hard tasks the test failed" in ran.err) == (2, True), ran
     assert [pool.type for pool in home.config().agents] == ["x"]
 
 

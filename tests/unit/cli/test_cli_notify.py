@@ -29,13 +29,13 @@ def test_a_command_is_set_tried_and_removed(home):
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
-        (["no-such-program"], "is not a program that you can run"),
+        (["no-such-program"], "not found or is not executable"),
         (["echo 'open"], "No closing quotation"),
-        ([" "], "--off removes it"),
-        (["sh -c 'echo {message}'"], "{message} must be a word of its own"),
+        ([" "], "use --off to remove"),
+        (["sh -c 'echo {message}'"], "{message} must be a separate argument"),
         (["false", "--try"], "ended with 1"),
-        (["--try"], "there is no command to try"),
-        (["true", "--off"], "takes neither"),
+        (["--try"], "no command to test"),
+        (["true", "--off"], "--off cannot be used with"),
     ],
 )
 def test_a_bad_command_changes_nothing(home, arguments, complaint):

@@ -19,7 +19,7 @@ def test_durations(text: str, seconds: float) -> None:
 
 @pytest.mark.parametrize("text", ["", "s", "90", "-1s", "1 h", "1h30m", "1e3s", "٣s", "1w", "9999999999s", "1S"])
 def test_what_is_no_duration(text: str) -> None:
-    with pytest.raises(ValueError, match="number with its unit"):
+    with pytest.raises(ValueError, match="a number and a unit"):
         duration(text)
 
 
@@ -30,7 +30,7 @@ def test_bounds_belong(text: str) -> None:
 
 @pytest.mark.parametrize("text", ["999ms", "25h"])
 def test_what_is_out_of_bounds_is_told_with_the_bounds(text: str) -> None:
-    with pytest.raises(UsageError, match=f"--expires {text}: out of range: give a value from 1s to 24h"):
+    with pytest.raises(UsageError, match=f"--expires {text}: out of range: must be between 1s and 24h"):
         between("--expires", text, "1s", "24h")
 
 

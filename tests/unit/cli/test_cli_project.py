@@ -108,8 +108,8 @@ def test_a_dev_container_is_used_only_when_asked_and_its_text_sets_nothing(tmp_p
         ({"image": "debian", "features": {"ghcr.io/acme/go:1": {}}}, "debian", "the features go:1"),
         ({"build": {"dockerfile": "Dockerfile"}}, "node:20", "2 steps of its Dockerfile"),
         ({"build": {"dockerfile": "Dockerfile", "args": {"V": "22"}, "target": "base"}}, "node:22", "1 step of"),
-        ({"dockerComposeFile": "compose.yml", "service": "app"}, "node:20", "the other services"),
-        ({"dockerComposeFile": ["compose.yml"], "service": "db"}, "postgres:17", "the other services"),
+        ({"dockerComposeFile": "compose.yml", "service": "app"}, "node:20", "other Docker Compose services"),
+        ({"dockerComposeFile": ["compose.yml"], "service": "db"}, "postgres:17", "other Docker Compose services"),
         ({"build": {"dockerfile": 7, "args": 1}, "features": 1}, "", "an image"),
     ],
     ids=range(6),
@@ -176,7 +176,7 @@ def test_init_writes_once_and_check_needs_commands(tmp_path):
         )
         written.append(result["written"])
     assert (written, (tmp_path / FILE).read_text()) == ([False, True, False], result["text"])
-    assert "is no directory" in command("project", "init", str(tmp_path / "missing")).err
+    assert "is not a directory" in command("project", "init", str(tmp_path / "missing")).err
 
 
 def test_a_trial_waits_for_the_offer_of_a_lender_who_has_just_started(monkeypatch):
@@ -186,7 +186,9 @@ def test_a_trial_waits_for_the_offer_of_a_lender_who_has_just_started(monkeypatc
     assert commands._type_at(node, "alice") == "coder"
 
 
-@pytest.mark.parametrize(("connected", "reason"), [(False, "alice is offline"), (True, "alice offers you no agent")])
+@pytest.mark.parametrize(
+    ("connected", "reason"), [(False, "alice is offline"), (True, "alice is not currently offering you any agents")]
+)
 def test_a_trial_says_why_its_lender_has_no_offer(monkeypatch, connected, reason):
     monkeypatch.setattr(commands, "STARTING_S", 0)
     alice = {"swarm": "alice", "swarm_id": "a", "state": "ACTIVE", "connected": connected}

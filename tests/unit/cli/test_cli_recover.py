@@ -95,7 +95,7 @@ def test_asked_twice_the_second_time_changes_nothing(alpha: Machine) -> None:
     again = alpha.json("recover", "--new-term")
     assert (again["term"], again["waiting"]) == (2, True)
     assert alpha.home.certificate() == before
-    assert "waits for the federation" in alpha("recover", "--new-term").out
+    assert "waiting for the federation" in alpha("recover", "--new-term").out
 
 
 def test_once_ordered_the_term_after_it_follows(alpha: Machine) -> None:
@@ -176,7 +176,7 @@ def test_a_certificate_that_is_gone_is_made_anew(alpha: Machine, harm: Callable[
 
 def test_before_the_queens_govern_the_only_member_begins_its_term_alone_too(alpha: Machine) -> None:
     said = alpha("recover", "--new-term").out
-    assert "knows no other member that votes" in said
+    assert "no other voting member" in said
     begun = alpha.json("recover", "--new-term", "--alone")
     assert (begun["term"], begun["waiting"], begun["ordered"]) == (2, True, True)
     member = member_of(alpha.home)
@@ -204,7 +204,7 @@ def test_a_home_without_a_past_knows_no_term_that_is_over(alpha: Machine, tmp_pa
     made = machine(tmp_path, "anew")
     (made.home.keys / ROOT.file).write_bytes((alpha.home.keys / ROOT.file).read_bytes())
     made.home.genesis_file.write_bytes(alpha.home.genesis_file.read_bytes())
-    assert "then `zenmesh join`" in made("recover", "--new-term").error(2)
+    assert "then run `zenmesh join`" in made("recover", "--new-term").error(2)
     assert queen_terms(made.home.keys) == [1]
 
 
@@ -258,7 +258,7 @@ def test_recovering_is_never_done_by_accident(alpha: Machine) -> None:
 def test_a_running_node_is_left_alone(alpha: Machine) -> None:
     with alpha.home.lock():
         ran = alpha("recover", "--new-term")
-    assert "stop that one first" in ran.error(8)
+    assert "stop that process first" in ran.error(8)
 
 
 def test_a_reinstalled_machine_takes_its_old_root_key(alpha: Machine, tmp_path: Path) -> None:

@@ -144,7 +144,7 @@ def test_a_home_is_checked_before_anything_is_replaced(tmp_path: Path) -> None:
 ENDS: list[tuple[BaseException, int, str]] = [
     (ConfigError("listen", "x", "no address"), 2, "listen = 'x': no address"),
     (CorruptLog("/h/state/x.log", "torn"), 7, "/h/state/x.log: torn"),
-    (Halted("its log forked"), 1, "the node stopped itself: its log forked"),
+    (Halted("its log forked"), 1, "the node halted: its log forked"),
     (AssertionError("seq went back"), 1, "AssertionError: seq went back"),
 ]
 

@@ -70,7 +70,7 @@ def member(**changes: Any) -> dict[str, Any]:
 STEPS: list[tuple[dict[str, Any], list[str]]] = [
     (status(), ["swarm alpha (project demo)", "INIT: asking to be admitted"]),
     (status(), []),
-    (status(addresses=[ADDRESS]), [f"listening at {ADDRESS}"]),
+    (status(addresses=[ADDRESS]), [f"listening on {ADDRESS}"]),
     (
         member(**SYNCING),
         ["federation acme (abababababababab…), members: alpha, beta", "linked to beta", "SYNCING: fetching"],
@@ -78,13 +78,13 @@ STEPS: list[tuple[dict[str, Any], list[str]]] = [
     (member(**SYNCING, sync={"received": 1, "expected": 3}), ["SYNCING: fetching (33 %)"]),
     (member(**SYNCING, sync={"received": 4, "expected": 9}), []),
     (member(), ["OPERATIONAL: in step"]),
-    (member(peers=[]), ["lost beta: trying to reach it"]),
+    (member(peers=[]), ["lost connection to beta: reconnecting"]),
     (member(peers=[{**BETA, "state": "waiting"}]), []),
     (member(), ["linked to beta"]),
     (member(consensus=None), []),
-    (member(consensus={"open_proposals": 2}), ["open for votes: 2 proposal(s), see `zenmesh proposals`"]),
+    (member(consensus={"open_proposals": 2}), ["2 proposal(s) open for voting: see `zenmesh proposals`"]),
     (member(consensus={"open_proposals": 1}), []),
-    (member(consensus={"open_proposals": 2}), ["open for votes: 2 proposal(s), see `zenmesh proposals`"]),
+    (member(consensus={"open_proposals": 2}), ["2 proposal(s) open for voting: see `zenmesh proposals`"]),
 ]
 
 
@@ -116,7 +116,7 @@ def test_following_waits_for_the_relays_and_ends_at_a_refusal() -> None:
     steps = [status(relays=[{**relay, "error": error}], pending_join=refused) for error in (None, "wrong token")]
     told: list[str] = []
     assert follow(iter(steps).__next__, told.append, until_ready=True) is steps[1]
-    assert told[-1] == "the relay r:1 cannot be used: wrong token"
+    assert told[-1] == "cannot use the relay r:1: wrong token"
 
 
 @pytest.mark.parametrize(
@@ -188,7 +188,7 @@ def shown(directory: Path, *, as_json: bool = False, log_format: LogFormat | Non
 
 
 def test_without_a_terminal_it_is_lines(tmp_path: Path) -> None:
-    assert shown(tmp_path).splitlines()[-2:] == [f"listening at {ADDRESS}", "OPERATIONAL: in step"]
+    assert shown(tmp_path).splitlines()[-2:] == [f"listening on {ADDRESS}", "OPERATIONAL: in step"]
 
 
 def test_for_programs_it_is_one_object(tmp_path: Path) -> None:

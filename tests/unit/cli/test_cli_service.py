@@ -76,7 +76,7 @@ def test_a_path_cannot_add_lines_to_the_unit(tmp_path):
 
 def test_without_systemd_up_makes_nothing(tmp_path):
     ran = command("up", "--service", "--home", str(tmp_path / "node"))
-    assert (ran.code, "no running systemd" in ran.err, (tmp_path / "node").exists()) == (2, True, False)
+    assert (ran.code, "systemd is not running" in ran.err, (tmp_path / "node").exists()) == (2, True, False)
 
 
 def test_systemd_is_found_though_the_shell_names_another_directory(tmp_path, monkeypatch, programs):
@@ -90,7 +90,7 @@ def test_a_home_without_a_service_says_so(tmp_path):
     alpha = machine(tmp_path, "alpha")
     assert alpha.json("service", "status")["state"] == "not installed"
     assert alpha.json("service", "uninstall")["removed"] is False
-    assert "has no service" in alpha("service", "logs").err
+    assert "no service is installed" in alpha("service", "logs").err
 
 
 def test_the_log_cannot_steer_the_terminal(tmp_path, programs):
@@ -159,7 +159,7 @@ DISK = "/dev/sda / ext4 rw 0 0\n"
         ({"proc/sys/kernel/osrelease": "4.4.0-19041-Microsoft"}, ["WSL 1"]),
         (WSL2, ["WSL 2", "NAT", "without systemd"]),
         (WSL2 | WITH_SYSTEMD | {"proc/mounts": DISK + r"C: /my\040disk 9p rw 0 0"}, ["WSL 2", "NAT", "drive"]),
-        (WSL2 | {".dockerenv": "", "proc/mounts": DISK}, ["a container", "are lost", "only borrow"]),
+        (WSL2 | {".dockerenv": "", "proc/mounts": DISK}, ["a container", "will be lost", "only borrow"]),
         (
             {"run/.containerenv": "", "proc/mounts": DISK + r"v /my\040disk xfs rw 0 0"},
             ["a container", "only borrow"],

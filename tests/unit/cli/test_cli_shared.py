@@ -22,9 +22,12 @@ def test_the_last_writer_wins(members: tuple[Machine, Machine]) -> None:
     assert "plan: durable here" in beta("memory", "put", "plan", '{"step": 2.50}', "--shared").out
     assert alpha("memory", "get", "plan", "--shared").out == '{"step": 2.5}\n'
     for elsewhere in (alpha("memory", "get", "plan"), alpha("memory", "rm", "plan")):
-        assert (elsewhere.code, elsewhere.err.endswith("share something under this key: add --shared\n")) == (1, True)
+        assert (elsewhere.code, elsewhere.err.endswith("a shared value exists with this key: use --shared\n")) == (
+            1,
+            True,
+        )
     assert alpha.json("memory", "rm", "plan", "--shared", "--replicated")["replicated"] is True
-    assert "nothing is shared under 'plan'" in beta("memory", "get", "plan", "--shared").err
+    assert "key 'plan' not found" in beta("memory", "get", "plan", "--shared").err
 
 
 def test_a_set_and_a_count_of_both(members: tuple[Machine, Machine]) -> None:
@@ -47,13 +50,13 @@ def test_a_set_and_a_count_of_both(members: tuple[Machine, Machine]) -> None:
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        (["get", "k", "--shared", "--swarm", "beta"], "--shared and --swarm exclude each other"),
-        (["ls", "--shared", "--swarm", "beta"], "--shared and --swarm exclude each other"),
-        (["add", "k", "--replicate"], "no such option: --replicate; give a text that begins with a dash as JSON"),
+        (["get", "k", "--shared", "--swarm", "beta"], "--shared cannot be used with --swarm"),
+        (["ls", "--shared", "--swarm", "beta"], "--shared cannot be used with --swarm"),
+        (["add", "k", "--replicate"], "no such option: --replicate; to pass a string that starts with a dash"),
         (["incr", "k", "1000000000000000000"], "by: Expected `int` <= 1000000000000000"),
         (["incr", "k", "many"], "N: must be a whole number"),
-        (["add", "k" * 129, "x"], "a key has 1 to 128 bytes, this one has 129"),
-        (["incr", ""], "a key has 1 to 128 bytes, this one has 0"),
+        (["add", "k" * 129, "x"], "1 to 128 bytes long, got 129"),
+        (["incr", ""], "1 to 128 bytes long, got 0"),
     ],
     ids=lambda value: " ".join(value)[:20] if isinstance(value, list) else None,
 )

@@ -60,17 +60,18 @@ def signed(request: str, key: str, to: str) -> str:
 def test_the_members_take_over_by_files(machines: list[Machine], roots: Mapping[str, str], tmp_path: Path) -> None:
     beta, gamma, _ = machines
     told = beta("status").out
-    assert (
-        "out of reach: start its node; where it is lost for good, 3 of 4 root keys take over: `zenmesh take" in told
-    )
+    assert "if it is permanently lost, run `zenmesh takeover request` (requires 3 of 4 root keys)" in told
     request = requested(beta, tmp_path)
     files = [signed(request, roots[name], str(tmp_path / f"{name}.signed")) for name in OTHERS]
     few = beta("takeover", "submit", *files[:2])
-    assert (few.code, "2 of 4 members have signed, and it takes 3" in few.err) == (FailureKind.NO_QUORUM, True)
+    assert (few.code, "2 of 4 members have signed, but a takeover requires 3" in few.err) == (
+        FailureKind.NO_QUORUM,
+        True,
+    )
     done = gamma.json("takeover", "submit", *files)
     assert (done["voters"], done["signed_by"]) == (sorted(OTHERS), sorted(OTHERS))
     assert beta.json("status")["consensus"]["governed_by"] == "queens"
-    assert "govern already" in beta("takeover", "submit", *files).error(FailureKind.REJECTED)
+    assert "already govern" in beta("takeover", "submit", *files).error(FailureKind.REJECTED)
 
 
 @pytest.mark.long
@@ -81,20 +82,20 @@ def test_what_is_signed_is_said_before_and_after(
     asked = machines[0]("takeover", "request")
     assert "these govern  beta, delta, gamma\n" in asked.out
     assert "these learn   alpha\n" in asked.out
-    assert "3 of 4 members sign it: `zenmesh takeover sign takeover.request`." in asked.out
-    assert "may hold a later block" not in asked.out
+    assert "3 of 4 members must sign it with `zenmesh takeover sign takeover.request`." in asked.out
+    assert "may have a newer block" not in asked.out
     ran = command("takeover", "sign", "takeover.request", "--root-key", roots["beta"])
     assert "these govern  beta, delta, gamma\n" in ran.out
     assert "If any of these is false, remove takeover-beta.signed." in ran.out
     assert (tmp_path / "takeover-beta.signed").exists()
     height = machines[0].json("status")["height"]
-    assert f"the chain of your own node ends at height {height}," in ran.out
+    assert f"your own node's chain ends at height {height}," in ran.out
     submitted = machines[0](
         "takeover",
         "submit",
         *(signed("takeover.request", roots[name], f"{name}.signed") for name in OTHERS),
     )
-    assert submitted.out == f"The queens of beta, delta, gamma govern, from height {height + 1} on.\n"
+    assert submitted.out == f"The queens of beta, delta, gamma govern the federation as of height {height + 1}.\n"
 
 
 def test_sign_is_told_as_published(machines: list[Machine], roots: Mapping[str, str], tmp_path: Path) -> None:
@@ -109,7 +110,7 @@ def test_sign_is_told_as_published(machines: list[Machine], roots: Mapping[str, 
 def test_unreachable_members_are_asked_first(sim: SimFederation, machines: list[Machine], tmp_path: Path) -> None:
     sim.world.stop(sim["delta"])
     asked = machines[0]("takeover", "request", "--output", str(tmp_path / "request"))
-    assert "delta may hold a later block of alpha: start their nodes first, or ask.\n" in asked.out
+    assert "delta may have a newer block from alpha: " in asked.out
 
 
 def test_the_root_key_of_the_home_will_do(machines: list[Machine], tmp_path: Path) -> None:
@@ -123,14 +124,14 @@ def test_files_that_do_not_fit_are_refused(
 ) -> None:
     request = requested(machines[0], tmp_path)
     again = machines[0]("takeover", "request", "--output", request)
-    assert (again.code, "is there already: name another file with --output" in again.err) == (2, True)
+    assert (again.code, "already exists: specify a different file with --output" in again.err) == (2, True)
     one = signed(request, roots["beta"], str(tmp_path / "one"))
     unsigned = machines[0]("takeover", "submit", request)
-    assert "it is a 'takeover request' file, not a 'signed takeover' file" in unsigned.err
+    assert "expected a 'signed takeover' file, got a 'takeover request' file" in unsigned.err
     sim.world.stop(sim["delta"])
     (tmp_path / "later").mkdir()
     other = signed(requested(machines[0], tmp_path / "later"), roots["gamma"], str(tmp_path / "two"))
-    assert "are signed for two requests" in machines[0]("takeover", "submit", one, other).error(2)
+    assert "signatures for different requests" in machines[0]("takeover", "submit", one, other).error(2)
 
 
 @pytest.mark.matrix

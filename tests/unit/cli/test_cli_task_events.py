@@ -63,7 +63,7 @@ def test_a_wait_is_said_once_and_is_in_the_status_while_it_lasts():
     view, wait = EventView(styled=False), event("wait", "npm ci", what="setup", over=False)
     cost = event("cost", input_tokens=1000, output_tokens=50, usd=0.25)
     assert shown(view, cost, wait) == ["[wait] waiting for the set-up: npm ci"]
-    assert view.status() == ["waiting for the set-up", "1,050 tokens", "about $0.25"]
+    assert view.status() == ["waiting for the setup", "1,050 tokens", "about $0.25"]
     assert (shown(view, {**wait, "over": True}), view.status()[0]) == ([], "1,050 tokens")
 
 
@@ -120,7 +120,7 @@ def test_a_dialogue_is_shown_and_steers_no_terminal():
         "    1. small",
         "    2. ?]0;large",
         "[answered] small",
-        "[answered] The plan is rejected.",
+        "[answered] The plan was rejected.",
     ]
 
 

@@ -67,9 +67,9 @@ def test_a_task_is_cancelled(machines: tuple[Machine, Machine, SimulatedAgents])
     alpha, _, agents = machines
     before, agents.takes = agents.takes, 10**9
     task = alpha.json("task", "submit", "--type", "indexer")
-    assert "comes when the task ends" in alpha("task", "logs", task["id"]).err
+    assert "available once the task finishes" in alpha("task", "logs", task["id"]).err
     assert alpha.json("task", "cancel", task["id"])["state"] == "CANCELLED"
-    assert "ended already" in alpha("task", "cancel", task["id"]).err
+    assert "already ended" in alpha("task", "cancel", task["id"]).err
     agents.takes = before
 
 
@@ -89,7 +89,7 @@ def test_a_text_that_is_piped_needs_quotes(
 ) -> None:
     alpha, _, _ = machines
     monkeypatch.setattr("sys.stdin", io.StringIO("four words to count\n"))
-    assert "`jq -Rs .` makes JSON of a text" in alpha("task", "submit", "--type", "indexer", "--input", "-").err
+    assert "`jq -Rs .` converts text to JSON" in alpha("task", "submit", "--type", "indexer", "--input", "-").err
 
 
 def test_agents_show_what_they_do(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
@@ -103,7 +103,7 @@ def test_agents_show_what_they_do(machines: tuple[Machine, Machine, SimulatedAge
     beta.json("drain")
     assert "`zenmesh drain --undo`" in beta("agents").out
     agents.sim.world.run(5 * SECOND)
-    assert "none: it drains" in alpha("agents").out
+    assert "none (draining)" in alpha("agents").out
     beta.json("drain", "--undo")
     agents.sim.world.run(5 * SECOND)
     assert "2 of 2" in alpha("agents").out
@@ -115,12 +115,12 @@ def test_files_are_asked_for_with_the_task(
     """`task wait --out` must fail with a reason if the task did not ask for files."""
     alpha, _, agents = machines
     out = str(tmp_path / "out")
-    assert "or give --files" in alpha("task", "submit", "--type", "indexer", "--out", out).err
+    assert "--out requires --wait" in alpha("task", "submit", "--type", "indexer", "--out", out).err
     task = alpha.json("task", "submit", "--type", "indexer")
-    assert "needs --files" in alpha("task", "wait", task["id"], "--out", out).err
+    assert "submit it with --files" in alpha("task", "wait", task["id"], "--out", out).err
     task = alpha.json("task", "submit", "--type", "indexer", "--files")
     assert task["want_files"]
-    assert "it has no files" in alpha("task", "wait", task["id"], "--out", out).err
+    assert "has no files" in alpha("task", "wait", task["id"], "--out", out).err
     assert agents.runs[-1].order.want_files
 
 
@@ -141,7 +141,7 @@ def test_a_drained_node_is_waited_for(
     before, agents.takes = agents.takes, 100 * SECOND
     alpha.json("task", "submit", "--type", "indexer")
     moved = beta("migrate", "indexer-1", "--wait", "--json")
-    assert (moved.code, moved.json["state"], moved.json["cause"][:13]) == (6, "ABORTED", "no other node")
+    assert (moved.code, moved.json["state"], moved.json["cause"][:13]) == (6, "ABORTED", "no other reac")
     assert beta.json("drain")["working"] == 1
     assert beta.json("drain", "--wait")["working"] == 0
     agents.takes = before
@@ -151,10 +151,10 @@ def test_a_drained_node_is_waited_for(
 def test_what_cannot_be_is_said(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
     alpha, _, _ = machines
     assert "there are: indexer" in alpha("task", "submit", "--type", "painter").err
-    assert "no member of the federation is called 'gamma'" in alpha("request", "indexer", "--to", "gamma").err
-    assert "only the last --type counts" in alpha("task", "submit", "--type=painter", "--type", "indexer").err
+    assert "no federation member is named 'gamma'" in alpha("request", "indexer", "--to", "gamma").err
+    assert "using only the last --type" in alpha("task", "submit", "--type=painter", "--type", "indexer").err
     assert "no task ffffff" in alpha("task", "show", "ffffff").err
-    assert "not JSON" in alpha("task", "submit", "--type", "indexer", "--input", "{lang").err
+    assert "not valid JSON" in alpha("task", "submit", "--type", "indexer", "--input", "{lang").err
     assert tasks.PRIORITIES == PRIORITIES
     assert "low, normal, high, critical" in alpha("task", "submit", "--type", "indexer", "--priority", "urgent").err
     assert "--for 5" in alpha("request", "indexer", "--for", "5").err

@@ -62,7 +62,7 @@ def test_invite_asks_whether_the_machine_always_runs(
     type_(lines)
     with serving_sim(sim_of(1, None), tmp_path, "alpha") as (alpha,):
         printed = alpha("invite", *options).out
-    assert (printed.count("always run, as"), gives_a_vote(printed)) == (lines.count("\n"), votes)
+    assert (printed.count("always on, like"), gives_a_vote(printed)) == (lines.count("\n"), votes)
 
 
 def test_a_script_gives_a_vote_and_a_missing_answer_gives_nothing(tmp_path: Path, type_: Type) -> None:
@@ -86,14 +86,14 @@ def test_the_only_voter_does_not_raise_the_rules_over_an_old_member(
     sim = SimFederation("server", "ana", params=Params(max_unvouched_per_inviter=0))
     sim.form()
     with serving_sim(sim, tmp_path, "server") as (server,):
-        assert "Upgrade and start these first: ana (0.5)" in server("invite", "--no-vote").error(6)
+        assert "upgrade and start these nodes: ana (0.5)" in server("invite", "--no-vote").error(6)
     assert status(sim, "server")["consensus"]["protocol_version"] == 2
 
 
 def test_one_of_two_voters_does_not_raise_the_rules(tmp_path: Path) -> None:
     sim = sim_of(2)
     with serving_sim(sim, tmp_path, "alpha") as (alpha,):
-        assert "the voters run `zenmesh federation upgrade`" in alpha("invite", "--no-vote").error(6)
+        assert "each voter must run `zenmesh federation upgrade`" in alpha("invite", "--no-vote").error(6)
     assert proposals(sim, "alpha") == []
 
 
@@ -111,7 +111,7 @@ def test_a_laptop_that_asks_is_admitted_without_a_vote(tmp_path: Path, type_: Ty
             assert told.code == 0
         sim.settle()
         assert machines[0]("status").out.count("ana") == 2, "she is online, and without a vote"
-        assert "is a member already" in machines[0]("federation", "admit", "ana", "--no-vote").error(6)
+        assert "is already a member" in machines[0]("federation", "admit", "ana", "--no-vote").error(6)
     assert (status(sim, "ana")["quorum"]["total"], proposals(sim, "server")) == (len(voters), [])
 
 
@@ -119,8 +119,8 @@ def test_a_member_gets_a_vote_only_if_it_always_runs(tmp_path: Path, type_: Type
     sim = team()
     with serving_sim(sim, tmp_path, "server") as (server,):
         type_("n\ny\n")
-        assert "ana stays without a vote" in server("federation", "admit", "ana").err
-        assert "ana gets its vote" in server("federation", "admit", "ana").out
+        assert "ana remains a non-voting member" in server("federation", "admit", "ana").err
+        assert "ana will get its vote" in server("federation", "admit", "ana").out
     sim.world.run_until(lambda: status(sim, "server")["quorum"]["total"] == 2)
 
 
@@ -130,7 +130,7 @@ def test_the_only_voter_expels_and_reinstates_with_one_command(tmp_path: Path, t
         assert server("expel", "ana", "--reason", "lost", "--yes").out.startswith("ana is expelled.")
         assert sim.node("server").context.chain.member_by_name("ana") is None
         type_("")
-        assert server("reinstate", "ana", "--reason", "found").out == "ana is a member again.\n"
+        assert server("reinstate", "ana", "--reason", "found").out == "Reinstated ana.\n"
 
 
 def test_a_script_of_the_only_voter_proposes_an_expulsion_and_then_votes(tmp_path: Path) -> None:

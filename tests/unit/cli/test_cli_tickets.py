@@ -66,9 +66,9 @@ def test_the_list_has_what_can_still_admit_also_after_a_crash(tmp_path: Path) ->
         sim.settle()
         assert [row["id"] for row in server.json("ticket", "list")["tickets"]] == [kept["id"]]
         assert kept["id"] in server("ticket", "list").out
-        assert "used already" in server("ticket", "revoke", used["id"]).error(6)
+        assert "already been used" in server("ticket", "revoke", used["id"]).error(6)
         assert "no valid ticket" in server("ticket", "revoke", "").error(2)
-        assert "cut or mistyped" in server("ticket", "revoke", kept["ticket"][:-9]).error(2)
+        assert "truncated or mistyped" in server("ticket", "revoke", kept["ticket"][:-9]).error(2)
     sim.begin_term("server")
     sim.world.run_until(lambda: sim.node("server").context.chain.member_by_name("server").term == 2)
     assert result(sim.world.ask(sim["server"], ListTickets()))["tickets"] == []
@@ -80,7 +80,7 @@ def test_only_the_inviter_revokes_a_pasted_ticket(tmp_path: Path, monkeypatch: p
     with serving_sim(sim, tmp_path, "server", "ana") as (server, ana):
         assert "only server can revoke it" in ana("ticket", "revoke", ticket).error(2)
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(f"> {ticket}\r\n".encode())))
-        assert "is revoked" in server("ticket", "revoke", "-").out
+        assert "Revoked ticket" in server("ticket", "revoke", "-").out
 
 
 @pytest.mark.parametrize("shown_to", ["alpha", "beta"])

@@ -74,7 +74,7 @@ def test_only_the_end_is_drawn_and_broken_lines_are_skipped(tmp_path):
     assert drawn(tmp_path, file, "--last", "9s")[0]["nodes"][0]["records"] == 10
 
 
-@pytest.mark.parametrize(("name", "why"), [("missing", "No such file"), ("log", "is no trace of a node")])
+@pytest.mark.parametrize(("name", "why"), [("missing", "No such file"), ("log", "is not a node trace")])
 def test_another_file_is_refused(tmp_path, name, why):
     (tmp_path / "log").write_text("12:00 INFO lifecycle state=OPERATIONAL\n")
     ran = command("chaos", "timeline", str(tmp_path / name), "--out", str(tmp_path / "page.html"))

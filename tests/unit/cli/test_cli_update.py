@@ -108,9 +108,9 @@ def test_what_fails_its_trial_changes_nothing(home, tmp_path):
     conforms(ran.json, "lent-update")
     prices, agent = ran.json["updates"]
     assert (ran.code, agent["version"]) == (1, "1.0.0")
-    assert "cannot use the table" in prices["problem"]
+    assert "cannot use the price table" in prices["problem"]
     assert "did not run the model's command" in agent["problem"]
-    assert "npm did not install" in command("lent", "update", "--agent", "3.0.0").out
+    assert "failed to install" in command("lent", "update", "--agent", "3.0.0").out
     assert "such as 1.2.3" in command("lent", "update", "--agent", "../x").error(2)
     assert "no agents of type codr" in command("lent", "update", "codr").error(2)
     assert home.config_file.read_text() == before
@@ -118,7 +118,7 @@ def test_what_fails_its_trial_changes_nothing(home, tmp_path):
 
 def test_a_copy_that_came_incomplete_is_fetched_anew(home, tmp_path):
     publish_agent(tmp_path, "2.0.0", "sys.exit('the optional package with the binary is missing')")
-    assert "failed its trial" in command("lent", "update", "--agent", "2.0.0").out
+    assert "failed its test" in command("lent", "update", "--agent", "2.0.0").out
     shutil.rmtree(tmp_path / "2.0.0")
     publish_agent(tmp_path, "2.0.0", WITH_A_SHELL)
     assert "is now 2.0.0" in command("lent", "update", "--agent", "2.0.0").out

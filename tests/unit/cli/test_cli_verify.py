@@ -65,7 +65,7 @@ def test_a_decision_holds_for_who_has_the_genesis(files: Files) -> None:
     told = command("verify", str(files.decision), "--genesis", str(files.genesis))
     assert (told.code, told.out.startswith(f"{files.decision} holds.\n")) == (0, True)
     assert "certified by  " in told.out
-    assert "certified block(s). The genesis itself is trusted.\n" in told.out
+    assert "certified block(s) starting from the genesis. The genesis file itself is taken on trust.\n" in told.out
 
 
 def test_a_decision_printed_where_there_is_no_utf_8_holds(files: Files) -> None:
@@ -112,22 +112,22 @@ def changed(name: str, value: object) -> Callable[[dict[str, Any]], None]:
 
 CHANGES = [
     pytest.param(
-        changed("status", "REJECTED"), 'it says status = "REJECTED", and its blocks say "APPROVED"', id="status"
+        changed("status", "REJECTED"), 'it claims status = "REJECTED", but its blocks prove "APPROVED"', id="status"
     ),
-    pytest.param(changed("void", "x"), 'it says void = "x", and its blocks say null', id="void"),
-    pytest.param(changed("height", 5), "it says height = 5, and its blocks say ", id="height"),
-    pytest.param(changed("note", "trust me"), "it says 'note', which is not in its blocks", id="more"),
+    pytest.param(changed("void", "x"), 'it claims void = "x", but its blocks prove null', id="void"),
+    pytest.param(changed("height", 5), "it claims height = 5, but its blocks prove ", id="height"),
+    pytest.param(changed("note", "trust me"), "the field 'note', which its blocks do not prove", id="more"),
     pytest.param(changed("proof", []), "its proof is not a list of blocks", id="no proof"),
     pytest.param(changed("proof", "00"), "its proof is not a list of blocks", id="another proof"),
     pytest.param(lambda d: d["proof"].append("00"), "is not a block with its certificate", id="no block"),
     pytest.param(lambda d: d["proof"].pop(), "its last block does not decide proposal", id="one block less"),
     pytest.param(lambda d: d["proof"].pop(0), "block 1 of its proof is invalid: ", id="not from the start"),
-    pytest.param(lambda d: d["proof"].append(d["proof"][-1]), "of its proof comes twice", id="a block twice"),
+    pytest.param(lambda d: d["proof"].append(d["proof"][-1]), "of its proof is a duplicate", id="a block twice"),
     pytest.param(lambda d: d["proof"][0].update(block="xy"), "the block of entry 1 is not hexadecimal", id="no hex"),
     pytest.param(changed("proposal", "00" * 16), "does not decide proposal", id="another proposal"),
     pytest.param(changed("proposal", 5), "does not decide proposal", id="no proposal"),
-    pytest.param(changed("federation_id", "00" * 32), "it is of federation 00", id="another federation"),
-    pytest.param(lambda d: d.pop("proof"), "it holds no decision with its proof", id="without proof"),
+    pytest.param(changed("federation_id", "00" * 32), "it belongs to federation 00", id="another federation"),
+    pytest.param(lambda d: d.pop("proof"), "does not contain a decision with a proof", id="without proof"),
 ]
 
 
@@ -161,7 +161,7 @@ def test_what_is_no_decision_is_refused(files: Files, tmp_path: Path, text: str)
     file.write_text(text)
     ran = command("verify", str(file), "--genesis", str(files.genesis))
     assert (ran.code, ran.out, ran.err.count("\n")) == (1, "", 1)
-    assert ran.err.startswith(f"zenmesh: {file} proves nothing: ")
+    assert ran.err.startswith(f"zenmesh: {file} failed verification: ")
 
 
 def test_a_genesis_that_is_none_is_refused(files: Files, tmp_path: Path) -> None:

@@ -51,7 +51,7 @@ def test_there_and_back(client: Client, store: ChunkStore, corpus: Path, tmp_pat
 
 def test_results_never_replace_anything(client: Client, corpus: Path) -> None:
     root = upload(client, corpus)
-    with pytest.raises(DirectoryError, match="corpus is not empty: name a new directory, or empty it"):
+    with pytest.raises(DirectoryError, match="corpus is not empty"):
         download(client, root, corpus)
     with pytest.raises(DirectoryError, match="Not a directory"):
         check_out(corpus / "large")
@@ -59,7 +59,7 @@ def test_results_never_replace_anything(client: Client, corpus: Path) -> None:
 
 
 def test_what_the_node_does_not_have_is_said(client: Client, tmp_path: Path) -> None:
-    with pytest.raises(CallFailed, match="a part of it is missing here"):
+    with pytest.raises(CallFailed, match="data is missing on this node"):
         download(client, bytes(32), tmp_path / "results")
     assert not (tmp_path / "results").exists()
 
@@ -67,8 +67,8 @@ def test_what_the_node_does_not_have_is_said(client: Client, tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("operation", "body", "says"),
     [
-        ("files/put", b"", "a chunk has 1 to"),
-        ("files/get", b"short", "the name of a chunk has 32 bytes, not 5"),
+        ("files/put", b"", "a chunk must be 1 to"),
+        ("files/get", b"short", "a chunk hash must be 32 bytes, got 5"),
         ("files/missing", b"short", "have 32 bytes each"),
     ],
 )

@@ -71,7 +71,7 @@ def test_no_address_at_all(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         (-3, State.OK, "by 3 ms"),
         (3_599_999, State.FAILED, "by 0:59:59"),
         (-31_536_000_000, State.FAILED, "by 365 days"),
-        (None, State.WARNING, "no linked peer"),
+        (None, State.WARNING, "no connected peer"),
     ],
 )
 def test_a_clock_that_differs(
@@ -113,7 +113,7 @@ def test_one_cause_is_told_once(home: Path) -> None:
         (["it waits for the Ray cluster", "no answer"], State.FAILED, "2 not ready: no answer"),
         (["it waits for the Ray cluster"] * 2, State.WARNING, "2 not ready: it waits"),
         ([None, "its Ray worker was lost"], State.WARNING, "1 not ready: its Ray worker"),
-        ([], State.WARNING, "not checked"),
+        ([], State.WARNING, "cannot be checked"),
     ],
 )
 def test_a_ray_pool_is_ok_only_if_its_agents_are(
@@ -178,7 +178,7 @@ def test_a_disk_that_takes_seconds_to_sync(
     monkeypatch.setattr(doctor_checks, "time", SimpleNamespace(monotonic=lambda: clock.now))
     monkeypatch.setattr(doctor_checks, "_status", lambda _: {**STATUS, "slow_sync_s": lately_s})
     before = sorted(os.listdir(home))
-    slow = [check for check in examine(home) if "2.5 s for one write" in check.found]
+    slow = [check for check in examine(home) if "write took up to 2.5 s" in check.found]
     assert [check.state for check in slow] == states
     assert sorted(os.listdir(home)) == before
 

@@ -14,7 +14,12 @@ def relay(host: str = "192.0.2.1", error: str | None = None) -> dict[str, object
 
 @pytest.mark.parametrize(
     ("error", "advice"),
-    [(REFUSED, "new address"), (OTHER_PEER, "new key"), (FULL, "--max-nodes"), ("connection refused", "its port")],
+    [
+        (REFUSED, "new address"),
+        (OTHER_PEER, "key has changed"),
+        (FULL, "--max-nodes"),
+        ("connection refused", "its port"),
+    ],
 )
 def test_a_relay_that_is_down_has_its_advice_and_fails_only_alone(error: str, advice: str) -> None:
     (alone,) = relay_findings({"relays": [relay(error=error)]})

@@ -90,7 +90,7 @@ def test_a_failed_upgrade_leaves_the_installed_version_and_nothing_else(tmp_path
 
 def test_without_pip_it_gets_uv_by_uvs_installer(tmp_path, programs):
     ran = install()
-    assert (ran.returncode, "without pip, curl or wget" in ran.stderr) == (1, True)
+    assert (ran.returncode, "requires pip, curl or wget" in ran.stderr) == (1, True)
     programs("packed-uv", UV)
     (tmp_path / "installer").write_text('d=$UV_UNMANAGED_INSTALL; mkdir -p "$d"; cp ~/bin/packed-uv "$d/uv"')
     programs("curl", 'while [ "$1" != --output ]; do shift; done; cp ~/installer "$2"')
@@ -100,7 +100,7 @@ def test_without_pip_it_gets_uv_by_uvs_installer(tmp_path, programs):
 
 @pytest.mark.parametrize(
     ("words", "code", "said"),
-    [([], 2, "name a git URL"), (["--upgrade"], 2, "no option"), (["file:///a"], 1, "needs git")],
+    [([], 2, "specify a git URL"), (["--upgrade"], 2, "unknown option"), (["file:///a"], 1, "requires git")],
 )
 def test_it_refuses_what_it_cannot_do(tmp_path, programs, words, code, said):
     ran = install(*words, script=shutil.copy(ROOT / "install.sh", tmp_path))
@@ -112,14 +112,14 @@ def test_it_keeps_a_command_that_the_user_has_linked(tmp_path, programs):
     (tmp_path / "tools").mkdir()
     (tmp_path / "tools" / "zenmesh").symlink_to("checkout")
     ran = install()
-    assert (ran.returncode, "is another installation" in ran.stderr) == (1, True)
+    assert (ran.returncode, "belongs to another installation" in ran.stderr) == (1, True)
 
 
 @pytest.mark.parametrize("kept", [["work/keys"], ["keys", "agents"], []])
 def test_a_removal_keeps_homes_in_its_own_directory(tmp_path, programs, kept):
     programs("uv", UV)
     (python := tmp_path / "environments/zenmesh/bin/python").parent.mkdir(parents=True)
-    assert "has lost its Python" in install("--uninstall").stderr
+    assert "Python is missing" in install("--uninstall").stderr
     python.symlink_to("/bin/true")
     data = tmp_path / ".local/share/zenmesh"
     for name in {"uv", "source", "node-26", "agents", *kept}:
@@ -148,7 +148,7 @@ def test_an_agent_counts_as_installed_only_when_npm_has_finished(tmp_path, progr
 
 def test_install_needs_a_preset(tmp_path, programs):
     ran = machine(tmp_path, "alpha")("lend", "coder", "--install", "--preset", "../x")
-    assert (ran.code, "--install needs --preset" in ran.err) == (2, True)
+    assert (ran.code, "--install requires --preset" in ran.err) == (2, True)
 
 
 @pytest.mark.history

@@ -35,7 +35,7 @@ def test_a_version_stays_while_a_process_runs_from_it(data):
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as relay:
         relay.stdout.readline()
         assert left_by_an_upgrade() == {"used", "new"}
-    assert told == [f"`zenmesh relay` (process {relay.pid}) runs the old version until you restart it."]
+    assert told == [f"`zenmesh relay` (process {relay.pid}) will keep running the old version until you restart it."]
     assert left_by_an_upgrade() == {"new"}
 
 

@@ -137,16 +137,16 @@ async def test_upnp_copes_with_a_port_forwarded_by_hand_and_permanent_leases(nur
 @pytest.mark.parametrize(
     ("changes", "said"),
     [
-        ({"location": "http://localhost:{}/d"}, "another host"),
-        ({"location": "http://127.0.0.1@localhost:{}/d"}, "another host"),
-        ({"location": "https://127.0.0.1:{}/d"}, "another host"),
+        ({"location": "http://localhost:{}/d"}, "host other than the router"),
+        ({"location": "http://127.0.0.1@localhost:{}/d"}, "host other than the router"),
+        ({"location": "https://127.0.0.1:{}/d"}, "host other than the router"),
         ({"location": "http://127.0.0.1:{}99999/d"}, "malformed"),
-        ({"description": re.sub("/idle|/ip", "//127.0.0.2/", DESCRIPTION)}, "another host"),
+        ({"description": re.sub("/idle|/ip", "//127.0.0.2/", DESCRIPTION)}, "host other than the router"),
         ({"description": re.sub("/idle|/ip", "/a b", DESCRIPTION)}, "malformed"),
         ({"description": DESCRIPTION.replace("/idle", "//[")}, "malformed"),
         ({"description": '<!DOCTYPE a [<!ENTITY b "c">]>' + DESCRIPTION}, "malformed"),
         ({"description": "\x1b[2J"}, "malformed"),
-        ({"description": DESCRIPTION + " " * upnp.MAX_BYTES}, "too long"),
+        ({"description": DESCRIPTION + " " * upnp.MAX_BYTES}, "too large"),
     ],
 )
 async def test_upnp_refuses_bad_answers(nursery, monkeypatch, mock_clock, changes, said):
@@ -255,10 +255,10 @@ async def test_only_a_public_address_is_announced(autojump_clock, nursery, outsi
 @pytest.mark.parametrize(
     ("changes", "said"),
     [
-        ({"route": None}, "no IPv4 router"),
-        ({"route": Route("11.0.0.1", "11.0.0.2")}, "needs no mapping"),
-        ({"listening": "/ip4/127.0.0.1/tcp/4150"}, "does not listen at 192.168.1.7"),
-        ({"outside": None}, "answers neither"),
+        ({"route": None}, "no IPv4 default gateway"),
+        ({"route": Route("11.0.0.1", "11.0.0.2")}, "does not need a mapping"),
+        ({"listening": "/ip4/127.0.0.1/tcp/4150"}, "not listening on 192.168.1.7"),
+        ({"outside": None}, "did not respond to NAT-PMP or UPnP"),
     ],
 )
 async def test_the_status_says_why_nothing_is_mapped(autojump_clock, nursery, changes, said):

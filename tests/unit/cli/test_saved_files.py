@@ -75,7 +75,7 @@ def test_standard_input_is_read(monkeypatch: pytest.MonkeyPatch, save: Save) -> 
 
 
 @pytest.mark.parametrize(
-    ("piped", "says"), [(b"", "nothing came on standard input"), (b"hello", "standard input is not JSON")]
+    ("piped", "says"), [(b"", "standard input is empty"), (b"hello", "standard input is not valid JSON")]
 )
 def test_what_came_through_a_pipe_is_called_so(piped: bytes, says: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """A pipe is empty if the program before it failed. Advice on shell quoting would not help."""
@@ -86,7 +86,7 @@ def test_what_came_through_a_pipe_is_called_so(piped: bytes, says: str, monkeypa
 
 def test_what_is_no_text_is_told_so(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xff\xff\xff")))
-    with pytest.raises(UsageError, match="standard input is not text"):
+    with pytest.raises(UsageError, match="standard input is not valid text"):
         typed_text("-")
     file = tmp_path / "mine.json"
     file.write_bytes(b"\xff\xff\xff")

@@ -110,7 +110,7 @@ def test_a_conversation_without_its_files_sends_only_a_repository_that_is_named(
         node.submit(text="more", continues="0a0a")
     with pytest.raises(zenmesh.ZenmeshError, match="git repository"):
         node.submit(text="more", continues="0a0a", repo=tmp_path)
-    assert "nor their excludes" in caplog.text
+    assert "or exclude patterns" in caplog.text
 
 
 def test_an_open_proposal_is_waited_for() -> None:

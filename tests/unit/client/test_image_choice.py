@@ -48,7 +48,7 @@ def test_a_rule_allows_whole_parts_of_a_name(rule, allowed, refused):
     "name", ["", "-x", "Ruby", "https://ghcr.io/a", "oci:/etc", "a b", "ruby\n", "ruby@sha256:0"]
 )
 def test_other_texts_are_no_names(name):
-    with pytest.raises(ValueError, match="no name of an image"):
+    with pytest.raises(ValueError, match="invalid image name"):
         parse(name)
 
 
@@ -105,9 +105,9 @@ def test_a_dev_container_stops_no_task_that_has_not_asked_for_it(choose):
     for why, (image, warning) in {
         "no lender allows": choose(container=ruby),
         "--allow-image": choose(container=ruby, allowed=allowed, to=["carol"]),
-        "without skopeo": choose(container=ruby, allowed=allowed, path=""),
+        "requires skopeo": choose(container=ruby, allowed=allowed, path=""),
         "uses features": choose(container=ruby | {"features": {"node": {}}}, allowed=allowed),
-        "must have an object": choose(container=[1], allowed=allowed),
+        "must contain a JSON object": choose(container=[1], allowed=allowed),
     }.items():
         assert (image, why in warning) == (None, True), warning
 
@@ -115,11 +115,11 @@ def test_a_dev_container_stops_no_task_that_has_not_asked_for_it(choose):
 @pytest.mark.parametrize(
     ("image", "container", "why"),
     [
-        ('"./Dockerfile"', None, "names a Dockerfile.*build and push"),
-        ('{ dockerfile = "x" }', None, "builds no images"),
+        ('"./Dockerfile"', None, "refers to a Dockerfile.*build and push"),
+        ('{ dockerfile = "x" }', None, "does not build images"),
         ('".devcontainer.json"', {"build": {"dockerfile": "Dockerfile"}}, "uses a Dockerfile.*build and push"),
         ('".devcontainer.json"', {"image": "ruby", "features": {"node": {}}}, "uses features.*build and push"),
-        ('".devcontainer.json"', {"image": "ruby:${localEnv:V}"}, "has a variable"),
+        ('".devcontainer.json"', {"image": "ruby:${localEnv:V}"}, "uses a variable"),
         ('".devcontainer.json"', None, "missing or empty"),
         ('"../other.json"', None, "a path in the repository"),
     ],
@@ -163,7 +163,7 @@ def test_a_list_of_platforms_gives_the_image_that_every_processor_runs(monkeypat
     listed = manifests.Manifest(manifests=(attestation, newer, plain))
     assert listed.for_this_machine() == NOW
     monkeypatch.setattr("platform.machine", lambda: "aarch64")
-    with pytest.raises(manifests.ImageUnavailable, match="is for linux/amd64, and this lender needs linux/arm64"):
+    with pytest.raises(manifests.ImageUnavailable, match="linux/amd64, but this lender requires linux/arm64"):
         listed.for_this_machine()
 
 

@@ -28,13 +28,13 @@ def test_the_file_is_read_as_editors_save_it(tmp_path, encoding, end):
     [
         (b"check = pytest", "line 1"),
         (b'setup-files = ["a"]', "did you mean setup_files"),
-        (b'check = ["pytest", "-q"]', "check must be a command in quotes"),
+        (b'check = ["pytest", "-q"]', "check must be a quoted command"),
         (b"check_rounds = true", "a number from 0 to 20"),
         (b'check = "\xfc"', "UTF-8"),
         (b"#" * 70_000, "more than 64 KiB"),
-        (b'[tool.zenmesh]\ncheck = "pytest"', "check is not read in the table 'tool': move it to the top"),
+        (b'[tool.zenmesh]\ncheck = "pytest"', "check has no effect inside the table 'tool'"),
         (b'test = "pytest"', "no setting 'test', and no check"),
-        ("check = \u201cpytest\u201d".encode(), "only straight quotes"),
+        ("check = \u201cpytest\u201d".encode(), "ASCII quotes"),
         ('check = "! grep \u201cTODO\u201d a"'.encode(), r"U\+201C \(left double quotation mark\) after '! grep '"),
         ('check = "pytest \u2013q"'.encode(), "en dash"),
         ('setup = "npm\u00a0ci"'.encode(), "setup has the invisible character .*no-break space"),
@@ -70,7 +70,7 @@ def test_a_file_with_a_slip_in_its_name_is_an_error_unless_the_task_has_its_own_
     (tmp_path / name).write_text(TEXT)
     if (tmp_path / FILE).exists():
         pytest.skip("this file system ignores case")
-    with pytest.raises(UsageError, match=f"{name}' is not read: rename it"):
+    with pytest.raises(UsageError, match=f"{name}' is ignored: rename it"):
         project_fields(tmp_path, pytest.fail)
     warnings = []
     assert project_fields(tmp_path, warnings.append, own_check=True) == {}
@@ -86,7 +86,7 @@ def test_other_files_of_zenmesh_are_no_slips(tmp_path):
 @pytest.mark.parametrize("make", [lambda path: path.mkdir(), lambda path: path.symlink_to("gone")])
 def test_a_directory_or_a_dangling_link_in_its_place_is_an_error(tmp_path, make):
     make(tmp_path / FILE)
-    with pytest.raises(UsageError, match="is no file"):
+    with pytest.raises(UsageError, match="is not a regular file"):
         project_fields(tmp_path, pytest.fail)
 
 
@@ -95,7 +95,7 @@ def test_the_file_at_the_top_is_named_if_only_a_subdirectory_is_sent(tmp_path):
     (sent := tmp_path / "web" / "src").mkdir(parents=True)
     assert project_fields(sent, pytest.fail) == {}
     (tmp_path / ".git").mkdir()
-    with pytest.raises(UsageError, match=f"is not read, as only {sent} is sent"):
+    with pytest.raises(UsageError, match=f"is ignored because only {sent} is being sent"):
         project_fields(sent, pytest.fail)
 
 
@@ -103,9 +103,9 @@ def test_the_file_at_the_top_is_named_if_only_a_subdirectory_is_sent(tmp_path):
     ("script", "said"),
     [
         ("echo a = 1 > zenmesh.toml", "'zenmesh.toml' is not read"),
-        (f"mkdir {FILE}; touch {FILE}/a", "is no file"),
-        (f"ln -s gone {FILE}", "is no file"),
-        (f"echo '#' > b; echo b > .zenmeshignore; ln -s b {FILE}", "a file that agents do not get"),
+        (f"mkdir {FILE}; touch {FILE}/a", "is not a regular file"),
+        (f"ln -s gone {FILE}", "is not a regular file"),
+        (f"echo '#' > b; echo b > .zenmeshignore; ln -s b {FILE}", "a file that agents do not receive"),
     ],
 )
 def test_a_lenders_project_is_held_to_the_same_rules(tmp_path, script, said):

@@ -49,16 +49,16 @@ def test_a_time_is_the_next_one_that_fits(typed: str, meant: str) -> None:
 @pytest.mark.parametrize(
     ("typed", "why"),
     [
-        ("", "write it like"),
-        ("9", "write it like"),
-        ("someday 9:00", "write it like"),
-        ("25:00", "no day has it"),
-        ("13pm", "no day has it"),
+        ("", "use a format such as 15:00"),
+        ("9", "use a format such as 15:00"),
+        ("someday 9:00", "use a format such as 15:00"),
+        ("25:00", "out of range"),
+        ("13pm", "out of range"),
         ("today 9:00", "has passed"),
-        ("sun 2:30", "clocks skip it"),
+        ("sun 2:30", "skipped by a clock change"),
         ("9:00 IST", "zone IST is not known"),
-        ("9:00 Mars/../Olympus", "is not known"),
-        ("2027-02-30 9:00", "is not a time"),
+        ("9:00 Mars/../Olympus", "unknown time zone"),
+        ("2027-02-30 9:00", "invalid time"),
     ],
 )
 def test_a_wrong_time_says_why(typed: str, why: str) -> None:

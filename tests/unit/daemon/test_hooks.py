@@ -48,5 +48,5 @@ def test_a_program_that_cannot_be_run_is_named(name: str, tmp_path: Path, monkey
     for place in (tmp_path / "judge", tmp_path / "bin" / "judge"):
         place.parent.mkdir(exist_ok=True)
         place.touch(mode=0o755 if place.parent == tmp_path / "bin" else 0o644)
-    with pytest.raises(ConfigError, match=f"voting.hook = '{name}': not a program that this user can run"):
+    with pytest.raises(ConfigError, match=f"voting.hook = '{name}': program not found or not executable"):
         find_program(config(name))

@@ -24,7 +24,7 @@ async def test_texts_stay_text_and_a_failure_lasts_until_a_success(tmp_path):
         nursery.start_soon(notifier.run)
         notifier.send(order, ("false", "a token"))
         await eventually(notifier.warnings)
-        assert notifier.warnings() == ["the notify command failed: it ended with 1"]
+        assert notifier.warnings() == ["the notify command failed: it exited with status 1"]
         notifier.send(order, writes("got"))
         await eventually(lambda: not notifier.warnings())
         nursery.cancel_scope.cancel()
@@ -38,7 +38,9 @@ def test_the_queue_of_a_slow_command_has_a_limit(tmp_path):
     notifier = Notifier(tmp_path)
     for _ in range(WAITING + 1):
         notifier.send(notification("test", "", "", {}), ("true",))
-    assert notifier.warnings() == [f"the notify command failed: {WAITING} notifications wait already"]
+    assert notifier.warnings() == [
+        f"the notify command failed: the queue is full ({WAITING} notifications are pending)"
+    ]
 
 
 async def test_a_review_goes_to_the_command_of_its_pool_or_else_of_the_node(tmp_path):
@@ -72,6 +74,6 @@ async def test_a_stop_ends_a_slow_command_and_logs_the_loss(tmp_path, monkeypatc
     monkeypatch.setattr("bootstrap.daemon.notifier.GRACE_S", 0.1)
     monkeypatch.setattr("bootstrap.daemon.notifier.LOGGER.warning", lambda text, *values: logged.append(text))
     await stop_with(notifier, ("sleep", "600"))
-    assert "are lost" in logged[0]
+    assert "dropped" in logged[0]
     notifier.send(notification("test", "", "", {}), ("true",))
-    assert notifier.warnings() == ["the notify command failed: the node stops"]
+    assert notifier.warnings() == ["the notify command failed: the node is shutting down"]

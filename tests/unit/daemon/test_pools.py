@@ -64,7 +64,7 @@ def test_no_agent_is_shown_a_key(home: Home) -> None:
     key = str(home.keys / "node.key")
     for way in (key, f"{home.agents}/../keys/node.key", str(home.agents)):
         assert pool_of(home, command=["cat", way]).readable == ()
-    with pytest.raises(ConfigError, match=r"^agents\[test\]\.readable = .*: no agent sees the home of its node$"):
+    with pytest.raises(ConfigError, match=r"^agents\[test\]\.readable = .*: this path is inside the node's home"):
         pool_of(home, readable=[str(home.keys)])
 
 
@@ -84,7 +84,7 @@ def test_no_pool_gets_the_variable_with_a_gateways_key(home: Home) -> None:
     ask = {"type": "ask", "command": ["true"], "model_api": "anthropic", "key_env": "MODEL_KEY"}
     other = {"type": "other", "command": ["env"], "environment": ["MODEL_KEY"]}
     config = check_config({"swarm": "alpha", "project": "demo", "agents": [ask, other]})
-    with pytest.raises(ConfigError, match="it holds the key of a gateway"):
+    with pytest.raises(ConfigError, match="contains a gateway's API key"):
         pools_of(home, config, Sandbox())
 
 

@@ -26,7 +26,7 @@ def test_a_full_disk_is_said_once(caplog: pytest.LogCaptureFixture) -> None:
         for _ in range(3):
             file.write("record\n")
     assert [record.getMessage() for record in caplog.records] == [
-        "/dev/full: No space left on device; trace records are lost until it can be written"
+        "/dev/full: No space left on device; dropping trace records until the file is writable again"
     ]
 
 

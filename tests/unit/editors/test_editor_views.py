@@ -261,9 +261,9 @@ def test_mentions_selections_and_images_reach_the_agent(shop, tmp_path):
 def test_a_file_that_stays_at_home_leaves_only_with_permission(shop, name):
     uri = f"file://{shop}/{name}"
     named, text = link(uri), embedded(uri, "secret")
-    kept = read(screen := Screen("Keep it here"), shop, words("Look."), named, text)
+    kept = read(screen := Screen("Don't send"), shop, words("Look."), named, text)
     assert (kept.text, kept.files, len(screen.asked)) == ("Look.", [], 1)
-    sent = read(Screen("Send it"), shop, words("Look."), named)
+    sent = read(Screen("Send"), shop, words("Look."), named)
     assert sent.files == [shop / name]
     assert str(shop.parent) not in sent.text
 
@@ -292,12 +292,12 @@ def test_only_known_commands_are_commands():
 
 def test_models_and_efforts_follow_the_lender():
     options = Options({})
-    assert "nobody offers" in options.problem()
+    assert "no swarm is offering" in options.problem()
     options.offers = [
         Offer("claude", "alice", "claude", (), models=("opus",), efforts=("low",)),
         Offer("codex", "carol", "codex", (), models=(), efforts=("low",)),
     ]
-    assert "choose the lender" in options.problem()
+    assert "choose a lender" in options.problem()
     for name, value in ("lender", "claude@alice"), ("model", "opus"), ("effort", "low"):
         options.choose(name, value)
     assert (options.problem(), options.for_turn()) == (None, {"to": "alice", "model": "opus", "effort": "low"})
@@ -307,7 +307,7 @@ def test_models_and_efforts_follow_the_lender():
     defaults = dict.fromkeys(("mode", "max_usd", "conversation_usd"), "default")
     assert now == {"lender": "codex", "effort": "low", **defaults}
     options.fixed_type = "codex"
-    with pytest.raises(UsageError, match="it can be: codex, codex@carol"):
+    with pytest.raises(UsageError, match="expected one of: codex, codex@carol"):
         options.choose("lender", "claude")
 
 

@@ -64,12 +64,12 @@ def test_edits_made_meanwhile_are_merged_and_follow_a_rename(loan):
         (r"printf '\0' >> app.py", "app.py", "binary"),
         ("rm app.py", "app.py", "you deleted it"),
         ("rm old.py", "new.py", "the agent renamed it"),
-        ("echo mine > new.py", "new.py", "another file there"),
+        ("echo mine > new.py", "new.py", "added different files"),
         ("echo mine >> lib/util.py", "lib/util.py", "the agent deleted it"),
-        ("touch lib/mine", "lib", "you have a directory there"),
+        ("touch lib/mine", "lib", "you have a directory at this path"),
         ("ln -s ../decoy a", "a/b/logo.png", "a is in the way"),
         ("ln -sf ../decoy/secret app.py", "app.py", "links cannot be merged"),
-        ("rm -r lib; ln -s ../decoy lib", "lib", "another file there"),
+        ("rm -r lib; ln -s ../decoy lib", "lib", "added different files"),
         ("rm app.py; mkfifo app.py", "app.py", "not a regular file"),
     ],
 )
@@ -124,7 +124,7 @@ def test_a_file_that_is_saved_during_the_merge_is_not_overwritten(loan, monkeypa
     monkeypatch.setattr(
         working_tree.WorkingTree, "change", lambda *all_: (write(loan.directory, {"app.py": "saved"}), change(*all_))
     )
-    with pytest.raises(files.Conflict, match="changed just now"):
+    with pytest.raises(files.Conflict, match="modified during the operation"):
         loan.apply()
     assert (loan.directory / "app.py").read_text() == "saved"
 
@@ -133,18 +133,18 @@ def test_a_file_that_is_saved_during_the_merge_is_not_overwritten(loan, monkeypa
 @pytest.mark.parametrize(
     ("script", "why"),
     [
-        ("mkdir -p .git/hooks; touch .git/config .git/hooks/pre-commit", "belongs to a .git"),
+        ("mkdir -p .git/hooks; touch .git/config .git/hooks/pre-commit", "is inside a .git"),
         (
             "mkdir .GIT '.git. ' git~1 .g\u200cit; for d in .??* git~1; do touch \"$d/config\"; done",
-            "belongs to a .git",
+            "is inside a .git",
         ),
-        ("mkdir lib; echo gitdir: x > lib/.git", "belongs to a .git"),
-        ("mkdir lib; echo ref: refs/heads/main > lib/HEAD", "turn its directory into a .git"),
-        ("ln -s .git/hooks hooks", "a link into a .git"),
-        ("ln -s ../decoy out; ln -s /etc etc", "leads out"),
-        ("mkdir .venv; touch .venv/start.pth .venv/.gitignore", "ignored by your git rules"),
-        ("touch .env", "a file of your own"),
-        ("touch .zenmeshignore", "only you change it"),
+        ("mkdir lib; echo gitdir: x > lib/.git", "is inside a .git"),
+        ("mkdir lib; echo ref: refs/heads/main > lib/HEAD", "treat its directory as a .git"),
+        ("ln -s .git/hooks hooks", "a symlink into a .git"),
+        ("ln -s ../decoy out; ln -s /etc etc", "points outside"),
+        ("mkdir .venv; touch .venv/start.pth .venv/.gitignore", "ignored by git"),
+        ("touch .env", "your own file at that path"),
+        ("touch .zenmeshignore", "controls which files you send"),
     ],
 )
 def test_what_could_do_harm_is_left_out_and_named(loan, script, why):
@@ -233,7 +233,7 @@ def test_a_huge_change_is_not_given_to_git(loan):
     packer = Packer(loan.store)
     packer.add(Entry(b"huge", Kind.FILE, 2048 * CHUNK, 0, loan.store.put(bytes(CHUNK)) * 2048))
     loan.result = packer.finish()
-    with pytest.raises(files.DirectoryError, match="too much for a diff"):
+    with pytest.raises(files.DirectoryError, match="limit for a diff"):
         loan.diff()
 
 
@@ -241,7 +241,7 @@ def test_out_tells_deletions_links_and_git_data(loan, tmp_path):
     loan.turn("rm old.py; ln -s /etc '\x1b[2J'")
     files.download(loan.result, loan.store, tmp_path / "one", loan.told.append)
     assert loan.told == [
-        r"\x1b[2J is a link that leads out of the directory: left out",
+        r"\x1b[2J is a symlink that points outside the directory: left out",
         "old.py was deleted by the agent",
     ]
     forge(loan, "git init -q --template=; git init -q --bare --template= bare")
@@ -260,5 +260,5 @@ def test_the_start_of_a_diff_needs_only_the_first_files(loan, monkeypatch):
     assert files.diff(loan.sent, loan.result, loan.store, told.append, 200) == whole[:200]
     assert told == [
         "warning: zeros is binary, so its contents are not shown",
-        "the diff is cut. It lacks all or a part of b.py, old.py, zeros",
+        "the diff is truncated. It omits all or part of b.py, old.py, zeros",
     ]

@@ -33,9 +33,9 @@ def second_turn(loan):
         ("touch .git/refs/heads/fix.lock", "cannot lock ref"),
         (
             "git branch -m fix real; git symbolic-ref refs/heads/fix refs/heads/real",
-            "another name for refs/heads/real",
+            "symbolic ref to refs/heads/real",
         ),
-        ("git branch -D fix; git symbolic-ref refs/heads/fix refs/heads/none", "another name for refs/heads/none"),
+        ("git branch -D fix; git symbolic-ref refs/heads/fix refs/heads/none", "symbolic ref to refs/heads/none"),
     ],
     ids=["rebase", "rebase --apply", "bisect", "lock", "symbolic", "dangling"],
 )
@@ -55,7 +55,7 @@ def test_a_branch_that_a_rebase_will_move_stays(second_turn):
         second_turn.directory,
         f"git checkout -qb top fix; git commit -qm top --allow-empty; {STOPPED} --update-refs @~2",
     )
-    with pytest.raises(files.DirectoryError, match="will be moved by a rebase"):
+    with pytest.raises(files.DirectoryError, match="will be updated by a rebase"):
         make_branch(second_turn)
 
 

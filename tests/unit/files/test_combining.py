@@ -76,7 +76,7 @@ def test_a_combination_is_a_result_by_itself(steps):
 def test_markers_are_never_committed_and_a_resolved_conflict_stays_resolved(steps):
     left, right = (steps.run(name, f"echo {name} > b; echo {name} > {name}") for name in ("left", "right"))
     merge = steps.run("merge", "git status -s; cat b; echo both > b", left, right)
-    assert steps.conflicts == ("b: the changes of 'right' are in conflict",)
+    assert steps.conflicts == ("b: conflicts with the changes from 'right'",)
     assert steps.said == " M b\n<<<<<<< yours\nleft\n=======\nright\n>>>>>>> right\n"
     last = steps.run("last", "cat b left right", left, right, merge)
     assert (steps.conflicts, steps.said) == ((), "both\nleft\nright\n")
@@ -123,7 +123,7 @@ def test_a_conflict_with_the_user_stays_resolved(steps):
     steps.sent = steps.send()
     other = steps.run("other", "echo end >> a")
     second = steps.run("second", "echo both > b", first, other)
-    assert steps.conflicts == ("b: the changes of 'first' are in conflict",)
+    assert steps.conflicts == ("b: conflicts with the changes from 'first'",)
     last = steps.run("last", "cat b", first, second)
     assert (steps.conflicts, steps.said) == ((), "both\n")
     steps.branch(last.result)
@@ -181,7 +181,7 @@ def test_a_committed_file_that_git_ignores_outlives_a_later_step_and_an_uncommit
     first = steps.run("first", "echo 1 > kept.log; git add -f kept.log; git commit -qm Log")
     other = steps.run("other", "echo 2 > stray.log; echo '!stray.log' >> .gitignore")
     combined = combine(steps.sent, [first, other], steps.store)
-    assert combined.left_out == ("stray.log is ignored by your git rules: left out",)
+    assert combined.left_out == ("stray.log is ignored by git: left out",)
     files.remove(steps.task)
     baseline = files.receive(steps.sent, steps.store, steps.task, repo=True)
     write(steps.task, {"kept.log": "1\n"})

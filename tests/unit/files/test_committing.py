@@ -172,8 +172,8 @@ def test_files_that_no_commit_takes_are_named_also_if_an_earlier_turn_has_change
     ("before", "after", "cause"),
     [
         ("true", "echo later >> b; touch draft", ""),
-        ("echo mine >> b; touch draft", "true", "with draft; with another version of b"),
-        ("true", "echo pulled >> b; git commit -qm pulled b", "with another version of b"),
+        ("echo mine >> b; touch draft", "true", "with draft; with a different version of b"),
+        ("true", "echo pulled >> b; git commit -qm pulled b", "with a different version of b"),
     ],
 )
 def test_a_warning_says_how_the_commit_differs_from_what_was_checked(talk, before, after, cause):
@@ -181,9 +181,9 @@ def test_a_warning_says_how_the_commit_differs_from_what_was_checked(talk, befor
     talk.work("echo theirs >> a; touch new")
     talk.at_home(after)
     talk.commit(checked=tree_id(talk.sent, edits_of(SentTree(talk.sent, talk.store), talk.result, talk.store)))
-    assert talk.told == [f"warning: the check passed on other files than the commit has. It ran {cause}"] * bool(
-        cause
-    )
+    assert talk.told == [
+        f"warning: the check passed on files that differ from those in the commit. It ran {cause}"
+    ] * bool(cause)
 
 
 @pytest.mark.long

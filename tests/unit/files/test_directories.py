@@ -29,7 +29,7 @@ def tree(tmp_path: Path) -> Path:
 def test_a_link_that_leads_out_is_named_or_left_out(store: ChunkStore, tree: Path) -> None:
     (tree / "keep").write_text("this")
     (tree / "passwords").symlink_to("/etc/passwd")
-    with pytest.raises(DirectoryError, match=r"tree/passwords is a link that leads out of the directory: put a copy"):
+    with pytest.raises(DirectoryError, match=r"tree/passwords is a symlink that points outside the directory: "):
         pack(tree, store)
     told: list[str] = []
     unpack(pack(tree, store, told.append), store, tree.parent / "copy")
@@ -54,7 +54,7 @@ def test_a_link_through_a_link_cannot_leave(store: ChunkStore, tree: Path) -> No
     (tree / "a" / "b").mkdir(parents=True)
     (tree / "a" / "b" / "top").symlink_to("../..")
     (tree / "out").symlink_to("a/b/top/../chunks")  # looks like a/b/chunks, but resolves to the tree's sibling
-    with pytest.raises(DirectoryError, match="leads out"):
+    with pytest.raises(DirectoryError, match="points outside"):
         pack(tree, store)
 
 
@@ -77,7 +77,11 @@ def test_unpack_never_writes_over_anything(store: ChunkStore, tree: Path) -> Non
 
 
 @pytest.mark.parametrize(
-    ("caps", "says"), [(Caps(entries=1), "2 entries; at most 1"), (Caps(size=4), "5 bytes; at most 4")]
+    ("caps", "says"),
+    [
+        (Caps(entries=1), "2 entries, which exceeds the limit of 1"),
+        (Caps(size=4), "5 bytes, which exceeds the limit of 4"),
+    ],
 )
 def test_caps(store: ChunkStore, tree: Path, caps: Caps, says: str) -> None:
     (tree / "a").write_text("four")
@@ -95,7 +99,7 @@ def test_what_is_missing_is_said_and_nothing_is_left(store: ChunkStore, tree: Pa
     for chunk in (tree.parent / "chunks").iterdir():
         if chunk.read_bytes().startswith(b"bbb"):
             chunk.unlink()
-    with pytest.raises(DirectoryError, match="a part of it is missing here"):
+    with pytest.raises(DirectoryError, match="data is missing on this node"):
         unpack(root, store, tmp)
     assert list(tmp.iterdir()) == []
 

@@ -69,7 +69,7 @@ def test_an_unpushed_branch_loses_what_she_has_rejected(talk):
     talk.apply()
     talk.at_home("git restore b")
     talk.branch()
-    assert talk.heard("your files no longer have: b")
+    assert talk.heard("removed from your files: b")
     talk.turn("true")
     assert "DECOY" not in on_branch(talk)
 

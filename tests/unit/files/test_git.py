@@ -135,7 +135,7 @@ def test_a_merge_of_the_branch_deletes_no_ignored_file(talk, hers, script):
     talk.turn(f"{script}; echo 1 >> a; git add -Af; git commit -qm all")
     assert talk.branch() == ["all"]
     assert talk.at_home(f"git merge -q fix; cat {hers}") == "secret"
-    assert talk.heard("is in the place of a file")
+    assert talk.heard("would replace a file")
 
 
 @pytest.mark.long
@@ -197,7 +197,7 @@ def test_a_directory_of_a_repository(talk):
     with pytest.raises(files.DirectoryError, match="whole repository"):
         inner.send(history=True)
     inner.turn("echo 1 >> c; git commit -qam one")
-    assert inner.heard("top stays here")
+    assert inner.heard("not the repository root")
     assert inner.branch() == ["one"]
     assert talk.at_home("git diff --name-only main fix") == "lib/c\n"
 
@@ -254,7 +254,7 @@ def test_commits_that_make_no_sense_become_one(talk, lie):
     hers = talk.at_home("git commit-tree -m private HEAD^{tree}").strip()
     talk.turn(TWO_COMMITS, history=True, forge=lambda work: lie(work, hers))
     assert talk.branch() == ["rest"]
-    assert talk.heard("commits are left out")
+    assert talk.heard("commits cannot be used")
     assert talk.turn("cat a c") == "a\n1\n2\n"
 
 
@@ -287,7 +287,7 @@ def test_a_branch_grows_with_each_turn(talk):
     assert talk.at_home("git rev-list --reverse main..fix").split() == tips
     talk.turn("git commit -qam three")
     assert talk.branch() == ["one", "two", "three"]
-    assert talk.heard(f"it was at {tips[-1][:12]}")
+    assert talk.heard(f"its previous tip was {tips[-1][:12]}")
 
 
 @pytest.mark.long
@@ -409,7 +409,7 @@ def test_files_that_git_converts_or_leaves_out_do_not_look_changed(talk):
 
 def test_history_refuses_an_exclusion_that_it_would_defeat(talk):
     talk.at_home("git mv lib/c c; git commit -qm moved")
-    with pytest.raises(files.DirectoryError, match="lib/c, which you exclude"):
+    with pytest.raises(files.DirectoryError, match="lib/c, which you have excluded"):
         talk.send(history=True, exclude=["lib"])
     talk.send(history=True, exclude=["*.log"])
 
@@ -423,7 +423,7 @@ def test_history_does_not_carry_a_file_that_the_agent_stopped_ignoring(talk, fro
     talk.at_home("git add -A; git commit -qm taken")
     if not from_the_start:
         talk.turn("true")
-    with pytest.raises(files.DirectoryError, match=r"\.env, which this conversation has left out"):
+    with pytest.raises(files.DirectoryError, match=r"\.env, which this conversation has not sent"):
         talk.send(history=not from_the_start)
 
 
@@ -434,7 +434,7 @@ def test_history_carries_only_the_agents_versions_of_an_ignored_file(talk):
     talk.at_home("git merge -q --no-ff --no-edit fix")
     talk.turn("true")
     talk.at_home("echo secret > .env; git commit -qam mistake; git revert --no-edit HEAD")
-    with pytest.raises(files.DirectoryError, match=r"\.env, which this conversation has left out"):
+    with pytest.raises(files.DirectoryError, match=r"\.env, which this conversation has not sent"):
         talk.send()
 
 

@@ -89,7 +89,7 @@ def test_a_filter_is_off_while_its_script_has_uncommitted_changes(talk, command)
     talk.turn("true")
     assert git.run(talk.home, "diff", "--name-only").stdout == b"a\ntool\n"
     for land in (talk.commit, talk.branch):
-        with pytest.raises(files.DirectoryError, match=r"filter\.t\.clean may run the uncommitted changes to tool"):
+        with pytest.raises(files.DirectoryError, match=r"filter\.t\.clean could execute uncommitted changes in tool"):
             land()
     assert not mark.exists()
 
@@ -99,7 +99,7 @@ def test_a_changed_program_neither_signs_nor_logs_in(talk):
     mark = change_the_tool(talk)
     with pytest.raises(files.DirectoryError, match=r"gpg\.program may run"):
         talk.commit()
-    with pytest.raises(files.DirectoryError, match=r"may run"):
+    with pytest.raises(files.DirectoryError, match="could execute"):
         Programs(talk.home, prompts=False).git("fetch", "localhost:shop")
     assert not mark.exists()
 
@@ -132,7 +132,7 @@ def test_a_filter_is_off_while_a_file_that_its_script_loads_has_changes(talk, co
     talk.at_home(f"git add lib; git commit -qm lib; git config filter.t.clean {shlex.quote(command)}")
     code = 'open("mark", "w")' if path.endswith(".py") else "touch mark"
     talk.work(f"echo '{code}' > {path}; sed -i s/line/LINE/ a")
-    with pytest.raises(files.DirectoryError, match=f"may run the uncommitted changes to {path}"):
+    with pytest.raises(files.DirectoryError, match=f"could execute uncommitted changes in {path}"):
         talk.commit()
     git.run(talk.home, "diff")
     assert not (talk.home / "mark").exists()

@@ -46,7 +46,7 @@ def test_a_busy_git_is_stopped(tmp_path, monkeypatch):
     monkeypatch.setattr(git, "MAX_CPU_S", 1)
     monkeypatch.setattr(git, "_PATIENCE", 100)
     pipe = fake_git(tmp_path, monkeypatch, "while :; do :; done")
-    with pytest.raises(git.OverLimit, match="of processor time"):
+    with pytest.raises(git.OverLimit, match="of CPU time"):
         git.run(tmp_path, scratch=True)
     wait_until_closed(pipe)
 

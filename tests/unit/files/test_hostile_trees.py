@@ -58,7 +58,7 @@ def test_a_directory_that_becomes_a_link_during_a_walk_is_not_followed(tmp_path,
 def test_removing_does_not_climb_out_of_a_directory_that_was_moved_up(tmp_path, decoy, monkeypatch):
     task = write(tmp_path / "task", {"a/b/c/file": "", "a/decoy": ""})
     unlink = os.unlink
-    with monkeypatch.context() as patched, pytest.raises(files.DirectoryError, match="moved meanwhile"):
+    with monkeypatch.context() as patched, pytest.raises(files.DirectoryError, match="moved during the operation"):
         patched.setattr(os, "unlink", lambda name, dir_fd: (unlink(name, dir_fd=dir_fd), sh(task, "mv a/b/c c")))
         files.empty(task)
 
@@ -69,7 +69,7 @@ def test_any_depth(tmp_path):
     with disk.opened(task) as top, disk.parent_of(top, b"d/" * 1500, made=[]):
         pass
     files.snapshot(task, MemoryChunks(), told.append)
-    assert [line.split(" ", 1)[1] for line in told] == ["lies more than 200 directories deep: left out"]
+    assert [line.split(" ", 1)[1] for line in told] == ["is nested more than 200 directories deep: left out"]
     assert files.disk_usage(task) >= 1500 * 512
     files.remove(task)
     assert not task.exists()
@@ -84,7 +84,7 @@ def test_any_mode_as_an_ordinary_user(unprivileged):
     for name, mode in (("a/b", 0), ("b", 0o400), ("c", 0)):
         (task / name).chmod(mode)
     assert files.deleted(files.pack_changes(task, store, baseline, told.append), store) == []
-    assert told == [f"{name} may not be read: left out" for name in ("a/b", "b", "c")]
+    assert told == [f"{name} is not readable: left out" for name in ("a/b", "b", "c")]
     assert not disk.is_small([task])
     assert files.disk_usage(task) > 50_000
     task.chmod(0)

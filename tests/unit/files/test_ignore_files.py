@@ -108,22 +108,25 @@ def test_an_excluded_directory_is_refused_and_not_searched(shop, send):
 @pytest.mark.parametrize(
     ("script", "cause"),
     [
-        (f"ln -s gone {NAME}", "a link that leads to"),
-        (f"mkdir {NAME}; touch {NAME}/a", "is a directory|is no file"),
+        (f"ln -s gone {NAME}", "broken symlink|not a regular file"),
+        (f"mkdir {NAME}; touch {NAME}/a", "is a directory|is not a regular file"),
         (f"mkfifo {NAME}", "a named pipe"),
-        (f"ln -s {NAME} {NAME}", "cannot be read|is no file"),
+        (f"ln -s {NAME} {NAME}", "cannot read|is not a regular file"),
         (f"printf 'a\\0\\n\\0' > {NAME}", "UTF-16 without a byte order mark"),
         (f"printf 'caf\\351' > {NAME}", "line 1 bytes that are not valid UTF-8"),
         (f"printf 'a\\nb\\302\\240' > {NAME}", "line 2 a no-break space"),
         (f"printf '%s' 'eu\\rates' > {NAME}", "a backslash"),
         (f"printf '%s' 'eu\\*' > {NAME}", "a backslash"),
-        (f"echo '  rates' > {NAME}", "a space before"),
-        (f"echo 'rates # ours' > {NAME}", "a comment after"),
+        (f"echo '  rates' > {NAME}", "a leading space"),
+        (f"echo 'rates # ours' > {NAME}", "a trailing comment"),
         (f"echo '\"rates\" ' > {NAME}", "quotes"),
         (f"echo ../rates > {NAME}", "matches nothing"),
         (f"echo eu//rates > {NAME}", "a path with //"),
         (f"echo '*.{{csv,key}}' > {NAME}", "a list in braces"),
-        *((f"touch '{name}'", "is not read") for name in (f"{NAME}.txt", f"{NAME} ", NAME[1:], ".zenmeshingore")),
+        *(
+            (f"touch '{name}'", "misnamed ignore file")
+            for name in (f"{NAME}.txt", f"{NAME} ", NAME[1:], ".zenmeshingore")
+        ),
     ],
 )
 def test_a_file_that_is_in_doubt_stops_the_send(shop, script, cause):
@@ -190,10 +193,10 @@ def test_a_path_from_the_root_of_the_disk_stops_the_send(shop):
         ("~/shop/billing/", "write /billing"),
         ("shop/billing/*.py", "write /billing/*.py"),
         ("./shop/*.csv", "write /*.csv"),
-        ("../billing", "below its directory"),
-        ("billing//app.py", "leave that out"),
-        ("billing/.", "leave that out"),
-        ("*.{py,csv}", "[{] for a brace"),
+        ("../billing", "only within their directory"),
+        ("billing//app.py", "remove the extra characters"),
+        ("billing/.", "remove the extra characters"),
+        ("*.{py,csv}", "[{] for a literal brace"),
         ("#*#", "write \\#"),
         *((fine, "") for fine in ("shop", "shop/", "./billing/", "/billing/new", "/tmp/", "shop/new", "{{name}}/a")),
     ],
@@ -218,7 +221,7 @@ def test_no_result_changes_the_target_of_a_link_that_was_not_sent(shop, tmp_path
     loan = LentDirectory(shop / "billing", tmp_path / "task")
     loan.turn("echo > rules")
     assert loan.apply() == []
-    assert loan.told[-1] == "rules decides what you send, so only you change it: left out"
+    assert loan.told[-1] == "rules controls which files you send, so agents may not change it: left out"
 
 
 def test_a_note_of_an_earlier_release_keeps_its_rules(shop, tmp_path):
@@ -254,7 +257,7 @@ def test_a_file_that_only_the_sent_history_has_can_be_ruled_out(tmp_path):
     write(top, {NAME: "old"})
     assert newly_excluded_files(root, store) == "old"
     write(top, {NAME: " old"})
-    with pytest.raises(files.DirectoryError, match="a space before"):
+    with pytest.raises(files.DirectoryError, match="a leading space"):
         newly_excluded_files(root, store)
 
 
@@ -300,7 +303,7 @@ def test_a_pattern_keeps_at_home_what_git_would_ignore(tmp_path, rules):
 
 @pytest.mark.parametrize("pattern", ["key[[:number:]]", "key[9-0]"])
 def test_a_pattern_that_matches_nothing_stops_the_send(tmp_path, pattern):
-    with pytest.raises(files.DirectoryError, match="matches nothing"):
+    with pytest.raises(files.DirectoryError, match="invalid pattern"):
         sent_by(files.send_directory, tmp_path, [pattern])
     write(tmp_path, {NAME: f"# keys\n{pattern}\n"})
     with pytest.raises(files.DirectoryError, match="in line 2 a pattern that matches nothing"):

@@ -178,10 +178,10 @@ def test_no_rename_leads_out_of_a_file_that_has_become_private(loan):
             "mkdir private; git mv lib/* private",
             "echo new > lib/new.py",
             "private/new.py",
-            "ignored by your git rules",
+            "ignored by git",
         ),
-        ("git mv lib/* .", "ln -s ../app.py lib/link", "link", "leads out"),
-        ("git mv lib/* .", "echo x > lib/.zenmesh-apply", ".zenmesh-apply", "a name that zenmesh needs"),
+        ("git mv lib/* .", "ln -s ../app.py lib/link", "link", "points outside"),
+        ("git mv lib/* .", "echo x > lib/.zenmesh-apply", ".zenmesh-apply", "reserved by zenmesh"),
     ],
     ids=["ignored", "link", "staging"],
 )

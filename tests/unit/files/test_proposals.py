@@ -143,7 +143,7 @@ def test_the_branch_is_the_diff_and_nothing_else_changes_or_runs(repo, tmp_path)
         "link",
     ]
     assert {sentence.split()[0] for sentence in lent.told[:-1]} == {".env", ".gitmodules", "out"}
-    assert lent.told[-1].startswith("a checkout converts")
+    assert lent.told[-1].startswith(".gitattributes converts")
     assert "--include" not in str(lent.told), "a review has no such option"
     assert proposal.lines() == (4, 2)
     shown = sh(repo, "git fsck --strict --no-dangling; git log -1 '--format=%an|%s|%(trailers)' change")
@@ -235,11 +235,11 @@ def test_a_repository_that_is_gone_is_not_mistaken_for_the_one_around_it(repo, t
     lent = Lent(repo, tmp_path / "task")
     proposal = lent.propose("echo two >> app.py")
     (repo / ".git").rename(tmp_path / ".git")
-    with pytest.raises(files.DirectoryError, match="is not the top of a git repository"):
+    with pytest.raises(files.DirectoryError, match="is not the root of a git repository"):
         lent.accept(proposal)
     assert b"+two" in proposal.diff()
     sh(repo, "git init -q")
-    with pytest.raises(files.DirectoryError, match="no longer has the commit"):
+    with pytest.raises(files.DirectoryError, match="no longer contains commit"):
         lent.accept(proposal)
 
 
@@ -259,7 +259,7 @@ def test_a_proposal_says_what_its_check_has_not_seen(repo, tmp_path):
     lent.propose("echo two >> app.py", checked=True)
     assert lent.told == []
     lent.propose(r"printf 'beside\r\n' > lib.txt; echo x > .gitmodules", checked=True)
-    assert lent.told[-1].endswith("It ran with .gitmodules; with another version of lib.txt")
+    assert lent.told[-1].endswith("It ran with .gitmodules; with a different version of lib.txt")
 
 
 def with_commits(lent, commits, final, **options):
@@ -321,7 +321,7 @@ def test_a_message_forges_no_trailer(repo, tmp_path):
 @pytest.mark.parametrize(
     ("commits", "options", "why"),
     [
-        ([("First", {"a": "a"}, 7)], {}, "do not start from the base"),
+        ([("First", {"a": "a"}, 7)], {}, "not based on the task's starting commit"),
         ([("Empty", {})] * (MAX_KEPT + 1), {}, "too many"),
         ([("First", {"a": "draft"})], {"with_commits": False}, ""),  # a review that an older node has stored
     ],
@@ -337,7 +337,9 @@ def test_a_review_names_the_files_that_a_checkout_converts(repo, tmp_path):
     write(repo, {".gitattributes": "*.bin filter=lfs\n*.rc working-tree-encoding=UTF-16\n"})
     sh(repo, "git add -A; git commit -qm rules")
     (lent := Lent(repo, tmp_path / "task")).propose("echo new | tee a.bin lib/a.rc app.py")
-    assert lent.told == ["a checkout converts a.bin, lib/a.rc, as .gitattributes says: the diff has what git stores"]
+    assert lent.told == [
+        ".gitattributes converts a.bin, lib/a.rc on checkout: the diff shows the contents as git stores them"
+    ]
 
 
 def test_a_cut_diff_names_the_files_that_it_lacks(repo, tmp_path):
@@ -345,4 +347,4 @@ def test_a_cut_diff_names_the_files_that_it_lacks(repo, tmp_path):
     sh(lent.task, "echo two >> app.py; seq 40000 > long; echo hidden > start.sh")
     result = files.pack_changes(lent.task, lent.store, lent.baseline, print)
     change = change_of(SimpleNamespace(files=lent.base, project=None), result, lent.store, print)
-    assert (change.cut, change.missing) == (True, "the diff is cut. It lacks all or a part of long, start.sh")
+    assert (change.cut, change.missing) == (True, "the diff is truncated. It omits all or part of long, start.sh")

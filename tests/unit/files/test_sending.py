@@ -36,7 +36,8 @@ def test_worktrees_and_submodules(loan, tmp_path):
     second = LentDirectory(tmp_path / "second", loan.task)
     second.turn("true")
     assert second.told == [
-        "module is a submodule that is not checked out: left out. `git submodule update --init --recursive` gets it"
+        "module is a submodule that is not checked out: left out. Run `git submodule update --init --recursive` to"
+        " check it out"
     ]
     sh(second.directory, "git submodule -q update --init; touch module/a.o")
     assert second.turn("cd module; ls -A; echo more >> inner.py; touch new.py b.o").split() == [
@@ -62,7 +63,7 @@ def test_a_directory_warns_of_ignored_files_and_names_what_stays(loan):
     files.receive(files.send_directory(loan.directory, loan.store, loan.told.append), loan.store, loan.task)
     assert [os.readlink(loan.task / name) for name in (".venv/python", "main")] == ["/usr/bin/python3", "app.py"]
     assert loan.told[0] == "pipe is a socket or a named pipe: left out"
-    assert "what git ignores: .env, .venv." in loan.told[1]
+    assert "files that git ignores: .env, .venv." in loan.told[1]
     assert "sending .git," in loan.told[2]
 
 
@@ -109,7 +110,9 @@ def test_the_users_lines_win_in_the_next_turn(loan):
     loan.turn(lambda task: write(task, {"app.py": f"top\n{LINES}theirs\n"}))
     write(loan.directory, {"app.py": LINES + "mine\n"})
     assert loan.turn("cat app.py") == f"top\n{LINES}mine\n"
-    assert loan.told == ["app.py goes to the agent with your edit: both of you changed the same lines"]
+    assert loan.told == [
+        "app.py has a conflict, so the agent receives your version: you and the agent changed the same lines"
+    ]
 
 
 def test_an_agent_cannot_get_ignored_files_by_changing_the_rules(loan):
@@ -145,7 +148,7 @@ def test_ignored_files_stay_however_new_rules_were_applied(loan, how, tmp_path):
 def test_without_a_note_the_directory_is_asked_for(loan, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", os.devnull)
     loan.turn("touch new.py")
-    with pytest.raises(files.DirectoryError, match="name it with --repo"):
+    with pytest.raises(files.DirectoryError, match="specify its new location with --repo"):
         loan.apply()
     assert loan.apply(loan.directory / "lib") == [files.Change("new.py", "added")]
 

@@ -70,7 +70,9 @@ def test_two_tracked_names_of_one_file_are_named(loan):
 def test_a_file_with_a_rule_of_its_own_is_left_out_and_named(loan, mark):
     sh(loan.directory, f"{mark}; git config core.ignoreCase true; mv lib Lib")
     assert loan.turn("ls").split() == ["app.py", "old.py"]
-    assert [one.partition(" has another case")[0] for one in loan.told] == ["lib/util.py"]
+    assert [one.partition(" is not sent, because its name differs in case")[0] for one in loan.told] == [
+        "lib/util.py"
+    ]
 
 
 def test_a_rename_that_git_does_not_see_is_an_uncommitted_change(loan, monkeypatch):
@@ -109,7 +111,7 @@ def test_an_apply_names_two_files_that_would_be_one(loan, like_a_mac, agent, twi
     loan.turn(agent)
     before = listing(loan.directory), exactly(loan.directory).keys()
     like_a_mac()
-    with pytest.raises(files.Conflict, match=f"this disk takes it for {twin}"):
+    with pytest.raises(files.Conflict, match=f"treats it as the same file as {twin}"):
         loan.apply()
     assert (listing(loan.directory), exactly(loan.directory).keys()) == before
 
@@ -130,4 +132,4 @@ def test_a_download_keeps_both_of_two_names(loan, like_a_mac, tmp_path):
     like_a_mac()
     files.download(loan.result, loan.store, tmp_path / "out", loan.told.append)
     assert sh(tmp_path / "out", "cat D/x 'd (2)/x' NEW 'new (3)'").split() == ["1", "2", "3", "4"]
-    assert loan.told[-1] == "new is taken for another name on this disk: written with a number after its name"
+    assert loan.told[-1] == "new collides with another name on this file system, so a number was appended to its name"

@@ -118,5 +118,5 @@ def test_a_file_that_the_owner_has_withdrawn_stays_out(repo):
 def test_her_edits_of_a_withdrawn_file_do_not_follow_a_rename(repo):
     change = accepted(repo, "one", "git mv long public")
     sh(repo, "echo PRIVATE >> long; echo long > .zenmeshignore; git add -A; git commit -qm private")
-    with pytest.raises(UnusableChange, match="in conflict"):
+    with pytest.raises(UnusableChange, match="conflicts with the base"):
         start_of(repo, change)

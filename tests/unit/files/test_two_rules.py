@@ -107,7 +107,7 @@ def test_a_path_outside_of_a_sparse_checkout_is_not_created(loan, script):
     sh(loan.directory, "git update-index --skip-worktree lib/util.py; rm -r lib")
     loan.turn(script)
     assert (loan.diff(), loan.apply()) == (b"", [])
-    assert "your repository has that path: left out" in loan.told[0]
+    assert "your repository already tracks that path: left out" in loan.told[0]
 
 
 @pytest.mark.long
@@ -115,7 +115,7 @@ def test_an_ignored_new_file_is_named_kept_for_the_agent_and_taken_on_request(lo
     loan.turn("echo > .gitignore; mv old.py old.pyc")
     assert [one.path for one in loan.apply()] == [".gitignore", "old.py"]
     assert loan.told[:2] == [
-        "old.pyc is ignored by your git rules: left out. `--include PATTERN` takes it",
+        "old.pyc is ignored by git: left out. Use `--include PATTERN` to apply it",
         "old.py is deleted. Warning: the agent moved it to old.pyc, which is left out",
     ]
     loan.turn("test -f old.pyc")

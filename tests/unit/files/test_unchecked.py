@@ -9,7 +9,7 @@ from zenmesh.files.git.returned import edits_of, tree_id
 from zenmesh.files.git.sent_tree import SentTree
 from zenmesh.files.project.proposal import Proposal
 
-OTHER_FILES = "warning: the check passed on other files than {} has. It ran {}"
+OTHER_FILES = "warning: the check passed on files that differ from those in {}. It ran {}"
 
 
 def tree_of(loan, changes=None):
@@ -39,7 +39,7 @@ def test_nothing_is_said_if_the_checked_files_land(loan, land):
 def test_an_apply_names_the_edits_of_the_user_since_the_send(loan):
     loan.turn("echo more >> app.py")
     sh(loan.directory, "sed -i 1d app.py; chmod +x old.py; git rm -q lib/util.py; echo new > mine")
-    causes = "with lib/util.py; without mine; with another version of app.py, old.py"
+    causes = "with lib/util.py; without mine; with a different version of app.py, old.py"
     assert apply(loan, tree_of(loan)) == [OTHER_FILES.format("your directory", causes)]
 
 
@@ -53,19 +53,21 @@ def test_a_branch_says_that_the_user_has_committed_since(loan):
     turn_with_git(loan, "echo more >> app.py")
     head = sh(loan.directory, "git commit -qm later --allow-empty; git rev-parse HEAD")
     (told,) = branch(loan, tree_of(loan))
-    assert told.startswith(f"warning: you are at {head[:8]} now")
+    assert told.startswith(f"warning: the branch does not include your current commit {head[:8]}")
 
 
 @pytest.mark.parametrize("checked", ["", "0" * 64])
 def test_a_check_of_unknown_files_is_not_taken_for_a_check_of_these(loan, checked):
     loan.turn("echo more >> app.py")
-    assert "may have passed on other files" in apply(loan, checked)[0]
+    assert "may have passed on files that differ" in apply(loan, checked)[0]
 
 
 def test_a_file_that_the_own_check_lacked_lands_only_on_request(loan):
     loan.turn("echo more >> app.py; echo '# new' > .gitmodules")
     checked = tree_of(loan, measure(loan.sent, None, loan.result, "", loan.store).changes[0])
-    assert apply(loan, checked) == [".gitmodules was not part of the check: left out. `--include PATTERN` takes it"]
+    assert apply(loan, checked) == [
+        ".gitmodules was not covered by the check: left out. Use `--include PATTERN` to apply it"
+    ]
     assert apply(loan, checked, ".gitmodules") == [OTHER_FILES.format("your directory", "without .gitmodules")]
 
 
@@ -83,7 +85,7 @@ def test_a_branch_says_that_it_lacks_the_changes_in_a_submodule(loan, change):
     sh(loan.directory, "git submodule -q add ./part part; git commit -qm part")
     sh(loan.directory / "part", change)
     turn_with_git(loan, "echo more >> app.py")
-    lacks = "warning: the check ran with your changes in the submodule part, which the branch lacks"
+    lacks = "warning: the check ran with your changes to submodule part, which are not on the branch"
     assert branch(loan, tree_of(loan)) == [lacks] * bool(change)
 
 
@@ -94,7 +96,7 @@ def test_a_branch_names_the_files_that_a_checkout_does_not_give_back(loan):
     sh(loan.directory, "git config filter.lossy.clean 'sed 1d'")
     sh(loan.directory, "git config filter.coded.clean 'tr ab ba'; git config filter.coded.smudge 'tr ab ba'")
     loan.turn(r"printf 'a\r\nb\r\n' | tee a.lossy a.coded a.sh a.bat")
-    causes = "with another version of a.lossy, a.sh"
+    causes = "with a different version of a.lossy, a.sh"
     assert branch(loan, tree_of(loan)) == [OTHER_FILES.format("the branch", causes)]
 
 

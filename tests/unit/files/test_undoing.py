@@ -122,7 +122,7 @@ def test_another_branch_is_said(loan):
     loan.turn("touch new.py")
     sh(loan.directory, "git checkout -qb other")
     loan.apply()
-    assert loan.told == ["warning: the task was sent from branch fix, and you are on branch other"]
+    assert loan.told == ["warning: the task was sent from branch fix, but you are now on branch other"]
 
 
 def test_a_directory_is_forgotten_once_its_journals_have_expired(loan):

@@ -158,7 +158,8 @@ def test_a_cut_diff_names_the_files_that_it_lacks():
     edits = {name: edit(None, name * 500 + b"\n") for name in ("ä b".encode(), "ö".encode(), "ü".encode())}
     start = patch_of(Edits(edits), b"below/", 3000)
     assert (
-        truncation_warning(missing_from(start, edits, b"below/")) == "the diff is cut. It lacks all or a part of ö, ü"
+        truncation_warning(missing_from(start, edits, b"below/"))
+        == "the diff is truncated. It omits all or part of ö, ü"
     )
 
 

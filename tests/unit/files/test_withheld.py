@@ -21,7 +21,7 @@ def test_an_untracked_secret_stays_until_she_adds_or_includes_it(talk):
     write(talk.home, {"deploy": KEY, "a.env": "", ".env": "password", "lib/.env": "password", ".env.example": ""})
     seen = talk.turn("git ls-files; echo planted > .env; rm -r lib")
     assert seen.split() == [".env.example", "a", "fixture", "lib/b"]
-    assert talk.heard("deploy looks like a private key or an .env file, so it is left out. `git add` or `--include")
+    assert talk.heard("deploy is not sent, because it looks like a private key or an .env file")
     assert talk.apply() == ["lib/b"]
     assert talk.at_home("cat .env lib/.env; git add deploy") == "password" * 2
     assert talk.turn("cat deploy a.env", include=["a.env"]) == KEY
@@ -49,7 +49,7 @@ def test_the_agent_keeps_its_own_file_until_she_fills_it_in(talk):
 def test_a_marked_file_stays_only_while_it_has_edits(talk, mark, history):
     talk.at_home(f"git update-index --{mark} a fixture; echo password >> a")
     assert talk.turn("ls; echo 1 | tee a >> lib/b", history=history).split() == ["fixture", "lib"]
-    assert talk.heard("a has edits that you hide from git")
+    assert talk.heard("a is not sent, because it has edits that are hidden from git")
     talk.turn("git add -A; git commit -qm one")
     talk.branch()
     assert talk.at_home("git diff --name-only HEAD fix").split() == talk.apply() == ["lib/b"]

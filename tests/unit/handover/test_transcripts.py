@@ -127,7 +127,7 @@ def test_codex_follows_a_file_to_the_one_that_it_continues(tmp_path, name):
     base.unlink()
     assert texts(Codex(tmp_path)) == ["one", "two"]
     packed.unlink()
-    with pytest.raises(UsageError, match="whose file is gone"):
+    with pytest.raises(UsageError, match="whose file no longer exists"):
         texts(Codex(tmp_path))
 
 
@@ -151,7 +151,7 @@ def test_a_sub_agent_of_codex_is_no_conversation_of_the_directory(tmp_path):
 )
 def test_an_unknown_format_is_refused(tmp_path, program, make):
     make(tmp_path)
-    with pytest.raises(UsageError, match="a format that zenmesh does not know"):
+    with pytest.raises(UsageError, match="unsupported .* transcript format"):
         texts(program(tmp_path))
 
 

@@ -69,7 +69,9 @@ def test_no_setting_path_or_escape_code_comes_back(lent, preset, program):
     assert (path, path.stat().st_mode & 0o777) == (Path(result["file"]), 0o600)
     assert "LENDER" not in path.read_text() + json.dumps(result)
     assert result["command"].startswith(f"cd {lent.parent} && {program} ")
-    assert result["warnings"] == ["the agent's changes are not in your files: `zenmesh task apply 11111111`"]
+    assert result["warnings"] == [
+        "the agent's changes have not been applied to your files: run `zenmesh task apply 11111111`"
+    ]
 
 
 def test_only_what_the_user_has_sent_comes_back_in_her_role(lent):
@@ -96,7 +98,7 @@ def test_a_link_in_the_history_is_not_followed(lent):
     own = claude_file(lent.with_name("elsewhere"), said("user", "private"))
     (link := claude_file(lent / ".claude")).unlink()
     link.symlink_to(own)
-    with pytest.raises(UsageError, match="has no transcript"):
+    with pytest.raises(UsageError, match="contains no .* transcript"):
         exported(lent)
 
 

@@ -80,7 +80,7 @@ def test_secrets_that_the_agent_has_read_elsewhere_are_masked(read, repeated, ex
 
 @pytest.mark.long
 def test_the_newest_conversation_of_this_directory_is_taken_or_the_named_one(shop, monkeypatch):
-    with pytest.raises(UsageError, match="Claude Code has no conversation of"):
+    with pytest.raises(UsageError, match="no Claude Code conversation for"):
         leaving(shop)
     files = [
         talk(shop, said("user", "old")),
@@ -96,7 +96,7 @@ def test_the_newest_conversation_of_this_directory_is_taken_or_the_named_one(sho
     assert leaving(shop) == ["below"]
     for id_, error in (
         ("aaaa", f'several .*{OTHER} "new"'),
-        ("../x", 'no conversation .* b "below"'),
+        ("../x", 'no .* conversation .* b "below"'),
         ("c", "no mess"),
     ):
         with pytest.raises(UsageError, match=error):
@@ -104,7 +104,7 @@ def test_the_newest_conversation_of_this_directory_is_taken_or_the_named_one(sho
 
 
 @pytest.mark.parametrize(
-    ("source", "error"), [("gemini", "only between claude and codex"), ("claude:", "lacks the id")]
+    ("source", "error"), [("gemini", "only between claude and codex"), ("claude:", "the ID is missing")]
 )
 def test_a_wrong_source_is_refused(shop, source, error):
     with pytest.raises(UsageError, match=error):
@@ -181,7 +181,7 @@ def test_a_password_with_punctuation_is_masked_if_it_is_a_whole_file(shop):
     (shop / "private").mkdir()
     (shop / "private/db_password.txt").write_text("horse.bat!\n")
     talk(shop, said("user", "Try horse.bat!"))
-    assert leaving(shop) == ["Try [masked: a secret of db_password.txt]"]
+    assert leaving(shop) == ["Try [masked: a secret from db_password.txt]"]
 
 
 def test_a_line_separator_or_half_an_emoji_loses_no_message(shop):
@@ -201,7 +201,7 @@ def test_a_paste_leaves_and_each_record_that_stays_is_shown(shop, capsys):
     assert leaving(shop) == ["<my-cart> is empty"]
     handover.show_all(prepare("claude", shop))
     shown = capsys.readouterr().out
-    assert "a prompt before a gap in the file (1), an image (1), text in a program's tags (1)" in shown
+    assert "a prompt before a gap in the file (1), an image (1), text in the agent's own tags (1)" in shown
     assert "Before the gap." in shown
 
 
@@ -220,5 +220,5 @@ def test_the_passwords_of_postgres_are_masked(shop, tmp_path, monkeypatch):
     (tmp_path / ".pgpass").write_text("# host:port:database:user:password\n\\:\\:1:5432:*:bob:ripe\\:plum\n")
     (shop / ".pgpass").write_text("db:*:shop:bob:apricot\r\n")
     talk(shop, said("assistant", "bob has a password: ripe:plum or apricot"))
-    masked = "[masked: a password of .pgpass]"
+    masked = "[masked: a password from .pgpass]"
     assert leaving(shop, exclude=[".pgpass"]) == [f"bob has a password: {masked} or {masked}"]

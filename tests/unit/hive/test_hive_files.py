@@ -19,7 +19,7 @@ WANTED = {("swarm:bob:notes", "k"): "v"}
 @pytest.mark.parametrize(
     ("make", "file", "change", "named"),
     [
-        (claude_flow, HIVE, "ALTER TABLE agents RENAME type TO kind", "agents has no column type"),
+        (claude_flow, HIVE, "ALTER TABLE agents RENAME type TO kind", "agents is missing the column.* type"),
         (claude_flow, HIVE, "DROP TABLE swarms", "no table swarms"),
         (claude_flow, MEMORY, "CREATE TABLE patterns (id, type)", "no column pattern_data"),
         (claude_flow, ".hive-mind/config.json", {"version": "4.0"}, "version 4.0"),

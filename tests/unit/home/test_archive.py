@@ -74,7 +74,7 @@ def test_programs_of_agents_come_back_as_they_were(home: Home) -> None:
     tools = home.agents / "tools"
     tools.mkdir()
     (tools / "count: all.sh").touch()
-    with pytest.raises(ConfigError, match="give it another"):
+    with pytest.raises(ConfigError, match="rename the file"):
         there_and_back(home)
     (tools / "count: all.sh").rename(tools / "count.sh")
     (tools / "count.sh").write_text("#!/bin/sh\nwc -w\n")

@@ -45,7 +45,7 @@ def test_noise_is_a_value_error(noise: bytes) -> None:
 
 
 def test_another_kind_is_named() -> None:
-    with pytest.raises(ValueError, match="'root key' file, not a 'node key'"):
+    with pytest.raises(ValueError, match="expected a 'node key' file, got a 'root key'"):
         checksummed_file.parse("node key", checksummed_file.render("root key", FIELDS))
 
 

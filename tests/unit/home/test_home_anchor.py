@@ -29,7 +29,7 @@ def test_a_damaged_anchor_names_the_file_and_what_to_do(tmp_path: Path) -> None:
     home = make_home(tmp_path / "home")
     home.write_anchor(ANCHOR)
     flip_file(home.anchor_file, 30, 1)
-    with pytest.raises(ConfigError, match=r"anchor = .*remove it"):
+    with pytest.raises(ConfigError, match=r"anchor = .*remove the file"):
         home.anchor()
 
 

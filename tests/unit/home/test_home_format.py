@@ -31,7 +31,7 @@ def test_a_downgrade_is_refused_with_a_sentence(tmp_path: Path, arguments: tuple
     before = contents(home.path)
     ran = Machine(home)(*arguments)
     assert ran.code == 2
-    known = f"made by a newer zenmesh (this one knows formats up to {FORMAT}); install that version"
+    known = f"created by a newer zenmesh (this version supports formats up to {FORMAT}); upgrade zenmesh"
     assert f"format is {FORMAT + 1}: {known}" in ran.err
     assert contents(home.path) == before
     assert list(tmp_path.iterdir()) == [home.path]
@@ -52,8 +52,8 @@ def test_an_older_home_is_copied_and_brought_up_to_date(tmp_path: Path, capsys: 
     assert (copy.format, contents(copy.path)) == (1, without_root_key(before))
     assert copy.path.stat().st_mode & 0o777 == 0o700
     told = capsys.readouterr().err
-    assert f"As it was it is in {copy.path}" in told
-    assert "delete that copy once this version has run well" in told
+    assert f"A backup is in {copy.path}" in told
+    assert "Delete the backup once" in told
     assert Home.open(home.path).format == FORMAT
     assert sorted(path.name for path in tmp_path.iterdir()) == ["alpha", "alpha.format-1"]
 

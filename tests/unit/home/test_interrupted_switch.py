@@ -95,7 +95,7 @@ def test_a_swarm_that_may_have_forgotten_members_stays(admitted: Home) -> None:
     store, _ = Store.open(admitted.state)
     store.append([Record(RecordKind.BLOCK, b"no block")])
     store.close(None)
-    with pytest.raises(Rejected, match="may have members"):
+    with pytest.raises(Rejected, match="members may be incomplete"):
         finish_switch(admitted)
     assert admitted.genesis() is not None
     assert admitted.pending_join() is None

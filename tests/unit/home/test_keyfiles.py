@@ -108,9 +108,9 @@ def test_a_stick_without_rights_brings_the_root_key(
 @pytest.mark.parametrize(
     ("written", "read", "problem"),
     [
-        (ROOT, NODE, "'root key' file, not a 'node key'"),
-        (queen(1), queen(2), "the key of term 2 belongs here"),
-        (queen(1), ROOT, "'queen key' file, not a 'root key'"),
+        (ROOT, NODE, "expected a 'node key' file, got a 'root key'"),
+        (queen(1), queen(2), "expected the key for term 2"),
+        (queen(1), ROOT, "expected a 'root key' file, got a 'queen key'"),
     ],
     ids=["root as node", "another term", "queen as root"],
 )
@@ -135,7 +135,7 @@ def test_a_key_in_anothers_place_is_refused(tmp_path: Path, written: KeyName, re
 )
 def test_a_whole_file_that_holds_no_key_is_refused(tmp_path: Path, fields: dict[str, str]) -> None:
     checksummed_file.write(tmp_path / "node.key", "node key", fields)
-    with pytest.raises(ConfigError, match=r"no key|do not match"):
+    with pytest.raises(ConfigError, match=r"does not contain a key|does not match"):
         read_key(tmp_path, NODE)
 
 

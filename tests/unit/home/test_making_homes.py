@@ -57,11 +57,11 @@ def test_nobody_s_files_are_taken_for_a_home_that_was_begun(tmp_path: Path) -> N
         place = tmp_path / name.strip(".")
         place.mkdir()
         (place / name).write_text(text)
-        with pytest.raises(ConfigError, match="a new or an empty directory"):
+        with pytest.raises(ConfigError, match="a new or empty directory"):
             make(place)
         assert os.listdir(place) == [name]
     home = make(tmp_path / "home")
-    with pytest.raises(ConfigError, match="a new or an empty directory"):
+    with pytest.raises(ConfigError, match="a new or empty directory"):
         make(home.path)
     assert Home.open(home.path) == home
 

@@ -25,8 +25,8 @@ GOOD = {
 }
 
 BAD = {
-    "": "not a multiaddr",
-    "192.0.2.1:4150": "not a multiaddr",
+    "": "expected a multiaddr",
+    "192.0.2.1:4150": "expected a multiaddr",
     "/": "pairs",
     "/ip4": "pairs",
     "/ip4/192.0.2.1": "TCP",
@@ -36,16 +36,16 @@ BAD = {
     "/ip4/192.0.2.256/tcp/4150": "not an ip4 address",
     "/ip4/::1/tcp/4150": "not an ip4 address",
     "/ip6/127.0.0.1/tcp/4150": "not an ip6 address",
-    "/ip6/fe80::1%eth0/tcp/4150": "not a multiaddr",
+    "/ip6/fe80::1%eth0/tcp/4150": "expected a multiaddr",
     "/ip4/192.0.2.1/tcp/65536": "port",
     "/ip4/192.0.2.1/tcp/-1": "port",
     "/ip4/192.0.2.1/tcp/٣": "port",
     "/ip4/192.0.2.1/tcp/04150": "port",
-    "/ip4/192.0.2.1/tcp/4150/p2p/nobody": "peer id",
+    "/ip4/192.0.2.1/tcp/4150/p2p/nobody": "peer ID",
     f"/p2p/{PEER}": "no address",
     "/dns4/not a host/tcp/1": "host name",
     "/dnsaddr/example.org/tcp/1": "dnsaddr",
-    "/unix/tmp": "starts with",
+    "/unix/tmp": "as the first protocol",
 }
 
 

@@ -135,7 +135,7 @@ def test_a_kill_at_any_rename_keeps_the_config_and_allows_another_try(
 def test_a_directory_with_other_files_is_refused_without_the_advice_to_use_it(volume: Path, make: Make) -> None:
     (volume / "notes.txt").touch()
     for attempt in (make, Home.open):
-        with pytest.raises(ConfigError, match=r"it has 'notes\.txt', .* name another with --home"):
+        with pytest.raises(ConfigError, match=r"'notes\.txt', .* specify a different one with --home"):
             attempt(volume)
 
 
@@ -153,7 +153,7 @@ def test_a_read_only_config_fails_only_a_real_change(
         file.set_field("mdns", False)
         file.save()
         file.set_field("mdns", True)
-        with pytest.raises(ConfigError, match="'read-only': make this change in the source of that file"):
+        with pytest.raises(ConfigError, match="'read-only': make this change wherever the file is generated"):
             file.save()
 
 
@@ -163,7 +163,7 @@ def test_each_mount_is_undone_with_one_warning(volume: Path, capsys: pytest.Capt
     assert read_key(Home.open(volume).keys, NODE).seed == KEYS[NODE].seed
     assert all(map(is_private, (volume, *home.keys.iterdir())))
     Home.open(volume)
-    assert capsys.readouterr().err.count("other users had rights on the keys") == 1
+    assert capsys.readouterr().err.count("were accessible to other users") == 1
 
 
 def test_a_relay_starts_after_a_mount(volume: Path) -> None:
