@@ -56,7 +56,7 @@ def test_a_project_stands_for_its_type_and_its_swarm(tmp_path):
     agents = {"offers": [], "agents": [], "projects": [docs]}
     (found,) = with_types(PlanFile(tmp_path / "p", step("docs")), agents)
     assert [found.fields[key] for key in ("type", "swarm", "read_only")] == ["reader", ["alice"], True]
-    with pytest.raises(UsageError, match="p:3: step a: no project 'doc' is on offer"):
+    with pytest.raises(UsageError, match="p:3: step a: no project 'doc' is available"):
         with_types(PlanFile(tmp_path / "p", step("doc")), agents)
     with pytest.raises(UsageError, match="repo cannot be used with project"):
         PlanFile(tmp_path / "p", step("docs") + 'repo = "."')
@@ -93,9 +93,9 @@ def test_a_draft_hides_nothing_and_sends_no_other_files(tmp_path):
     [
         ("swarm = []", "type, project or swarm is required"),
         ('type = "t"\nrepo = "~nobody-here/shop"', "directory not found"),
-        ('type = "t"\nrepo = "a\\u0000"', "repo must be a directory"),
+        ('type = "t"\nrepo = "a\\u0000"', "repo must be a quoted directory"),
         ('type = "t"\nbranch = "b"', "p:4: step a: branch is a plan-level field"),
-        ('type = "t"\nrepo = "."\ncheck = "make\u00a0test"', "p:5: step a: check has the invisible character"),
+        ('type = "t"\nrepo = "."\ncheck = "make\u00a0test"', "p:5: step a: check contains the invisible character"),
     ],
 )
 def test_odd_values_are_faults(tmp_path, fields, fault):
@@ -137,7 +137,7 @@ def test_two_directories_of_one_repository_cannot_replace_each_others_branch(tmp
 
 
 @pytest.mark.parametrize(
-    ("text", "cause"), [(f"```toml\n{GOOD}```", "the lines with ```"), (GOOD.replace("= ", "=\xa0"), "no-break")]
+    ("text", "cause"), [(f"```toml\n{GOOD}```", "the lines with ```"), (GOOD.replace("= ", "=\xa0"), "non-breaking")]
 )
 def test_a_pasted_file_is_told_its_fault(tmp_path, text, cause):
     with pytest.raises(UsageError, match=cause):
@@ -165,7 +165,7 @@ def test_a_step_keeps_its_type_while_its_swarm_is_off(tmp_path):
 
 
 def test_a_budget_below_the_last_step_is_not_taken_for_that_steps_own(tmp_path):
-    with pytest.raises(UsageError, match="p:11: step first: max_usd at the end of the file is unclear"):
+    with pytest.raises(UsageError, match="p:11: step first: max_usd at the end of the file is ambiguous"):
         PlanFile(tmp_path / "p", f"{GOOD}max_usd = 5\n")
     assert PlanFile(tmp_path / "p", f"max_usd = 9\n{GOOD}max_usd = 5\n").steps[0].fields["max_usd"] == 5
     assert PlanFile(tmp_path / "p", GOOD.replace("swarm", "max_usd = 5\nswarm")).max_usd is None

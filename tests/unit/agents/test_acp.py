@@ -105,7 +105,7 @@ def test_the_choice_of_a_model_leaves_the_notes_to_the_next_prompt(adapter, tmp_
 @pytest.mark.long
 def test_a_first_turn_that_saved_nothing_starts_again(adapter, tmp_path):
     adapter.turn(tmp_path, "wait")
-    assert adapter.order(op="cancel", task="wait") == "error: the run was stopped"
+    assert adapter.order(op="cancel", task="wait") == "error: it was stopped"
     (tmp_path / "history").unlink()
     assert adapter.turn(tmp_path, "next") == f"{UNKNOWN_OUTCOME}\n\nnext"
 
@@ -117,13 +117,13 @@ def test_a_lost_history_is_an_error_and_never_an_empty_start(adapter, tmp_path):
     (tmp_path / "history").unlink()
     assert adapter.turn(tmp_path, "second") == "error: the agent failed to load the conversation: no such session"
     (tmp_path / RECORD).write_text("[")
-    assert adapter.turn(tmp_path, "second").startswith("error: an earlier turn damaged")
+    assert adapter.turn(tmp_path, "second").startswith("error: an earlier turn corrupted")
 
 
 @pytest.mark.matrix
 @pytest.mark.parametrize(
     ("prompt", "error"),
-    [(None, "requires a prompt"), ("crash", "the agent exited"), ("refuse", "the model refused")],
+    [(None, "a coding agent requires a prompt"), ("crash", "the agent exited"), ("refuse", "the model refused")],
 )
 def test_a_turn_without_an_answer_fails(adapter, tmp_path, prompt, error):
     assert adapter.turn(tmp_path, prompt).startswith(f"error: {error}")

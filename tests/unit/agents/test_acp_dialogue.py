@@ -117,7 +117,7 @@ def test_another_attempt_gives_the_agent_only_the_words_that_its_history_lacks(a
     adapter.tell(words=words)
     adapter.until("said")
     adapter.send(op="cancel", task="moved")
-    assert adapter.answer() == "error: the run was stopped"
+    assert adapter.answer() == "error: it was stopped"
     if not saved:
         (tmp_path / "history").write_text("wait\n")
     all_words = [words, {"id": "2", "text": "CYAN"}]
@@ -238,7 +238,7 @@ def test_an_agent_that_died_between_two_turns_is_started_again(adapter, tmp_path
 
 @pytest.mark.long
 def test_an_agent_says_what_it_cannot_do(adapter, plain, tmp_path):
-    assert adapter.begin(tmp_path, "a", model="huge").answer().endswith("model huge; choose small or large")
+    assert adapter.begin(tmp_path, "a", model="huge").answer().endswith("model huge is not available; choose small or large")
     assert plain.begin(tmp_path, "a", plan=True).answer() == "error: this agent does not support plan mode"
     assert (
         plain.begin(tmp_path, "a", effort="low")

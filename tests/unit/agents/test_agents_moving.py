@@ -98,7 +98,7 @@ for line in heard():
         await driver.heard(RunProgress, run=run)
         driver.order(FreezeRun(run=run))
         copied = await driver.heard(RunCopied)
-        assert "did not exit within 0 s of drain" in (tmp_path / "agents" / "test-1.log").read_text()
+        assert "did not exit within 0 s of the drain" in (tmp_path / "agents" / "test-1.log").read_text()
         driver.order(ReportAgents())
         await driver.heard(AgentReady, agent="test-2")
         ended = await driver.ended(driver.begin("test-2", checkpoint=copied.root))

@@ -103,17 +103,17 @@ async def test_a_check_gets_a_fresh_set_up_of_the_agents_dependencies(work):
     setup = "test ! -e mine.o; mkdir deps; for one in $(cat *.lock); do touch deps/$one; done"
     ended = await work("echo 2 > deps.lock; touch mine.o deps/own", setup=setup, check="ls deps *.o")
     assert (ended.check.output.split(), ended.check.tree.beside) == (["mine.o", "deps:", "2"], ("mine.o",))
-    assert "runs again, because of changes in deps.lock" in ended.log
+    assert "running the setup again because of changes in deps.lock" in ended.log
     assert "has replaced deps," in ended.log
     added = await work("echo 3 > new.lock", changes=ended.files, setup=setup, check="ls deps")
-    assert (added.check.output.split(), added.log.count("runs again")) == (["2", "3"], 1)
+    assert (added.check.output.split(), added.log.count("running the setup again")) == (["2", "3"], 1)
 
 
 @pytest.mark.long
 async def test_a_set_up_that_the_agent_broke_fails_the_check_and_keeps_the_last_result(work):
     commands = {"setup": "mkdir deps; grep 1 deps.lock > deps/lib", "check": "true"}
     ended = await work("echo 2 > deps.lock", **commands)
-    assert (ended.check.exit_status, ended.error.startswith("its set-up `mkdir")) == (1, True)
+    assert (ended.check.exit_status, ended.error.startswith("the setup `mkdir")) == (1, True)
     assert (await work("cat deps/lib")).value == b"1"
 
 

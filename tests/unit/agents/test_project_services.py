@@ -50,7 +50,7 @@ async def test_a_service_can_need_the_set_up_and_an_earlier_service(driver, tmp_
 @pytest.mark.parametrize(
     ("service", "said"),
     [
-        (BROKEN, "the service db has ended with exit status 3: no such port"),
+        (BROKEN, "the service db exited with status 3: no such port"),
         (replace(BROKEN, command="echo first"), "must stay in the foreground: first"),
         (Service("db", "echo first; sleep 99", "sleep 99", timeout_s=2), "is not ready after 2 s"),
     ],
@@ -78,7 +78,7 @@ async def test_an_agent_in_json_lines_has_the_services_during_its_turn(tmp_path)
     async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:
         mounted = await driver.printed("ls /tmp")  # Python and zenmesh may be installed below it
         failed = await driver.script("true", **turn(driver, tmp_path, "one", project=Project(services=(BROKEN,))))
-        assert (failed.error, failed.lost) == ("the service db has ended with exit status 3: no such port", False)
+        assert (failed.error, failed.lost) == ("the service db exited with status 3: no such port", False)
         order = turn(driver, tmp_path, "two", project=Project(setup, check="cat /tmp/rows", services=(STORE, web)))
         ended = await driver.script("echo row >> /tmp/rows; echo $(cat /tmp/rows /tmp/page)", **order)
         assert (ended.value, ended.check.output) == (b'"table row page"', "table")
@@ -112,7 +112,7 @@ async def test_without_a_sandbox_another_server_does_not_pass_for_the_service(tm
     project = Project(setup="echo began", services=(Service("db", "sleep 99", "true"),))
     async with working(tmp_path, shell(runs_code=True)) as driver:
         ended = await driver.script("true", **turn(driver, tmp_path, project=project))
-    assert "another program seems to have its port" in ended.error
+    assert "another program may be using its port" in ended.error
     assert "began" not in ended.log
 
 
@@ -136,7 +136,7 @@ async def test_a_coding_agent_has_the_services_for_each_turn_and_stays_warm(tmp_
 async def test_a_broken_service_fails_a_new_task_and_a_later_turn_can_fix_it(tmp_path):
     async with talking(tmp_path) as talk:
         failed = await talk.driver.ended(await talk.start("hello", project=Project(services=(BROKEN,))))
-        assert failed.error == "the service db has ended with exit status 3: no such port"
+        assert failed.error == "the service db exited with status 3: no such port"
         await talk.turn(conversation="two")
         await talk.turn(conversation="two", project=Project(services=(BROKEN,)))
         assert b"no such port" in talk.last[1].value

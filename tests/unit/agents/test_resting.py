@@ -82,7 +82,7 @@ async def test_an_agent_that_can_no_longer_start_is_reported(tmp_path):
         await eventually(lambda: not running(before))
         program.unlink()
         talk.driver.order(ExpectRun(agent="test-1", run="next"))
-        assert "not found" in (await talk.driver.heard(AgentGone)).reason
+        assert "' not found" in (await talk.driver.heard(AgentGone)).reason
         program.touch(0o700)
         await talk.driver.heard(AgentReady)
 

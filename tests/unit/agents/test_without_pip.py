@@ -38,11 +38,11 @@ def test_other_pools_and_the_lenders_settings_do_not_need_it(monkeypatch):
     assert own_indexes()["pypi"] == "https://own.test/"
     assert own_proxy(PYPI) == ("proxy.test:81", "")
     assert NPM in replaced_by(["npm=https://own.test/"])
-    assert "install zenmesh again" in mirror_problem(["pypi=https://own.test/"])
+    assert "reinstall zenmesh" in mirror_problem(["pypi=https://own.test/"])
 
 
 async def test_a_pool_with_a_mirror_of_pypi_refuses_the_run_and_says_why(tmp_path, capfd, caplog):
     order = Open(run="one", directory=bytes(tmp_path), access=Access(mirrors={"pypi": "https://own.test/"}))
     await server._serve_run(server._Run(order, Account()), OutputRate(), KeyHeader())
     assert msgspec.json.decode(capfd.readouterr().out, type=Opened).error
-    assert "pip does not name it" in caplog.text
+    assert "does not provide it" in caplog.text

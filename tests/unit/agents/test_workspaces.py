@@ -135,7 +135,7 @@ async def test_what_a_set_up_makes_is_no_change_even_if_git_does_not_ignore_it(t
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         ends = [await driver.script(script, **turn(driver, tmp_path, id_, project=project)) for id_ in "112"]
         assert [(one.value, changed(driver, one)) for one in ends] == [(b'"?? new"', ["new"])] * 3
-        assert "the set-up made my env, which git does not ignore" in ends[0].log
+        assert "the setup created my env, which git does not ignore" in ends[0].log
         assert not any("that git ignores" in one.log for one in ends)
 
 

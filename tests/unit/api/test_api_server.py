@@ -266,7 +266,7 @@ async def test_metrics_on_tcp_and_nothing_else_there(control: FakeControl, path:
         assert b" 200 " in await get("/healthz")
         elsewhere = await get("/v1/status")
         assert b" 404 " in elsewhere
-        assert b"/v1/status not found: try /metrics or /healthz" in elsewhere, "operations are for the socket"
+        assert b"/v1/status not found: try /metrics, /healthz" in elsewhere, "operations are for the socket"
 
 
 async def test_idle_clients_of_the_metrics_port_make_room(control: FakeControl, path: Path) -> None:
@@ -377,7 +377,7 @@ async def test_a_server_that_dies_midway_is_reported(path: Path, answer: bytes, 
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(die)
-        with pytest.raises(NotRunning, match=f"without an answer .{why}"):
+        with pytest.raises(NotRunning, match=f"without responding .{why}"):
             await call(path, "status")
 
 

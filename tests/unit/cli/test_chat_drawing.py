@@ -141,7 +141,7 @@ def waiting(transcript: Transcript, **fields: object) -> str:
 
 def test_a_wait_for_a_valid_key_says_where_the_key_is() -> None:
     shown = waiting(Transcript(), state="QUEUED", type="coder", reason=f"alice: {BAD_KEY.reason}")
-    assert "key file, which `zenmesh lend coder` names" in " ".join(shown.split())
+    assert "key file (shown by `zenmesh lend coder`)" in " ".join(shown.split())
 
 
 def test_each_step_of_a_turn_is_named() -> None:

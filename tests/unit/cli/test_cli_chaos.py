@@ -112,7 +112,7 @@ def test_a_run_is_saved_to_be_edited(tmp_path: Path) -> None:
     [
         (["run", "no-such"], "unknown scenario 'no-such'"),
         (["run", "partition", "--swarms", "1"], "from 2"),
-        (["run", "partition", "--for", "soon"], "--for soon: not a duration"),
+        (["run", "partition", "--for", "soon"], "--for soon: invalid duration"),
         (["run", "partition", "--for", "0s"], "out of range"),
         (["run", "partition", "--seed", "x"], "--seed"),
         (["run", "partition", *QUICK, "--trace", "no/such/page.html"], "directory no/such does not exist"),

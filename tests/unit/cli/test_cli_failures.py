@@ -127,7 +127,7 @@ MISUSES: list[tuple[tuple[str, ...], str]] = [
     ),
     (("run", "--log-format", "xml"), "run: --log-format: 'xml' is not one of 'text', 'json'"),
     (("recover",), "recover requires --new-term"),
-    (("discover", "--for", "ever"), "--for ever: not a duration"),
+    (("discover", "--for", "ever"), "--for ever: invalid duration"),
 ]
 
 

@@ -50,7 +50,7 @@ def test_a_printed_secret_works_as_a_shell_saves_it(tmp_path: Path, capsys, enco
         (b"\xff\x00\xfe", ["--secret-file", "FILE"], "cannot use the secret file"),
         ("good", ["--secret-file", "FILE", "--bootstrap", "http://seed"], "HOST:PORT"),
         ("good", ["--secret-file", "FILE", "--federation", "My Lab"], "federation"),
-        ("good", ["--secret-file", "FILE", "--join", "-"], "give only one"),
+        ("good", ["--secret-file", "FILE", "--join", "-"], "--join cannot be used with --secret-file"),
     ],
 )
 def test_a_wrong_line_is_refused_before_a_home_is_made(tmp_path: Path, capsys, content, options, said) -> None:

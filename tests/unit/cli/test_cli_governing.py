@@ -149,7 +149,7 @@ def test_decisions_are_listed_from_a_height_on(alpha: Machine, beta: Machine) ->
     newest = beta.json("decisions", "--since", str(height))
     assert newest == {"since": height, "decisions": [row for row in rows if row["height"] >= height]}
     assert f"{height}" in beta("decisions", "--since", str(height)).out.splitlines()[1]
-    assert beta("decisions", "--since", "9999").out == "nothing was decided from height 9999 on\n"
+    assert beta("decisions", "--since", "9999").out == "no decisions since height 9999\n"
 
 
 def test_a_terminal_shows_the_beginning_of_ids_and_of_what_is_long(
@@ -277,7 +277,7 @@ def test_an_upgrade_names_the_members_that_it_would_stop(
 
 def test_an_old_node_proposes_no_rules_that_it_lacks(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.api.server.VERSION", "0.5.0")
-    assert "your node is too old for the newest rules" in alpha("federation", "upgrade").error(2)
+    assert "your node is too old for the latest protocol rules" in alpha("federation", "upgrade").error(2)
 
 
 def test_where_the_creator_governs_nothing_is_proposed(tmp_path: Path) -> None:

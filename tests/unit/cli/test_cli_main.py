@@ -88,7 +88,7 @@ def test_help_lists_each_option_once_and_many_options_in_groups(path: str) -> No
     ("path", "row"),
     [
         ("demo", "--swarms N The number of swarms. From 2 to 16. Default: 3."),
-        ("chat", "--max-usd N The most dollars that a task may spend. --"),
+        ("chat", "--max-usd N Limit each task's spending to N dollars. --"),
         ("init", "--swarm NAME The name of this swarm. Required."),
     ],
 )
@@ -98,7 +98,7 @@ def test_help_gives_defaults_and_narrow_ranges_in_sentences(path: str, row: str)
 
 def test_the_everyday_options_come_first() -> None:
     told = command("lend", "--help").out
-    assert told.index("Everyday options:\n  --preset") < told.index("Sandbox:\n") < told.index("Other options:\n")
+    assert told.index("Common options:\n  --preset") < told.index("Sandbox:\n") < told.index("Other options:\n")
 
 
 @pytest.mark.parametrize("line", ["help --all", "--help --all", "--all -h"])

@@ -100,7 +100,7 @@ def test_rm_removes_a_key_of_its_own(alpha: Machine) -> None:
         (("memory", "put", "key", "NaN"), 2, "NaN is not a JSON number"),
         (("memory", "put", "key", "[1e999]"), 2, "the value is not valid JSON (Out of range float"),
         (("memory", "put", "key", "[" * 100_000), 2, "the value is not valid JSON"),
-        (("memory", "put", "key", r'["\ud83d"]'), 2, r"the value holds an unpaired surrogate (\ud83d)"),
+        (("memory", "put", "key", r'["\ud83d"]'), 2, r"the value contains an unpaired surrogate (\ud83d)"),
         (("memory", "put", "", "1"), 2, "the key must not be empty"),
         (("memory", "put", "k\udcff", "1"), 2, r"key = 'k\udcff': not valid UTF-8"),
         (
@@ -110,7 +110,7 @@ def test_rm_removes_a_key_of_its_own(alpha: Machine) -> None:
         ),
         (("invite", "--expires", "0s"), 2, "--expires 0s: out of range"),
         (("invite", "--expires", "367d"), 2, "--expires 367d: out of range"),
-        (("invite", "--expires", "soon"), 2, "--expires soon: not a duration"),
+        (("invite", "--expires", "soon"), 2, "--expires soon: invalid duration"),
     ],
     ids=lambda value: " ".join(value)[:40] if isinstance(value, tuple) else None,
 )

@@ -96,7 +96,7 @@ def test_a_dev_container_is_used_only_when_asked_and_its_text_sets_nothing(tmp_p
     assert settings_of(offer) == {"image": "", "setup": "bundle install", "tools": ["bundle"], **needs}
     assert re.findall("Missing: (.*)", offer) == [
         f"a command that a sandbox cannot run: {commands['c']}",
-        "the variable PATH",
+        "the environment variable PATH",
     ]
     setup = f"{commands['a']}\necho 'c d'\nbundle install\n"
     assert settings_of(propose(tmp_path, on_image=True).text) == {"image": "ruby:3.3", "setup": setup, **needs}

@@ -224,7 +224,7 @@ def test_the_root_key_may_come_from_elsewhere(alpha: Machine, tmp_path: Path) ->
 
 def test_the_root_key_of_another_swarm_is_refused(alpha: Machine, tmp_path: Path) -> None:
     other = machine(tmp_path, "beta").home.keys / ROOT.file
-    assert "bring the root key of 'alpha'" in alpha("recover", "--new-term", "--root-key", str(other)).error(2)
+    assert "provide the root key of 'alpha'" in alpha("recover", "--new-term", "--root-key", str(other)).error(2)
     assert queen_terms(alpha.home.keys) == [1]
 
 

@@ -179,7 +179,7 @@ def test_a_mistake_of_ours_that_cannot_be_kept_is_shown(
     assert ends_with(KeyError("seq"), "--json") == 1
     told = capsys.readouterr()
     assert "Traceback" in told.err
-    assert "crash.txt cannot be written: Is a directory" in json.loads(told.out)["error"]["message"]
+    assert "crash.txt: Is a directory" in json.loads(told.out)["error"]["message"]
 
 
 def test_a_terminal_without_unicode_gets_the_story(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:

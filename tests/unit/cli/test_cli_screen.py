@@ -63,7 +63,7 @@ BETA = {"swarm": "beta", "peer_id": "p1", "state": "established"}
 
 
 def member(**changes: Any) -> dict[str, Any]:
-    """The status of an operational member that is linked to beta."""
+    """The status of an operational member that is connected to beta."""
     return status(**{"addresses": [ADDRESS], **ACME, **READY, "peers": [BETA], **changes})
 
 
@@ -73,14 +73,14 @@ STEPS: list[tuple[dict[str, Any], list[str]]] = [
     (status(addresses=[ADDRESS]), [f"listening on {ADDRESS}"]),
     (
         member(**SYNCING),
-        ["federation acme (abababababababab…), members: alpha, beta", "linked to beta", "SYNCING: fetching"],
+        ["federation acme (abababababababab…), members: alpha, beta", "connected to beta", "SYNCING: fetching"],
     ),
     (member(**SYNCING, sync={"received": 1, "expected": 3}), ["SYNCING: fetching (33 %)"]),
     (member(**SYNCING, sync={"received": 4, "expected": 9}), []),
     (member(), ["OPERATIONAL: in step"]),
     (member(peers=[]), ["lost connection to beta: reconnecting"]),
     (member(peers=[{**BETA, "state": "waiting"}]), []),
-    (member(), ["linked to beta"]),
+    (member(), ["connected to beta"]),
     (member(consensus=None), []),
     (member(consensus={"open_proposals": 2}), ["2 proposal(s) open for voting: see `zenmesh proposals`"]),
     (member(consensus={"open_proposals": 1}), []),

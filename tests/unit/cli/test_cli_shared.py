@@ -19,7 +19,7 @@ def members(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Machine,
 def test_the_last_writer_wins(members: tuple[Machine, Machine]) -> None:
     alpha, beta = members
     assert alpha.json("memory", "put", "plan", '{"step": 1}', "--shared")["durable"] is True
-    assert "plan: durable here" in beta("memory", "put", "plan", '{"step": 2.50}', "--shared").out
+    assert "plan: saved locally" in beta("memory", "put", "plan", '{"step": 2.50}', "--shared").out
     assert alpha("memory", "get", "plan", "--shared").out == '{"step": 2.5}\n'
     for elsewhere in (alpha("memory", "get", "plan"), alpha("memory", "rm", "plan")):
         assert (elsewhere.code, elsewhere.err.endswith("a shared value exists with this key: use --shared\n")) == (

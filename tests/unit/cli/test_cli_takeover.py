@@ -81,12 +81,12 @@ def test_what_is_signed_is_said_before_and_after(
     monkeypatch.chdir(tmp_path)
     asked = machines[0]("takeover", "request")
     assert "these govern  beta, delta, gamma\n" in asked.out
-    assert "these learn   alpha\n" in asked.out
+    assert "learners      alpha\n" in asked.out
     assert "3 of 4 members must sign it with `zenmesh takeover sign takeover.request`." in asked.out
     assert "may have a newer block" not in asked.out
     ran = command("takeover", "sign", "takeover.request", "--root-key", roots["beta"])
     assert "these govern  beta, delta, gamma\n" in ran.out
-    assert "If any of these is false, remove takeover-beta.signed." in ran.out
+    assert "If any of these is false, delete takeover-beta.signed." in ran.out
     assert (tmp_path / "takeover-beta.signed").exists()
     height = machines[0].json("status")["height"]
     assert f"your own node's chain ends at height {height}," in ran.out
@@ -153,4 +153,4 @@ def test_a_file_that_another_program_wrote_is_refused(
     signed(requested(machines[0], tmp_path), roots["beta"], str(file))
     checksummed_file.write(file, SIGNED, {**checksummed_file.read(file, SIGNED, ""), **changes})
     ran = machines[0]("takeover", "submit", str(file))
-    assert "it is not a complete signed takeover; take a file that" in ran.error(FailureKind.USAGE)
+    assert "it is not a complete signed takeover; use a file created by" in ran.error(FailureKind.USAGE)

@@ -80,7 +80,7 @@ def test_a_script_hears_why_its_task_waits(
     monkeypatch.setattr("frontends.cli.work.tasks.SILENT_S", 0)
     beta.json("drain")
     ran = alpha("task", "submit", "--type", "indexer", "--deadline", "50s", "--wait")
-    assert ran.err.count("indexer: waiting (every swarm with indexer agents drains") == 1
+    assert ran.err.count("indexer: waiting (all swarms with indexer agents are draining") == 1
     beta.json("drain", "--undo")
 
 

@@ -76,7 +76,7 @@ def test_a_script_gives_a_vote_and_a_missing_answer_gives_nothing(tmp_path: Path
 
 def test_the_only_voter_says_once_that_it_has_raised_the_rules(tmp_path: Path) -> None:
     with serving_sim(sim_of(1, None), tmp_path, "alpha") as (alpha,):
-        assert ["need zenmesh 0.6" in alpha("invite", "--no-vote").err for _ in range(2)] == [True, False]
+        assert ["require zenmesh 0.6" in alpha("invite", "--no-vote").err for _ in range(2)] == [True, False]
 
 
 def test_the_only_voter_does_not_raise_the_rules_over_an_old_member(

@@ -19,7 +19,7 @@ def said(top):
 def test_a_file_that_only_the_settings_exclude_is_pointed_out(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(write(tmp_path, {"zenmesh/settings.toml": 'exclude = ["hr/"]'})))
     sh(api := repository(tmp_path / "api", {"a": "", "hr/salaries": ""}), "git branch -M main")
-    assert "can also read hr/salaries, despite your settings" in said(api)
+    assert "can also read hr/salaries, although your settings" in said(api)
 
 
 @pytest.mark.long
@@ -35,4 +35,4 @@ def test_two_repositories_with_one_name_are_pointed_out():
     new = Pool(type="new", command=("sh",), works_on="/new/api", base="main", project="api")
     same, other = (Pool(type=top, command=("sh",), knows=f"/{top}/api", project="api") for top in ("new", "old"))
     (warning,) = name_warnings(new, [new, same, other])
-    assert warning.startswith("the project of old is called api too")
+    assert warning.startswith("old also uses the project name api")

@@ -53,7 +53,7 @@ def test_other_texts_are_no_names(name):
 
 
 def test_a_rule_with_a_tag_is_refused_with_the_way_out():
-    with pytest.raises(ValueError, match=r"allow docker\.io/library/ruby, or one digest"):
+    with pytest.raises(ValueError, match=r"allow docker\.io/library/ruby or a specific digest"):
         POOL_FIELDS["images"].check(["ruby:3.3"])
 
 
@@ -177,5 +177,5 @@ def test_a_lender_is_told_where_borrowers_get_the_use_of_her_login(tmp_path, mon
 def test_a_registry_that_refuses_is_explained(tmp_path, monkeypatch, why, advice):
     error = rf'level=fatal msg="Error parsing image name \"docker://ruby\": {why}"'
     replace_skopeo(tmp_path, monkeypatch, f"printf %s '{error}' >&2; exit 1")
-    with pytest.raises(UsageError, match=rf"found \({why}\): .*{advice}"):
+    with pytest.raises(UsageError, match=rf" \({why}\): .*{advice}"):
         pinned(parse("ruby"))

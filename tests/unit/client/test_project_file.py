@@ -31,13 +31,13 @@ def test_the_file_is_read_as_editors_save_it(tmp_path, encoding, end):
         (b'check = ["pytest", "-q"]', "check must be a quoted command"),
         (b"check_rounds = true", "a number from 0 to 20"),
         (b'check = "\xfc"', "UTF-8"),
-        (b"#" * 70_000, "more than 64 KiB"),
+        (b"#" * 70_000, "limit of 64 KiB"),
         (b'[tool.zenmesh]\ncheck = "pytest"', "check has no effect inside the table 'tool'"),
-        (b'test = "pytest"', "no setting 'test', and no check"),
-        ("check = \u201cpytest\u201d".encode(), "ASCII quotes"),
+        (b'test = "pytest"', "unknown setting 'test', and no check"),
+        ("check = \u201cpytest\u201d".encode(), "only straight quotes"),
         ('check = "! grep \u201cTODO\u201d a"'.encode(), r"U\+201C \(left double quotation mark\) after '! grep '"),
         ('check = "pytest \u2013q"'.encode(), "en dash"),
-        ('setup = "npm\u00a0ci"'.encode(), "setup has the invisible character .*no-break space"),
+        ('setup = "npm\u00a0ci"'.encode(), "setup contains the invisible character .*no-break space"),
         (rb'check = "C:\temp\test.bat"', "control character .* after 'C:': .*single quotes"),
         (rb'check = "C:\work"', "line 1.*single quotes"),
     ],
@@ -53,7 +53,7 @@ def test_the_file_cannot_say_what_leaves_the_machine(tmp_path):
     (tmp_path / FILE).write_text('include = [".env"]\ncheck = "true"\n')
     warnings = []
     assert project_fields(tmp_path, warnings.append) == {"check": "true"}
-    assert "'include' is ignored" in warnings[0]
+    assert "ignoring unknown setting 'include'" in warnings[0]
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,7 @@ def test_the_file_at_the_top_is_named_if_only_a_subdirectory_is_sent(tmp_path):
 @pytest.mark.parametrize(
     ("script", "said"),
     [
-        ("echo a = 1 > zenmesh.toml", "'zenmesh.toml' is not read"),
+        ("echo a = 1 > zenmesh.toml", "'zenmesh.toml' is ignored"),
         (f"mkdir {FILE}; touch {FILE}/a", "is not a regular file"),
         (f"ln -s gone {FILE}", "is not a regular file"),
         (f"echo '#' > b; echo b > .zenmeshignore; ln -s b {FILE}", "a file that agents do not receive"),

@@ -99,7 +99,7 @@ def test_waits_and_to_do_lists_are_shown(tmp_path):
         ("of a later version", "skipped"),
     )
     setup, check = screen.calls()
-    assert (setup["title"], setup["status"], check["status"]) == ("Set-up: npm ci", "completed", "failed")
+    assert (setup["title"], setup["status"], check["status"]) == ("Setup: npm ci", "completed", "failed")
     assert "added 3 packages" in setup["content"][0]["content"]["text"]
     assert screen.of("plan")[0]["entries"] == [{"content": "Mend it", "priority": "medium", "status": "in_progress"}]
     assert screen.of("usage_update") == []  # it needs the size of the model's context, which is not known
@@ -211,7 +211,7 @@ def test_a_decision_reaches_an_editor_that_is_idle(tmp_path, monkeypatch):
         await idle._watching
 
     asyncio.run(watch())
-    assert "The request to alice/api is cancelled" in screen.text()
+    assert "The request to alice/api was cancelled" in screen.text()
 
 
 def test_a_form_takes_several_choices():
@@ -286,7 +286,7 @@ def test_only_known_commands_are_commands():
     assert command_of([words("/branch fix\n")]) == ("branch", "fix")
     assert command_of([words("/review this")]) is None
     for wrong in ("/branch", "/model a b", "/follow now"):
-        with pytest.raises(UsageError, match="write `/"):
+        with pytest.raises(UsageError, match="usage: `/"):
             command_of([words(wrong)])
 
 
@@ -315,7 +315,7 @@ def test_an_editor_names_the_policy_that_forbids_all_coding_agents(monkeypatch):
     monkeypatch.setattr("frontends.acp.options.coding_offers", lambda *_: [])
     options = Options({})
     options.look(SimpleNamespace(agents=lambda: {"allowed_types": ["indexer"]}))
-    assert options.problem().endswith("is on offer: the federation's policy lets this swarm borrow only indexer")
+    assert options.problem().endswith("is available: the federation's policy lets this swarm borrow only indexer")
 
 
 def test_the_total_has_what_a_draft_added_to_an_earlier_turn(tmp_path):
@@ -329,4 +329,4 @@ def test_the_total_has_what_a_draft_added_to_an_earlier_turn(tmp_path):
         await turns.follow(turn)
 
     with_editor(screen := Screen(), follow)
-    assert "$3.25 in all" in screen.text()
+    assert "$3.25 total" in screen.text()

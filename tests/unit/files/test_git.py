@@ -458,7 +458,7 @@ def test_the_remedy_for_a_partial_clone_works_with_the_git_that_it_names(talk):
     with pytest.raises(files.DirectoryError, match=r"use a full clone, run `.*` \(git 2\.36 or newer\)") as refusal:
         partial.send(history=True)
     if "--refetch" not in partial.at_home("git fetch -h 2>&1 | sed 's/\\[no-\\]//'"):
-        pytest.skip("needs git 2.36")
+        pytest.skip("git 2.36 or newer")
     partial.at_home(re.findall("`(.*)`", str(refusal.value))[0])
     assert partial.turn("git show HEAD~:a", history=True) == "a\n"
 

@@ -168,7 +168,7 @@ def test_a_part_of_a_diff_over_mcp_is_visible_and_names_the_files_that_follow():
     patch = patch_of(Edits(edits), b"")
     assert "+‹U+0000›" in _page_of(patch, 0)
     assert _page_of(patch, 0).splitlines()[-3:-1] == ["m", "z"]
-    assert "not shown" not in _page_of(patch, 40_000)
+    assert "not been shown" not in _page_of(patch, 40_000)
 
 
 def test_an_editor_gets_a_new_script_with_a_nul_as_text(tmp_path):

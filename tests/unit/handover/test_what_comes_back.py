@@ -121,5 +121,5 @@ def test_a_history_that_is_missing_foreign_empty_or_huge_is_refused(lent, monkey
         with pytest.raises(UsageError, match=error):
             exported(lent, **arguments)
     monkeypatch.setattr(state, "MAX_HISTORY", 1)
-    with pytest.raises(UsageError, match="has over"):
+    with pytest.raises(UsageError, match="exceeds the limit"):
         exported(lent)

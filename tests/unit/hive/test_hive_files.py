@@ -24,7 +24,7 @@ WANTED = {("swarm:bob:notes", "k"): "v"}
         (claude_flow, MEMORY, "CREATE TABLE patterns (id, type)", "no column pattern_data"),
         (claude_flow, ".hive-mind/config.json", {"version": "4.0"}, "version 4.0"),
         (claude_flow, "memory/memory-store.json", {"version": 2}, "Expected `array`"),
-        (ruflo, MEMORY, "ALTER TABLE memory_entries RENAME content TO body", "no column content"),
+        (ruflo, MEMORY, "ALTER TABLE memory_entries RENAME content TO body", "missing the column.* content"),
         (ruflo, MEMORY, ["encrypted"] * 99, "not a database"),
         (ruflo, ".claude-flow/hive-mind/state.json", {"workers": {}}, "workers"),
     ],

@@ -70,13 +70,13 @@ def test_what_is_rendered_reads_back(voting: dict[str, object]) -> None:
 @pytest.mark.parametrize(
     ("values", "says"),
     [
-        ({"govern": "yes"}, "govern = 'yes': true or false"),
+        ({"govern": "yes"}, "govern = 'yes': expected true or false"),
         ({"announce": ["/ip4/0.0.0.0/tcp/4150"]}, "a wildcard address cannot be announced"),
         ({"announce": ["/dns/example.org/tcp/1", "/ip6/::/tcp/4150"]}, "'/ip6/::/tcp/4150': a wildcard address"),
-        ({"govern": 1}, "govern = 1: true or false"),
+        ({"govern": 1}, "govern = 1: expected true or false"),
         ({"gouvern": True}, "gouvern = True: no such field; did you mean govern?"),
-        ({"voting": {"default": "maybe"}}, "voting.default = 'maybe': one of approve, reject, abstain, ask"),
-        ({"voting": {"default": True}}, "voting.default = True: one of approve, reject, abstain, ask"),
+        ({"voting": {"default": "maybe"}}, "voting.default = 'maybe': expected one of: approve, reject, abstain, ask"),
+        ({"voting": {"default": True}}, "voting.default = True: expected one of: approve, reject, abstain, ask"),
         ({"voting": {"rules": "approve"}}, "voting.rules = 'approve': expected a table"),
         (
             {"voting": {"rules": {"set_prio": "approve"}}},
@@ -85,13 +85,13 @@ def test_what_is_rendered_reads_back(voting: dict[str, object]) -> None:
         ({"voting": {"rules": {"dance": "approve"}}}, "unknown action 'dance': expected one of allocate_agents, "),
         (
             {"voting": {"rules": {"expel": "yes"}}},
-            "one of approve, reject, abstain, ask",
+            "one of: approve, reject, abstain, ask",
         ),
         ({"voting": {"rule": {"expel": "ask"}}}, "no such field; did you mean voting.rules?"),
         ({"MDNS": True}, "MDNS = True: no such field; did you mean mdns?"),
-        ({"limits": {"listen": []}}, "limits.listen = []: no such field; listen belongs above the first [table]"),
-        ({"agents": [{"profile": "wan"}]}, "agents[1].profile = 'wan': no such field; profile belongs above the"),
-        ({"voting": {"hook": "judge"}}, "voting.hook = 'judge': a list of at most 64 words: a program and its arg"),
+        ({"limits": {"listen": []}}, "limits.listen = []: no such field; listen must appear before the first [table]"),
+        ({"agents": [{"profile": "wan"}]}, "agents[1].profile = 'wan': no such field; profile must appear before the"),
+        ({"voting": {"hook": "judge"}}, "voting.hook = 'judge': expected a list of at most 64 strings: a program and its arg"),
         ({"voting": {"hook": [""]}}, "voting.hook = ['']: the first item must be a program"),
         ({"voting": {"hook": ["judge\0"]}}, "the first item must be a program"),
         ({"voting": {"hook_timeout_s": 0}}, "voting.hook_timeout_s = 0: expected an integer from 1 to 3600"),
@@ -105,7 +105,7 @@ def test_what_is_wrong_is_named_with_the_rule(values: dict[str, object], says: s
 
 
 def test_what_is_wrong_on_the_command_line_is_shown_as_it_would_stand_in_the_file() -> None:
-    with pytest.raises(ConfigError, match=r"^listen = \['bar'\]: 'bar': not a multiaddr such as "):
+    with pytest.raises(ConfigError, match=r"^listen = \['bar'\]: 'bar': expected a multiaddr, such as "):
         override(check_config(NAMES), listen=("bar",))
 
 
@@ -160,15 +160,15 @@ def test_the_example_that_a_new_home_shows_is_one() -> None:
     ("table", "says"),
     [
         ({"type": "Big One"}, "agents[Big One].type = 'Big One': expected 1 to 56 characters"),
-        ({"command": None}, "agents[indexer].command is missing: a list of at most 64 words: a program and its arg"),
-        ({"command": []}, "agents[indexer].command = []: a program and its arguments, such as ["),
+        ({"command": None}, "agents[indexer].command is missing: expected a list of at most 64 strings: a program and its arg"),
+        ({"command": []}, "agents[indexer].command = []: expected a program and its arguments, such as ["),
         ({"count": 0}, "agents[indexer].count = 0: expected an integer from 1 to 1000"),
-        ({"mode": "line"}, "agents[indexer].mode = 'line': one of once, lines"),
+        ({"mode": "line"}, "agents[indexer].mode = 'line': expected one of: once, lines"),
         ({"cost": -1}, "agents[indexer].cost = -1: expected a number from 0 to 1000000"),
-        ({"cost": float("nan")}, "agents[indexer].cost = nan: a number from 0"),
-        ({"lend_to": "beta"}, "agents[indexer].lend_to = 'beta': a list of at most 256 names of swarms"),
+        ({"cost": float("nan")}, "agents[indexer].cost = nan: expected a number from 0"),
+        ({"lend_to": "beta"}, "agents[indexer].lend_to = 'beta': expected a list of at most 256 swarm names"),
         ({"lend_to": ["Beta!"]}, "agents[indexer].lend_to = ['Beta!']: 'Beta!': expected \"*\" or a swarm name"),
-        ({"runs_code": True, "lend_to": ["*"]}, "agents[indexer].lend_to = ['*']: agents that execute what a"),
+        ({"runs_code": True, "lend_to": ["*"]}, "agents[indexer].lend_to = ['*']: agents that execute code from"),
         ({"standby": 1}, 'agents[indexer].standby = 1: requires mode = "lines"'),
         ({"environment": ["A=B"]}, "agents[indexer].environment = ['A=B']: 'A=B': a name such as OPENAI_API_KEY"),
         ({"comand": []}, "agents[indexer].comand = []: no such field; did you mean command?"),
@@ -184,7 +184,7 @@ def test_what_is_wrong_with_agents_names_the_pool_the_field_and_the_rule(table: 
 def test_agents_need_a_type_of_their_own_and_a_command() -> None:
     table = {"type": "indexer", "command": ["true"]}
     for agents, says in (
-        ([{"type": "indexer"}], "agents[indexer].command is missing: a list of at most 64 words: a program"),
+        ([{"type": "indexer"}], "agents[indexer].command is missing: expected a list of at most 64 strings: a program"),
         ([{"command": ["true"]}], "agents[1].type is missing: 1 to 56 of a-z"),
         ([table, table], "agents.type = 'indexer': duplicate type"),
         ({"type": "indexer"}, "one [[agents]] table per agent type"),
@@ -209,7 +209,7 @@ def test_what_is_no_name_of_a_project_is_refused(name: object) -> None:
 @pytest.mark.parametrize(
     ("line", "says"),
     [
-        ("swarm = “alpha”", "line 1, column 9): swarm = “alpha” (text needs straight quotes"),
+        ("swarm = “alpha”", "line 1, column 9): swarm = “alpha” (strings require straight quotes"),
         ("swarm = alpha", "swarm = alpha (strings require straight quotes"),
         ("mdns = True", "true and false are lowercase"),
         ('hook = ["C:\\Users\\x"]', "write a backslash as"),
@@ -218,7 +218,7 @@ def test_what_is_no_name_of_a_project_is_refused(name: object) -> None:
         ("mdns = true\nmdns = true", "line 2, column 12): mdns = true"),
         ("[voting]\n[limits]\n[voting]", "[voting] (this table is already defined"),
         ("swarm: alpha", "swarm: alpha"),
-        ('swarm = """alpha', "not valid TOML"),
+        ('swarm = """alpha', "not TOML"),
     ],
 )
 def test_the_line_that_is_wrong_is_shown(line: str, says: str, tmp_path: Path) -> None:

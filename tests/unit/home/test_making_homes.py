@@ -46,7 +46,7 @@ def test_what_was_cut_short_anywhere_is_made_by_the_next_try(
             except (DiskFull, Killed):
                 cuts += 1
         if (path / "format").exists():
-            with pytest.raises(ConfigError, match="`zenmesh init` was interrupted here"):
+            with pytest.raises(ConfigError, match="`zenmesh init` was interrupted"):
                 Home.open(path)
     assert cuts > 5
     assert Home.open(path).format == FORMAT
