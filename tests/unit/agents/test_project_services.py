@@ -51,7 +51,7 @@ async def test_a_service_can_need_the_set_up_and_an_earlier_service(driver, tmp_
     ("service", "said"),
     [
         (BROKEN, "the service db exited with status 3: no such port"),
-        (replace(BROKEN, command="echo first"), "must stay in the foreground: first"),
+        (replace(BROKEN, command="echo first"), "must keep running in the foreground: first"),
         (Service("db", "echo first; sleep 99", "sleep 99", timeout_s=2), "is not ready after 2 s"),
     ],
     ids=["exits", "forks", "hangs"],

@@ -112,7 +112,7 @@ def test_what_is_rejected_ends_with_six(alpha: Machine) -> None:
 def test_what_was_approved_and_changed_nothing_ends_with_six_and_says_why(alpha: Machine, beta: Machine) -> None:
     ran = alpha("reinstate", swarm_of(beta), "--reason", "it is fine", "--wait")
     assert ran.code == FailureKind.REJECTED
-    assert "void      it changed nothing: only a member that was suspended, quarantined or expelled" in ran.out
+    assert "void      the decision had no effect: only a member that was suspended, quarantined or expelled" in ran.out
 
 
 def swarm_of(machine: Machine) -> str:

@@ -27,7 +27,7 @@ def test_a_rule_that_the_user_adds_later_stays_in_force(loan):
     sh(loan.directory, "git apply; echo made-up > lib/secret; git add -A", loan.diff())
     loan.turn("true")
     assert not has_left(loan)
-    assert any(line.startswith("lib/secret is left out") for line in loan.told)
+    assert any(line.startswith("lib/secret is not sent") for line in loan.told)
 
 
 @pytest.mark.parametrize("rules", [".gitignore", "global"])

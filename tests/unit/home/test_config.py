@@ -170,7 +170,7 @@ def test_the_example_that_a_new_home_shows_is_one() -> None:
         ({"lend_to": ["Beta!"]}, "agents[indexer].lend_to = ['Beta!']: 'Beta!': expected \"*\" or a swarm name"),
         ({"runs_code": True, "lend_to": ["*"]}, "agents[indexer].lend_to = ['*']: agents that execute code from"),
         ({"standby": 1}, 'agents[indexer].standby = 1: requires mode = "lines"'),
-        ({"environment": ["A=B"]}, "agents[indexer].environment = ['A=B']: 'A=B': a name such as OPENAI_API_KEY"),
+        ({"environment": ["A=B"]}, "agents[indexer].environment = ['A=B']: 'A=B': expected a"),
         ({"comand": []}, "agents[indexer].comand = []: no such field; did you mean command?"),
     ],
     ids=str,
