@@ -63,10 +63,10 @@ async def test_an_address_that_the_machine_has_lost_is_not_reported(monkeypatch:
 @pytest.mark.parametrize(
     ("code", "kind", "advice"),
     [
-        (errno.EADDRINUSE, Busy, "stop what uses it, or name another with --listen"),
-        (errno.EADDRNOTAVAIL, Busy, "wait until this machine has it, or name another with --listen"),
-        (errno.EACCES, ConfigError, "the right to use ports below 1024, or name another with --listen"),
-        (errno.EINVAL, ConfigError, "; name another with --listen"),
+        (errno.EADDRINUSE, Busy, "stop the process that is using it, or specify another address with --listen"),
+        (errno.EADDRNOTAVAIL, Busy, "wait until this machine has that address, or specify another address with --listen"),
+        (errno.EACCES, ConfigError, "permission to use ports below 1024, or specify another address with --listen"),
+        (errno.EINVAL, ConfigError, "; specify another address with --listen"),
     ],
 )
 async def test_a_failure_to_listen_names_the_remedy(

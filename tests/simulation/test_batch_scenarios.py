@@ -33,7 +33,7 @@ def test_a_batch_survives_a_crash(victim, monkeypatch):
 def test_a_forgotten_task_of_a_batch_is_found(monkeypatch):
     every = Tasks.all
     monkeypatch.setattr(Tasks, "all", lambda tasks: list(every(tasks))[1:])
-    assert "s1 has forgotten task" in str(run(batch_and_crash("s1")).violation)
+    assert "s1 lost task" in str(run(batch_and_crash("s1")).violation)
 
 
 def test_a_task_is_excused_only_while_all_agents_wait_for_a_borrower_outside_the_core():

@@ -55,7 +55,7 @@ def test_a_private_history_at_the_borrower_is_found(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(
         runs, "_with_checkpoint", lambda one, turn, end: honest(one, replace(turn, private=False), end)
     )
-    assert "private history of s2" in str(run(replace(TALK, private=("s2",))).violation)
+    assert "s2's private history" in str(run(replace(TALK, private=("s2",))).violation)
 
 
 STEERED = Scenario(

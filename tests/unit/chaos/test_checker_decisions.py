@@ -149,8 +149,8 @@ TALLIED = {
         good=(Holds("s1", YES, proof(YES), outcome(Status.APPROVED, 3)),),
         bad=(Holds("s1", YES, proof(YES), outcome(Status.REJECTED, 3)),),
         said=(
-            f"{NAME} is REJECTED at block 8 (3 for it, 0 against, 0 neither, of 4), "
-            "and APPROVED at block 8 (3 for it, 0 against, 0 neither, of 4) by its ballots",
+            f"{NAME} is REJECTED at block 8 (3 for, 0 against, 0 abstaining, out of 4), "
+            "but according to its ballots it should be APPROVED at block 8 (3 for, 0 against, 0 abstaining, out of 4)",
         ),
     ),
     "what cannot be approved any more is rejected": Rule(
@@ -161,14 +161,15 @@ TALLIED = {
     "a ballot weighs what its voter does": Rule(
         good=(Holds("s1", HEAVY, proof(HEAVY), still_open()),),
         bad=(Holds("s1", HEAVY, proof(HEAVY), outcome(Status.APPROVED, 100, 1)),),
-        said=(f"{NAME} is APPROVED at block 8 (100 for it, 1 against, 0 neither, of 4), and open by its ballots",),
+        said=(f"{NAME} is APPROVED at block 8 (100 for, 1 against, 0 abstaining, out of 4), "
+            "but according to its ballots it should be open",),
     ),
     "a tally is right to the last weight": Rule(
         good=(Is("s1", byzantine=True), Holds("s1", YES, proof(YES), outcome(Status.APPROVED, 4))),
         bad=(Holds("s1", YES, proof(YES), outcome(Status.APPROVED, 4)),),
         said=(
-            f"{NAME} is APPROVED at block 8 (4 for it, 0 against, 0 neither, of 4), "
-            "and APPROVED at block 8 (3 for it, 0 against, 0 neither, of 4) by its ballots",
+            f"{NAME} is APPROVED at block 8 (4 for, 0 against, 0 abstaining, out of 4), "
+            "but according to its ballots it should be APPROVED at block 8 (3 for, 0 against, 0 abstaining, out of 4)",
         ),
     ),
 }
@@ -287,12 +288,12 @@ PROMPT = {
     "what was submitted is decided": Rule(
         good=(Steps("s1", {"submitted": 1}), Ends("s1", "s2")),
         bad=(Steps("s1", {"submitted": 1}), Ends("s1", "s2", "s3")),
-        said=("s1 waits for 1 transactions of its own, though a quorum is connected",),
+        said=("s1 is still waiting for 1 of its own transactions, although a quorum is connected",),
     ),
     "what was proposed is closed": Rule(
         good=(Is("s4", rotten=True), Steps("s1", {}, still_open()), Ends("s1", "s2", "s4")),
         bad=(Steps("s1", {}, still_open()), Ends("s1", "s2", "s4")),
-        said=(f"s1 waits for {NAME} (set_priority), though a quorum is connected",),
+        said=(f"s1 is still waiting for {NAME} (set_priority), although a quorum is connected",),
     ),
     "a view gets twice as long as the one before it": Rule(
         good=(CHANGE, gives_up("s1", 2_000_000), CHANGE, gives_up("s1", 4_000_000)),

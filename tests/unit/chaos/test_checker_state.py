@@ -45,17 +45,17 @@ AGREEMENT = {
     "an honest owner writes one batch with a number": Rule(
         good=(Is("s2", byzantine=True), Holds("s1", row("s2", 4, "one")), Holds("s3", row("s2", 4, "other"))),
         bad=(Holds("s1", row("s2", 4, "one")), Holds("s3", row("s2", 4, "other"))),
-        said=("s2 wrote two batches with number 4",),
+        said=("s2 wrote two batches with sequence number 4",),
     ),
     "also where nobody else had the first": Rule(
         good=(Is("s2", robbed=True), Holds("s2", row("s2", 4, "one")), Holds("s2", row("s2", 4, "other"))),
         bad=(Holds("s2", row("s2", 4, "one")), Restarts("s2"), Holds("s2", row("s2", 4, "other"))),
-        said=("s2 wrote two batches with number 4",),
+        said=("s2 wrote two batches with sequence number 4",),
     ),
     "what rotted before anybody else had it may be written anew": Rule(
         good=(Is("s2", rotten=True), Holds("s2", row("s2", 4, "one")), Holds("s2", row("s2", 4, "other"))),
         bad=(Is("s2", rotten=True), Holds("s1", row("s2", 4, "one")), Holds("s2", row("s2", 4, "other"))),
-        said=("s2 wrote two batches with number 4",),
+        said=("s2 wrote two batches with sequence number 4",),
     ),
     "written anew it is the one there is": Rule(
         good=(
@@ -71,7 +71,7 @@ AGREEMENT = {
             Holds("s1", row("s2", 4, "other")),
             Holds("s3", row("s2", 4, "one")),
         ),
-        said=("s2 wrote two batches with number 4",),
+        said=("s2 wrote two batches with sequence number 4",),
     ),
     "an honest log is never marked as forked": Rule(
         good=(Is("s2", robbed=True), Holds("s1", row("s2", 4, flag=Flag.FORKED))),

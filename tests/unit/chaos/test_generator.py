@@ -433,7 +433,7 @@ GARBAGE: dict[str, tuple[str, str]] = {
     "a creator that is late": ('{"seed": 1, "swarms": 3, "govern": true, "late": ["s1"]}', "late: cannot include s1"),
     "three backups of one queen": (
         '{"seed": 1, "swarms": 3, "govern": true, "backups": ["s2", "s2", "s2"]}',
-        "a queen has 2 at most",
+        "at most 2 backups",
     ),
     "a second backup that is none": (
         ONE.replace('"swarms": 3', '"swarms": 3, "govern": true, "backups": ["s2"]')

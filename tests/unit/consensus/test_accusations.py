@@ -30,7 +30,7 @@ def test_an_opened_accusation_is_sealed_to_the_same_bytes(harness: ReplicaHarnes
         pytest.param(
             lambda c, a, b: accusation(c, a, b, federation=bytes(32)), "another federation", id="federation"
         ),
-        pytest.param(lambda c, a, b: accusation(c, a, b, epoch=99), "of epoch 99", id="epoch"),
+        pytest.param(lambda c, a, b: accusation(c, a, b, epoch=99), "from epoch 99", id="epoch"),
         pytest.param(lambda c, a, b: accusation(c, a, b, signer=b), "not signed by a voter's queen", id="signer"),
         pytest.param(lambda c, a, b: accusation(c, "eve", b), "not signed by a voter's queen", id="stranger"),
         pytest.param(lambda c, a, b: accusation(c, a, a), "must name another voter", id="itself"),

@@ -93,7 +93,7 @@ TOLD = {
 @pytest.mark.parametrize("wrong", [{"colour": 1}, {"reason": 7, "swarm": 7, "name": 7}], ids=["unknown", "misfit"])
 def test_a_user_who_gets_details_wrong_is_told_what_they_are(action: str, wrong: dict[str, object]) -> None:
     known = {name: value for name, value in wrong.items() if name in TOLD[action]} or {"colour": 1}
-    with pytest.raises(UsageError, match=re.escape(f"they are {TOLD[action]}") + r"\Z"):
+    with pytest.raises(UsageError, match=re.escape(f"valid fields are {TOLD[action]}") + r"\Z"):
         check_details(ACTIONS[action].subject, action, known)
 
 

@@ -274,10 +274,10 @@ def test_an_expelled_member_cannot_return_while_its_name_or_node_is_taken(
     ("subject", "action", "details", "why"),
     [
         pytest.param("PRIORITY_CHANGE", "dance", {}, "unknown action 'dance'", id="unknown"),
-        pytest.param(POLICY, "set_priority", {}, "decided as PRIORITY_CHANGE", id="another subject"),
+        pytest.param(POLICY, "set_priority", {}, "subject PRIORITY_CHANGE", id="another subject"),
         pytest.param(POLICY, "expel", {"swarm": "ab"}, r"\$\.swarm", id="a field that does not fit"),
         pytest.param(POLICY, "expel", {"swarm": "ab" * 16}, "reason", id="a field that is missing"),
-        pytest.param(POLICY, "expel", {"swarms": ""}, "no field 'swarms'", id="a field that is unknown"),
+        pytest.param(POLICY, "expel", {"swarms": ""}, "unknown field 'swarms'", id="a field that is unknown"),
         pytest.param(
             POLICY,
             "set_parameter",

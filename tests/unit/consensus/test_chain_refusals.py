@@ -78,7 +78,7 @@ def forged_bump(builder: ChainBuilder) -> tuple[bytes, bytes]:
         pytest.param(
             lambda r: with_proof(r, height=9), "certificate is for a different block", id="names another height"
         ),
-        pytest.param(lambda r: with_proof(r, epoch=9), "certificate of epoch 9", id="names another epoch"),
+        pytest.param(lambda r: with_proof(r, epoch=9), "certificate is from epoch 9", id="names another epoch"),
         pytest.param(
             lambda r: with_proof(r, block_hash=bytes(32)),
             "certificate is for a different block",

@@ -138,7 +138,7 @@ def signed_by_one_of_four() -> HistoryRecord:
 
 HOSTILE: dict[str, tuple[Callable[[], HistoryRecord], str]] = {
     "another state": (lambda: with_state(state_at(14)), "does not match the certified state hash"),
-    "a state of another epoch": (lambda: with_state(state_at(40)), "another"),
+    "a state of another epoch": (lambda: with_state(state_at(40)), "does not match the certified state hash"),
     "a weight": (lambda: with_changed(2, 5, 9), "does not match the certified state hash"),
     "a truncated snapshot": (lambda: with_state(state_at(15)[:-1]), "."),
     "no snapshot": (lambda: with_state(b"\x80"), "."),

@@ -42,7 +42,7 @@ def test_details_at_their_limits_are_taken(raw: bytes) -> None:
         (b'{"a":18446744073709551616}', "64 bits"),
         (b'{"\\ud800":1}', "not valid Unicode"),
         (b'{"a":%s}' % (b"[" * 16 + b"]" * 16), "deeper than 16"),
-        (b'{"a":"%s"}' % (b"x" * 4089), "4097 bytes, and the limit is 4096"),
+        (b'{"a":"%s"}' % (b"x" * 4089), "4097 bytes, which exceeds the limit of 4096"),
     ],
     ids=lambda value: repr(value)[:30],
 )
@@ -62,7 +62,7 @@ def test_a_name_is_plain_and_not_built_in(action: str, why: str) -> None:
 def test_a_full_name_gives_the_subject() -> None:
     assert from_full_name("custom:deploy") == (Subject.CUSTOM, "deploy")
     assert from_full_name("expel") == (Subject.FEDERATION_POLICY, "expel")
-    with pytest.raises(UsageError, match="and custom:NAME"):
+    with pytest.raises(UsageError, match="or custom:NAME"):
         from_full_name("deploy")
 
 

@@ -179,8 +179,8 @@ def test_a_new_term_ends_what_a_stolen_key_can_do(fed: Queens) -> None:
     assert fed.chain.validators().by_key(queen(robbed).public) is None, "no certificate counts his signature"
     by_the_thief = {
         "not a voter in this epoch": ballot_tx(fed.harness.federation, robbed, 1, raw),
-        "a leave by a queen of the term before": builder.leave(robbed),
-        "a promotion by a queen of the term before": builder.promote(robbed),
+        "leave request is signed by the queen of an earlier term": builder.leave(robbed),
+        "promotion is signed by the queen of an earlier term": builder.promote(robbed),
         "different term of its inviter": invitation,
     }
     for why, tx in by_the_thief.items():

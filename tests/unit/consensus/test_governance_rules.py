@@ -89,7 +89,7 @@ PROPOSALS = [
     ),
     pytest.param(propose(action="dance"), "unknown action 'dance'", id="an unknown action"),
     pytest.param(
-        propose(subject=Subject.FEDERATION_POLICY), "decided as PRIORITY_CHANGE", id="an action of another subject"
+        propose(subject=Subject.FEDERATION_POLICY), "subject PRIORITY_CHANGE", id="an action of another subject"
     ),
     pytest.param(propose(details=cbor.encode({})), "invalid details", id="details that lack a field"),
     pytest.param(propose(details=cbor.encode([1])), "must be a map", id="details that are no map"),
@@ -118,7 +118,7 @@ def test_a_custom_action_needs_rules_7_and_changes_nothing_by_itself(harness: Re
         harness.append(tx, *(ballot_tx(harness.federation, name, number, raw) for name in harness.order))
 
     custom = lasting(subject=Subject.CUSTOM, action="deploy", details=b'{"v":2}', proposal=sha256(b"proposal 2")[:16])
-    with pytest.raises(RemoteError, match="rules of version 7"):
+    with pytest.raises(RemoteError, match="rules version 7"):
         harness.check(custom(harness))
     approve(1, *proposal_tx(harness.federation, "alpha", 1, harness.wall_ms, "set_protocol_version", version=7))
     voters, tx = harness.chain.validators().validators, custom(harness)
@@ -325,7 +325,7 @@ def test_a_support_is_refused(builder: ChainBuilder, make: Callable[[ChainBuilde
 
 
 def test_the_queens_take_over_once(harness: ReplicaHarness) -> None:
-    with pytest.raises(Stale, match="already govern"):
+    with pytest.raises(Stale, match="already been transferred"):
         harness.check(encode_tx(GovernTx(())))
 
 

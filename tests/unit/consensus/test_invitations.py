@@ -242,7 +242,7 @@ def test_a_removed_vote_ends_no_quarantine() -> None:
     ids=["ticket", "resignation", "weight", "admission"],
 )
 def test_older_rules_take_no_block_that_older_nodes_would_refuse(step) -> None:
-    with pytest.raises(ProtocolViolation, match="takes rules of version 6"):
+    with pytest.raises(ProtocolViolation, match="requires rules version 6"):
         step(Queens(2, version=5))
 
 

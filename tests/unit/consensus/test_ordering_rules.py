@@ -292,7 +292,7 @@ def test_a_replica_that_hears_of_a_decision_without_its_block_fetches_it(harness
 @pytest.mark.parametrize(
     ("body", "why"),
     [
-        pytest.param(lambda c, p, core: c.vote(p, core, "eve"), "non-validator", id="a stranger's"),
+        pytest.param(lambda c, p, core: c.vote(p, core, "eve"), "not from a validator", id="a stranger's"),
         pytest.param(lambda c, p, core: c.vote(p, core, "beta", "gamma"), "bad signature", id="in another's name"),
         pytest.param(
             lambda c, p, core: c.vote(Phase(3 - p), core, "beta"), "bad signature", id="signed as the other phase"

@@ -105,7 +105,7 @@ def test_root_keys_certify_nothing_else(builder: ChainBuilder) -> None:
     ("changes", "why"),
     [
         pytest.param({"parent_hash": bytes(32)}, "does not extend", id="another parent"),
-        pytest.param({"height": 6}, "certificate is for a different block", id="the height before"),
+        pytest.param({"height": 6}, "certificate is from epoch 6", id="the height before"),
         pytest.param({"height": 3}, "bitmap does not match", id="a height at which others were members"),
         pytest.param({"height": 99}, "does not extend", id="a height to come"),
         pytest.param({"epoch": 0}, "does not extend", id="another epoch"),
@@ -182,5 +182,5 @@ def test_a_takeover_is_not_drafted_from_an_invalid_support(builder: ChainBuilder
 def test_a_second_takeover_is_refused(builder: ChainBuilder) -> None:
     block = supported(builder, *OTHERS)
     builder.chain.append(block, certificate(builder, block, *OTHERS))
-    with pytest.raises(Stale, match="already govern"):
+    with pytest.raises(Stale, match="already been transferred"):
         draft_takeover(builder.chain, supports(builder, *OTHERS))

@@ -95,8 +95,8 @@ def test_a_ticket_whose_anchor_is_not_its_federation_is_refused() -> None:
 @pytest.mark.parametrize(
     ("text", "why"),
     [
-        pytest.param("", "a ticket begins with zm1", id="nothing"),
-        pytest.param("zm2" + TICKET.text[3:], "a ticket begins with zm1", id="another prefix"),
+        pytest.param("", "must start with zm1", id="nothing"),
+        pytest.param("zm2" + TICKET.text[3:], "must start with zm1", id="another prefix"),
         pytest.param("zm1", "checksum mismatch", id="only the prefix"),
         pytest.param(TICKET.text[:-1], "checksum mismatch", id="cut by one letter"),
         pytest.param(TICKET.text[:-1] + ("2" if TICKET.text[-1] != "2" else "3"), "checksum", id="mistyped"),

@@ -141,7 +141,7 @@ JOINS = [
         lambda r: by_ticket(r, inviter_key=queen("beta")), "not signed by its inviter", id="a forged ticket"
     ),
     pytest.param(overheard, "not signed with the ticket key", id="an overheard ticket"),
-    pytest.param(one_guest_too_many, "has 16 members without a vote", id="too many guests of one inviter"),
+    pytest.param(one_guest_too_many, "limit of 16 non-voting members", id="too many guests of one inviter"),
     pytest.param(
         lambda r: join_tx(None, certificate(sha256(b"x"), "eve"), None, approved=True),
         "for this federation",
@@ -159,7 +159,7 @@ PROMOTIONS = [
         lambda r: promote_tx(r.federation, swarm("gamma"), 3, ZERO, queen("gamma")), "not have yet", id="one to come"
     ),
     pytest.param(
-        lambda r: promote_tx(r.federation, swarm("gamma"), 2, ZERO, queen("gamma")), "recent", id="another chain's"
+        lambda r: promote_tx(r.federation, swarm("gamma"), 2, ZERO, queen("gamma")), "not on this chain", id="another chain's"
     ),
     pytest.param(
         lambda r: encode_tx(
@@ -217,7 +217,7 @@ LEAVES = [
         "not signed by the member's queen",
         id="another's key",
     ),
-    pytest.param(lambda r: leave_statement(r, sha256(b"x")), "of another federation", id="another federation's"),
+    pytest.param(lambda r: leave_statement(r, sha256(b"x")), "to another federation", id="another federation's"),
 ]
 
 

@@ -237,8 +237,8 @@ def certified(core: Core) -> Make:
 @pytest.mark.parametrize(
     ("make", "why"),
     [
-        pytest.param(certified(Core(FEDERATION, 4, 0, 9, bytes(32))), "of epoch 4, not 5", id="an earlier epoch"),
-        pytest.param(certified(Core(FEDERATION, 6, 0, 9, bytes(32))), "of epoch 6, not 5", id="a later epoch"),
+        pytest.param(certified(Core(FEDERATION, 4, 0, 9, bytes(32))), "from epoch 4, expected 5", id="an earlier epoch"),
+        pytest.param(certified(Core(FEDERATION, 6, 0, 9, bytes(32))), "from epoch 6, expected 5", id="a later epoch"),
         pytest.param(
             certified(Core(bytes(32), EPOCH, 0, 9, bytes(32))), "another federation", id="another federation's"
         ),
@@ -247,7 +247,7 @@ def certified(core: Core) -> Make:
             "signers do not form a quorum",
             id="signers that weigh enough elsewhere",
         ),
-        pytest.param(lambda v: group((1, 1, 1)).certify(CORE, signatures(NAMES[:2])), "weight", id="a majority"),
+        pytest.param(lambda v: group((1, 1, 1)).certify(CORE, signatures(NAMES[:2])), "a quorum", id="a majority"),
         pytest.param(
             lambda v: group((1,) * 9).certify(CORE, signatures(NAMES[:7])),
             "bitmap does not match",

@@ -162,7 +162,7 @@ def shows(**parts: Callable[[ReplicaHarness], bytes | None]) -> Make:
 
 FORGED = [
     pytest.param(lambda c: c.change(2, "beta", federation=bytes(32)), "another federation", id="another federation"),
-    pytest.param(lambda c: c.change(2, "beta", signer="eve"), "non-validator", id="by a stranger"),
+    pytest.param(lambda c: c.change(2, "beta", signer="eve"), "not from a validator", id="by a stranger"),
 ]
 UNPROVEN = [
     pytest.param(

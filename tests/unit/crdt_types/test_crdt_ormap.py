@@ -160,5 +160,5 @@ def nested(change: Change, depth: int) -> ORMap:
 def test_maps_nest_as_deep_as_peers_take_them(leaf: Change, depth: int) -> None:
     deepest = nested(leaf, depth)
     assert ORMap.decode(deepest.encode()) == deepest
-    with pytest.raises(ProposalTooLarge, match="too deep"):
+    with pytest.raises(ProposalTooLarge, match="too deeply"):
         nested(leaf, depth + 1).encode()

@@ -115,7 +115,7 @@ BAD: dict[str, tuple[str, str, str, Callable[[Evidence], object]]] = {
         "banned: peer=x",
         lambda e: e.traced.update(b=[{"at_us": 1, "wall_ms": 1, "kind": "banned", "peer": "x"}]),
     ),
-    "a liar goes unnoticed": ("blame", "a", "never caught b", lambda e: setattr(e, "hostile", ("b",))),
+    "a liar goes unnoticed": ("blame", "a", "never detected that b", lambda e: setattr(e, "hostile", ("b",))),
     "a user's task fails": ("finished", "a", "FAILED, oops", lambda e: setattr(e, "own_tasks", [FAILED])),
     "a user's check fails": ("check", "", "twice", lambda e: setattr(e, "verdict", [("", "twice")])),
     "memory": ("memory", "b", "100 MB", lambda e: e.sightings.append(seen("b", rss_bytes=MAX_RSS))),

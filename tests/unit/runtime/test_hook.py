@@ -113,12 +113,12 @@ async def test_a_failure_is_counted_and_told_without_secrets(
             await until(lambda: hook.stats["failures"])
     assert node.votes == []
     assert why in hook.last_failure
-    assert f"proposal {9:032x} is left to `zenmesh vote`" in caplog.text
+    assert f"proposal {9:032x} needs a manual `zenmesh vote`" in caplog.text
     assert SECRET not in caplog.text + hook.last_failure
 
 
 async def test_a_program_that_is_not_there_is_a_failure() -> None:
-    with pytest.raises(HookFailed, match="cannot be started: No such file"):
+    with pytest.raises(HookFailed, match="could not be started: No such file"):
         await consult(HookConfig(program=["/no/such/program"], directory=Path("/")), b"{}")
 
 

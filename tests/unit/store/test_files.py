@@ -156,6 +156,6 @@ def test_a_slow_disk_is_told_once_a_minute(tmp_path: Path, caplog: pytest.LogCap
         for _ in range(4):
             disk.sync(file.fileno())
     assert [record.getMessage()[:29] for record in caplog.records] == [
-        "the disk took 2.5 s to write:",
-        "the disk took 3.0 s to write:",
+        "a disk write took 2.5 s,",
+        "a disk write took 3.0 s,",
     ]

@@ -100,7 +100,7 @@ def test_a_good_header_with_a_bad_body_skips_the_body_whole() -> None:
     raw = image([Record(1, b"a"), Record(1, b"x" + copy), Record(1, b"b")])
     found = scan(flip(raw, raw.index(b"x" + copy), 1), "j")
     assert found.records == [Record(1, b"a"), Record(1, b"b")]
-    assert [damage.detail for damage in found.damage] == ["47 bad bytes: 1 record lost, from number 1"]
+    assert [damage.detail for damage in found.damage] == ["47 corrupt bytes: 1 record lost, starting at number 1"]
 
 
 def test_records_taken_out_without_a_trace_are_missed() -> None:
@@ -109,7 +109,7 @@ def test_records_taken_out_without_a_trace_are_missed() -> None:
     size = OVERHEAD + 1
     found = scan(raw[: HEADERS_SIZE + size] + raw[HEADERS_SIZE + 2 * size :], "j")
     assert found.records == [written[0], written[2]]
-    assert [damage.detail for damage in found.damage] == ["0 bad bytes: 1 record lost, from number 1"]
+    assert [damage.detail for damage in found.damage] == ["0 corrupt bytes: 1 record lost, starting at number 1"]
 
 
 def test_a_record_that_comes_twice_is_damage() -> None:

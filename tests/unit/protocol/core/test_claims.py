@@ -40,8 +40,8 @@ class Lie:
         return pack(MessageType.HELLO, replace(said, yours=other))
 
 
-HEADS = Lie({"head": bytes(32)}, "beta holds another record")
-TERMS = Lie({"term": 5}, "beta knows term 5 of this swarm")
+HEADS = Lie({"head": bytes(32)}, "beta has a different record")
+TERMS = Lie({"term": 5}, "beta reports that this swarm is in term 5")
 either = pytest.mark.parametrize("lie", [HEADS, TERMS], ids=["another record", "a newer term"])
 
 

@@ -14,7 +14,7 @@ from wire.errors import ConfigError
 from wire.time import SECOND
 
 NEW = 8
-SAYS = "the federation uses rules version 8, but this zenmesh only supports up to version 7: install a newer zenmesh"
+SAYS = "the federation uses rules version 8, but this zenmesh only supports up to version 7: install a newer version of zenmesh"
 
 
 @pytest.fixture
@@ -48,7 +48,7 @@ def test_a_node_cannot_approve_a_protocol_version_that_it_does_not_know(sim: Sim
     assert proposals(sim, "beta") == [proposal]
     failure = refused(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="approve")))
     assert failure.kind is FailureKind.REJECTED
-    assert failure.message == "no vote was cast: this node knows rules up to version 7, not 8: update it first"
+    assert "this node only supports rules up to version 7, not 8" in failure.message
     result(sim.world.ask(sim["beta"], Vote(proposal=proposal, choice="reject")))
 
 
@@ -66,7 +66,7 @@ def test_a_new_version_is_decided_by_an_updated_quorum_and_outdated_nodes_stop(s
     assert sim["delta"].machine is None
     held = sim["delta"].records
     sim.config = replace(sim.config, rules=NEW - 1)
-    with pytest.raises(ConfigError, match=r"protocol_version = 8: .*install a newer zenmesh and start it again"):
+    with pytest.raises(ConfigError, match=r"protocol_version = 8: .*install a newer version of zenmesh and restart"):
         sim.world.start(sim["delta"])
     assert sim["delta"].records == held
     sim.config = replace(sim.config, rules=NEW)

@@ -170,7 +170,7 @@ def test_one_member_drops_a_relay_for_itself_and_a_majority_for_all(team: Team) 
 def test_dropping_an_unknown_relay_names_the_known_ones(team: Team) -> None:
     refusal = team.world.ask(team["beta"], DropRelay(relay="relay.example.org"))
     assert isinstance(refusal, Failure)
-    assert refusal.message.endswith(f"It uses: {RELAY.name}")
+    assert refusal.message.endswith(f"Relays in use: {RELAY.name}")
 
 
 def test_a_relay_that_stays_away_is_forgotten(team: Team) -> None:

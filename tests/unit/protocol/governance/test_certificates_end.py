@@ -43,8 +43,8 @@ def state(sim: SimFederation, at: str, of: str) -> MemberState:
 def test_a_month_before_its_end_everyone_is_warned_with_the_command_that_fixes_it() -> None:
     sim = aged(3, beta=29 * DAY_MS, gamma=31 * DAY_MS)
     command = "`zenmesh renew` with the root key"
-    assert warnings(sim, "beta") == [f"the certificate of this swarm ends in 29 day(s): {command}"]
-    theirs = f"the certificate of beta ends in 29 day(s): its operator runs {command}"
+    assert warnings(sim, "beta") == [f"the certificate of this swarm expires in 29 day(s): {command}"]
+    theirs = f"the certificate of beta expires in 29 day(s): its operator must {command}"
     assert warnings(sim, "alpha") == warnings(sim, "alpha", GetMembers()) == [theirs]
     renewed = renew(sim, "beta", WALL_START_MS + YEAR_MS)
     assert (renewed["state"], renewed["expires_ms"]) == ("ACTIVE", WALL_START_MS + YEAR_MS)
@@ -60,8 +60,8 @@ def test_an_expiring_backup_is_reported_only_to_its_own_operator() -> None:
     later = sim.world.now + (YEAR_MS - 3 * DAY_MS) * MILLISECOND
     own, backup, other = expiry.warnings(sim.node("beta").context, later)
     assert "alpha" in other
-    assert "this swarm ends in" in own
-    assert backup == f"the backup {member.backups[0].peer} ends in 3 day(s): `zenmesh backup add` names it again"
+    assert "this swarm expires in" in own
+    assert backup == f"the backup {member.backups[0].peer} expires in 3 day(s): run `zenmesh backup add` to renew it"
 
 
 @pytest.mark.long
@@ -113,8 +113,8 @@ def test_a_member_that_was_past_its_end_at_the_handover_has_a_month_to_renew() -
     assert all(voting(node) for node in sim.nodes())
     command = "`zenmesh renew` with the root key"
     mine, theirs = warnings(sim, "beta")
-    assert mine == f"the certificate of this swarm ends in 30 day(s): {command}"
-    assert theirs == f"the certificate of alpha ends in 30 day(s): its operator runs {command}"
+    assert mine == f"the certificate of this swarm expires in 30 day(s): {command}"
+    assert theirs == f"the certificate of alpha expires in 30 day(s): its operator must {command}"
     assert renew(sim, "beta", WALL_START_MS + YEAR_MS)["state"] == "ACTIVE"
     assert warnings(sim, "beta") == [theirs]
     assert not any(node.context.counters["offences"] for node in sim.nodes())

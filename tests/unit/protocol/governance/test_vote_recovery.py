@@ -94,7 +94,7 @@ def test_a_queen_adopts_her_own_ballot_from_a_peer_and_casts_no_other(sim: tuple
     assert kept(hears(sims, voter, said)) == 0, "known by now"
     assert not sims.node(voter).services.find(OwnLogCheck).forgetful, "it is no vote on a block"
     outcome = sims.world.ask(sims[voter], Vote(proposal=proposal, choice="approve"))
-    assert "has voted REJECT" in str(outcome)
+    assert "already voted REJECT" in str(outcome)
     assert len(sims.node(voter).services.find(Voting).records()) == 1
 
 

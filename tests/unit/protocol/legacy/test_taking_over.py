@@ -197,7 +197,7 @@ def test_nobody_takes_over_from_a_creator_that_is_in_reach(sim: SimFederation) -
     drafted = draft(sim, "beta")
     start(sim, "alpha", config=CREATORS_RULE)
     for outcome in (sim.world.ask(sim["beta"], DraftTakeover()), submit(sim, "beta", drafted, OTHERS)):
-        assert "alpha, which governs this federation, is in reach" in said(outcome)
+        assert "alpha, which governs this federation, is reachable" in said(outcome)
     assert "this is the creator's node" in said(sim.world.ask(sim["alpha"], DraftTakeover()))
     assert not sim.node("beta").context.chain.governed
 

@@ -42,7 +42,7 @@ def test_status_warns_only_while_exactly_a_quorum_runs(size: int, needed: int) -
     sim = settled(size)
     assert not warned(sim)
     close(sim, "beta")
-    assert f"takes {needed} of {size} weight, and these are missing: beta." in warned(sim)
+    assert f"{needed} of {size} voting weight, and these voters are unavailable: beta." in warned(sim)
     assert result(sim.world.ask(sim["alpha"], GetMembers()))["warnings"] == [warned(sim)]
     close(sim, "gamma")
     assert not warned(sim)

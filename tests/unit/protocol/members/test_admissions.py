@@ -98,7 +98,7 @@ def test_a_node_that_does_not_know_the_rules_is_told_so_and_uses_up_no_ticket() 
     sim.config = replace(now, rules=1)
     ask_in(sim, "beta", ticket=ticket)
     told = pending(sim, "beta")
-    assert (told["state"], "knows versions up to 1: install zenmesh 0.2" in told["reason"]) == ("rejected", True)
+    assert (told["state"], "up to version 1: install zenmesh 0.2" in told["reason"]) == ("rejected", True)
     sim.world.stop(sim["beta"])
     sim.config = now
     sim.world.start(sim["beta"])
@@ -124,7 +124,7 @@ def test_a_guest_takes_part_and_the_others_give_it_its_vote() -> None:
     result(sim.world.ask(sim[guest], MemoryPut(key="plan", value=b"1", replicated=True)))
     sim.world.run(5 * SECOND)
     refusal = refused(propose(sim, guest, "set_priority"))
-    assert "alpha has already invited 3 voting members" in refusal.message
+    assert f"{guest} has no vote yet: alpha has already invited 3 voting members" in refusal.message
     assert f"`zenmesh federation admit {guest}`" in refusal.message
     for name in voters[:2]:
         assert result(sim.world.ask(sim[name], Admit(swarm=guest)))["state"] == "approved"

@@ -19,12 +19,13 @@ from wire.time import SECOND
 from wire.types import Channel, MessageType
 
 LEFT = (
-    "this swarm has left the federation: stop this node, its home stays readable; to come back, make a new home"
-    " (`zenmesh init`) and join by ticket. `zenmesh join --switch -` takes this home into another federation"
+    "this swarm has left the federation: stop this node (its home remains readable). To rejoin, create a new home"
+    " with `zenmesh init` and join with a ticket. To move this home to another federation, run"
+    " `zenmesh join --switch -`"
 )
 EXPELLED = (
-    "the members have expelled this swarm: one of them can ask the others to take it back"
-    " (`zenmesh federation reinstate`)"
+    "the members have expelled this swarm: a member can propose readmitting it"
+    " with `zenmesh federation reinstate`"
 )
 
 
@@ -184,7 +185,7 @@ def test_a_member_cannot_leave_the_others_to_wait_for_one_that_is_away(size: int
     sim.world.run(10 * SECOND)
     failure = refused(sim.world.ask(sim["beta"], Leave()))
     assert failure.kind is FailureKind.NO_QUORUM
-    assert "could not decide without gamma" in failure.message
+    assert "no quorum without gamma" in failure.message
     result(propose(sim, "beta", "expel", swarm=away, reason="gone"))
     result(sim.world.ask(sim["beta"], Leave()))
     assert result(propose(sim, "alpha"))["status"] == "APPROVED"

@@ -147,4 +147,4 @@ def test_a_member_with_a_wrong_clock_does_not_count_towards_the_reachable_quorum
     sim.world.run(20 * SECOND)
     for name, other in (("alpha", "beta"), ("beta", "alpha")):
         seen = result(sim.world.ask(sim[name], GetStatus()))["quorum"]
-        assert seen["reason"].endswith(f"{other} (its clock differs from ours)")
+        assert seen["reason"].endswith(f"{other} (its clock differs from this node's)")

@@ -115,7 +115,7 @@ def test_by_the_first_rules_a_fourth_waits_while_one_of_three_is_away() -> None:
     sim = a_fourth_asks_while_gamma_is_away(version=1)
     pending = status(sim, "delta")["pending_join"]
     assert pending["state"] == "pending"
-    assert "with one more member a decision takes 3 of 3 weight" in pending["reason"]
+    assert "with one more member, a decision would require 3 of 3 voting weight" in pending["reason"]
     assert "waiting for gamma" in pending["reason"]
     assert status(sim, "alpha")["quorum"]["state"] == "QUORATE"
     sim.world.start(sim["gamma"])
@@ -130,7 +130,7 @@ def test_admitting_a_fourth_member_is_refused_while_one_of_three_is_away() -> No
     sim.world.crash(sim["gamma"])
     sim.world.run(10 * SECOND)
     outcome = refused(sim.world.ask(sim["alpha"], fourth))
-    assert "nothing was proposed: with one more member a decision takes 3 of 3 weight" in outcome.message
+    assert "cannot create the proposal: with one more member, a decision would require 3 of 3 voting weight" in outcome.message
     sim.world.start(sim["gamma"])
     sim.settle()
     context, gamma = sim.node("alpha").context, sim.node("gamma").context.me.swarm

@@ -188,7 +188,7 @@ def test_a_term_that_was_prepared_and_never_ordered_is_skipped(sim: SimFederatio
 def test_a_home_with_another_key_of_the_same_term_is_read_only(sim: SimFederation) -> None:
     me = sim.node("beta").context.me
     sim.node("beta").context.me = replace(me, queen_key=SigningKey(bytes(32)))
-    assert "another queen key of term 1" in read_only(sim, "beta")
+    assert "queen key does not match the federation's record for term 1" in read_only(sim, "beta")
 
 
 def test_two_live_copies_of_one_home_make_a_fork_that_everyone_sees(sim: SimFederation) -> None:

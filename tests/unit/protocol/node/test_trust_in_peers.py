@@ -123,7 +123,7 @@ def test_a_joiner_keeps_asking_if_the_chain_does_not_confirm_its_acceptance() ->
     sim.swarms["gamma"].intent = JoinIntent(ticket=parse_ticket(sim.ticket("beta")))
     sim.world.partition([sim["alpha"]], [sim["beta"], sim["gamma"]])
     sim.world.start(sim["gamma"])
-    told = "it says that this swarm is a member; its chain does not"
+    told = "it reports that this swarm is a member, but its chain does not include this swarm"
     sim.world.run_until(lambda: told in shown(sim, "gamma")["errors"], 10 * SECOND)
     assert told in str(shown(sim, "gamma")["pending"])
     sim.world.tamper = None

@@ -165,7 +165,7 @@ def test_a_key_has_one_type_at_a_time() -> None:
         told = refused(sim.world.ask(sim["beta"], operation))
         assert told.kind is FailureKind.USAGE
         assert told.message.startswith(
-            "nothing was written: 'n' is a count, which `memory incr` changes; remove that"
+            "cannot write: 'n' is a counter (use `memory incr`); to change its type, remove it"
         )
     sim.world.partition([sim["alpha"]], [sim["beta"]])
     result(sim.world.ask(sim["alpha"], SharedPut(key="x", value=b"1")))

@@ -451,7 +451,7 @@ def test_commands_go_only_to_nodes_that_know_them() -> None:
     forget_feature(sim, "beta", Feature.PROJECT_COMMANDS)
     assert submit(sim, check="make test", **REPO)["swarm"] == "gamma"
     only_beta = TaskSubmit(type="indexer", check="make test", swarm="beta", **REPO)
-    assert "needs zenmesh 0.4 or newer at beta" in refused(sim, "alpha", only_beta).message
+    assert "requires zenmesh 0.4 or newer at beta" in refused(sim, "alpha", only_beta).message
     assert [run.host for run in agents.runs] == ["gamma"]
 
 
@@ -462,7 +462,7 @@ def test_services_go_only_to_nodes_that_know_them() -> None:
     assert submit(sim, services=services, **REPO)["swarm"] == "gamma"
     assert agents.runs[0].order.project == Project(services=(Service("db", "redis-server", "redis-cli ping"),))
     only_beta = TaskSubmit(type="indexer", services=services, swarm="beta", **REPO)
-    assert "needs zenmesh 0.5 or newer at beta" in refused(sim, "alpha", only_beta).message
+    assert "requires zenmesh 0.5 or newer at beta" in refused(sim, "alpha", only_beta).message
     assert (
         "service names must be unique"
         in refused(sim, "alpha", TaskSubmit(type="indexer", services=services * 2, **REPO)).message
@@ -493,7 +493,7 @@ def test_an_image_goes_only_to_lenders_that_allow_it() -> None:
     only_beta = TaskSubmit(type="indexer", image=image, swarm="beta", **REPO)
     assert "`zenmesh lend indexer --allow-image ghcr.io/acme/dev`" in refused(sim, "alpha", only_beta).message
     forget_feature(sim, "beta", Feature.ROOT_IMAGES)
-    assert "of beta needs zenmesh 0.5 or newer" in refused(sim, "alpha", only_beta).message
+    assert "(requires zenmesh 0.5 or newer)" in refused(sim, "alpha", only_beta).message
 
 
 def test_a_conversation_leaves_a_lender_who_no_longer_allows_its_image() -> None:

@@ -99,7 +99,7 @@ def test_the_lender_reads_the_context_of_a_request_and_keeps_that_of_a_booking()
     book(sim, 600, context='{"release": "v2"}')
     restart(sim, "beta")
     assert [row["context"] for row in promised(sim)] == ['{"release": "v2"}']
-    with pytest.raises(routes.BadRequest, match="the context has 513 bytes, and the limit is 512"):
+    with pytest.raises(routes.BadRequest, match="exceeds the limit of 512 bytes: got 513"):
         routes.parse("lease/request", json.dumps({"type": "indexer", "context": longest + "!"}).encode())
 
 
@@ -171,7 +171,7 @@ def test_a_task_is_warned_of_the_booking_of_another_swarm_only() -> None:
     book(sim, 900, "gamma")
     task, _ = running(sim, agents, 5)
     (warning,) = show(sim, task)["warnings"]
-    assert "if this attempt takes over 15m, it may start again" in warning
+    assert "if this attempt takes longer than 15m, it may be restarted" in warning
     assert [row["text"] for row in ask(sim, "alpha", TaskEvents(task=task["id"]))["events"]][:1] == [warning]
     assert wait(sim, task)["warnings"] == []
     own = submit(sim, "gamma", wait_s=1)
@@ -292,7 +292,7 @@ def test_requests_out_of_bounds_say_why() -> None:
         book(sim, 60, within_s=24 * HOUR_S)
     assert "reached the limit" in refused(sim, "alpha", order(sim, 48 * HOUR_S)).message
     forget_feature(sim, "beta", Feature.BOOKINGS)
-    assert "0.5 or newer to take bookings" in refused(sim, "alpha", order(sim, 60)).message
+    assert "bookings require zenmesh 0.5" in refused(sim, "alpha", order(sim, 60)).message
 
 
 @pytest.mark.parametrize("leaver", ["gamma", "beta"])

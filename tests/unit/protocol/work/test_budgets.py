@@ -135,7 +135,7 @@ def test_all_turns_share_the_limit_of_their_conversation():
     spend(sim, agents.runs[2], 10, 0.3)
     assert [run.order.max_micro_usd for run in agents.runs] == [1_000_000, 600_000, 200_000]
     last = ended(sim, third)["id"]
-    assert "has used its $1.00" in refused(sim, "alpha", TaskSubmit(continues=last)).message
+    assert "reached its limit of $1.00" in refused(sim, "alpha", TaskSubmit(continues=last)).message
     submit(sim, continues=last, conversation_usd=2)
     assert agents.runs[3].order.max_micro_usd == 900_000
 
@@ -188,7 +188,7 @@ def test_removing_the_newest_turn_does_not_refill_the_budget():
         ask(sim, "alpha", TaskRemove(tasks=(ended(sim, turn)["id"],)))
     assert [run.order.max_micro_usd for run in agents.runs[1:]] == [900_000, 600_000, 300_000]
     restart(sim, "alpha")
-    assert "has used its $1.00" in refused(sim, "alpha", TaskSubmit(continues=first["id"])).message
+    assert "reached its limit of $1.00" in refused(sim, "alpha", TaskSubmit(continues=first["id"])).message
 
 
 def test_a_failed_turn_names_the_limit_that_it_has_reached():
@@ -263,8 +263,8 @@ def test_drafts_count_toward_the_cost_and_the_budget_of_their_conversation_after
         ask(sim, "alpha", TaskRemove(tasks=(ended(sim, draft)["id"],)))
     restart(sim, "alpha")
     assert shown(sim, turn)["cost"]["usd"] == 1
-    assert "has used its $1.00" in refused(sim, "alpha", TaskSubmit(continues=turn["id"])).message
-    assert "has used its $1.00" in refused(sim, "alpha", TaskSubmit(type="indexer", settings_of=turn["id"])).message
+    assert "reached its limit of $1.00" in refused(sim, "alpha", TaskSubmit(continues=turn["id"])).message
+    assert "reached its limit of $1.00" in refused(sim, "alpha", TaskSubmit(type="indexer", settings_of=turn["id"])).message
     assert [run.order.max_micro_usd for run in agents.runs[1:]] == [500_000, 250_000]
 
 

@@ -130,7 +130,7 @@ def test_an_absent_lender_is_asked_when_she_returns_also_after_a_restart():
     assert remove(sim, task)["lenders"] == [{"swarm": "beta", "copies": "unreachable"}]
     sim.restart("alpha")
     sim.world.run(61 * SECOND)
-    assert "not yet deleted at beta" in str(status(sim)["warnings"])
+    assert "not yet been deleted at beta" in str(status(sim)["warnings"])
     sim.world.start(sim["beta"])
     sim.world.run_until(lambda: "not yet been deleted" not in str(status(sim)["warnings"]))
     assert not has_decoy(sim, "beta")
@@ -230,7 +230,7 @@ def test_rejected_changes_beyond_the_quota_are_deleted_oldest_first():
 def test_changes_that_wait_stay_and_stop_new_ones_until_one_is_withdrawn():
     sim = changing(6)
     first, _ = change(sim), change(sim)
-    assert "fill your disk quota of 10.0 MiB at beta" in change(sim)["error"]
+    assert "exceed your disk quota of 10.0 MiB at beta" in change(sim)["error"]
     assert change(sim, continues=first["id"])["state"] == "DONE"
     remove(sim, first)
     assert len(ask(sim, "beta", ListReviews())["reviews"]) == 1

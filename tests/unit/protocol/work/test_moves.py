@@ -70,7 +70,7 @@ def test_what_cannot_move_says_why() -> None:
     sim, agents, _ = busy_sim("beta")
     assert "no other reachable node" in ask(sim, "beta", MoveAgent(agent="indexer-1"))["cause"]
     for swarm, why in {
-        "beta": "is at beta already",
+        "beta": "is already at beta",
         "dave": "no federation member is named 'dave'",
         "alpha": "alpha offers no agents of type 'indexer'",
     }.items():

@@ -291,8 +291,8 @@ def test_send_backs_stay_within_the_borrowers_limits(world):
     assert [(run.order.max_micro_usd, run.order.calls) for run in agents.runs] == [(10**6, True), (400_000, False)]
     assert review["cost"]["usd"] == 1.2
     assert send_back(sim) is None
-    assert "has used its $0.40" in ask(sim, "beta", ShowReview(review=review["id"]))["note"]
-    assert "has used its $0.40" in wait(sim, later)["error"]
+    assert "reached its limit of $0.40" in ask(sim, "beta", ShowReview(review=review["id"]))["note"]
+    assert "reached its limit of $0.40" in wait(sim, later)["error"]
 
 
 def test_a_comment_that_comes_too_late_for_the_borrowers_own_turn_gets_no_new_rights(world):
@@ -318,7 +318,7 @@ def test_a_borrower_has_only_so_many_reviews_and_his_further_tasks_wait(sim, mon
     monkeypatch.setattr(reviews, "MAX_WAITING", 2)
     monkeypatch.setattr("mesh.protocol.work.lender.project.drafts.MAX_DRAFTS", 2)
     first, _, third = (request(sim, wait_s=3) for _ in range(3))
-    assert "2 changes that you asked for wait" in third["reason"]
+    assert "2 changes that you requested are already awaiting" in third["reason"]
     assert request(sim, name="gamma")["review"]
     ask(sim, "beta", RejectReview(review=first["review"]["id"]))
     assert wait(sim, third)["review"]["state"] == "waiting"
@@ -447,7 +447,7 @@ def test_an_older_lender_gets_no_task_that_builds_on_a_change(world):
     link.features = frozenset(link.features) - {Feature.BUILDS_ON}
     second = request(sim, after=(first["id"],))
     assert (second["state"], len(agents.runs)) == ("QUEUED", 1)
-    assert "needs zenmesh 0.5 or newer at beta" in second["reason"]
+    assert "requires zenmesh 0.5 or newer at beta" in second["reason"]
     assert submit(sim, after=(first["id"],), wait_s=30)["state"] == "DONE"
 
 

@@ -282,7 +282,7 @@ def test_every_task_that_waits_says_why() -> None:
     sim.world.run(3 * SECOND)
     reasons = {show(sim, task)["reason"] for task in tasks}
     assert len(reasons - {None}) == 1
-    assert "beta: you have as many agents" in str(*(reasons - {None}))
+    assert "beta: you have reached the per-member limit" in str(*(reasons - {None}))
 
 
 def test_a_task_that_begins_again_says_why() -> None:
@@ -291,7 +291,7 @@ def test_a_task_that_begins_again_says_why() -> None:
     task = submit(sim)
     sim.world.run_until(lambda: len(agents.runs) == 2)
     row = show(sim, task)
-    assert (row["state"], row["reason"]) == ("RUNNING", f"again, since indexer-1 of {agents.runs[0].host}: it broke")
+    assert (row["state"], row["reason"]) == ("RUNNING", f"retrying after the attempt by indexer-1 of {agents.runs[0].host} ended: it broke")
 
 
 def test_a_task_waits_for_a_lender_that_starts_anew() -> None:
@@ -304,7 +304,7 @@ def test_a_task_waits_for_a_lender_that_starts_anew() -> None:
     sim.world.run(SECOND)
     task = submit(sim, wait_s=1)
     assert task["reason"] == "no swarm with indexer agents is reachable: beta"
-    assert "beta offers no agents of type 'x' to this swarm; its node cannot be reached" in (
+    assert "beta offers no agents of type 'x' to this swarm; its node is currently unreachable" in (
         refused(sim, "alpha", TaskSubmit(type="x", swarm="beta")).message
     )
     sim.world.start(sim["beta"])
@@ -481,7 +481,7 @@ def test_a_task_that_waits_for_a_broken_agent_says_so() -> None:
     sim, _ = sim_of({"alpha": (pool(),)})
     sim.world.deliver(sim["alpha"], Notice(body=AgentGone(agent="indexer-1", reason="there is no program 'x'")))
     waits = submit(sim, wait_s=1)
-    assert str(waits["reason"]).endswith("(in all: 1); indexer-1: there is no program 'x'")
+    assert str(waits["reason"]).endswith("(1 in total); indexer-1: there is no program 'x'")
 
 
 def test_an_agent_is_busy_until_it_has_stopped() -> None:

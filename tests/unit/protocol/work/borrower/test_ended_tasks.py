@@ -200,7 +200,7 @@ def test_fetched_results_go_first_and_status_warns_before_others_go() -> None:
     kept, warning = add("ef")
     assert (kept, "task rm" in warning, "were removed" in warning) == ("aef", True, False)
     kept, warning = add("g")
-    assert (kept, "has removed 1 " in warning) == ("efg", True)
+    assert (kept, "1 unfetched result(s) were removed" in warning) == ("efg", True)
 
 
 def test_a_batch_waits_rather_than_lose_a_result() -> None:

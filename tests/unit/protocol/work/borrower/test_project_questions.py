@@ -141,7 +141,7 @@ def test_a_failed_question_is_not_paid_again_and_a_turn_has_few():
     assert len(turn.questions) == 1
     turn.agents.fails = lambda run: ""
     assert all(turn.ask(f"And {number}?")["state"] == "answered" for number in range(MAX_QUESTIONS - 1))
-    assert "may ask 20 questions" in turn.denied("More?")
+    assert "at most 20 questions" in turn.denied("More?")
 
 
 def test_a_question_counts_against_the_cap_of_the_conversation():
@@ -158,7 +158,7 @@ def test_a_question_counts_against_the_cap_of_the_conversation():
         row = show(turn.sim, turn.task)
         assert (row["state"], row["cost"]["usd"]) == (state, micro_usd / 1e6)
     again = TaskSubmit(continues=turn.task["id"])
-    assert "has used its $1.00" in refused(turn.sim, "alpha", again).message
+    assert "reached its limit of $1.00" in refused(turn.sim, "alpha", again).message
 
 
 def test_an_attached_user_is_asked_once_for_each_project():
@@ -264,7 +264,7 @@ def test_an_older_lender_runs_the_turn_without_the_tools():
     assert (task["state"], agents.runs[0].order.options.project_tools) == ("DONE", False)
     warnings = dict(zip(task["warning_codes"], task["warnings"], strict=True))
     assert "beta is too old to give" in warnings["lender_too_old"]
-    assert "--ask names apu," in warnings["settings_note"]
+    assert "offers apu (specified with --ask)" in warnings["settings_note"]
     assert "cannot submit subtasks" in warnings["settings_note"]
 
 

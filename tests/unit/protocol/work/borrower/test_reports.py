@@ -102,7 +102,7 @@ def test_a_move_against_the_demands_is_not_followed(demand: dict) -> None:
     done = wait(sim, task)
     assert (done["result"], done["warnings"]) == (
         {"by": "beta"},
-        ["beta moved it to gamma, against --to or --budget"],
+        ["beta moved the task to gamma, which violates --to or --budget"],
     )
 
 

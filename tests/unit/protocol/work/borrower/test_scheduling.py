@@ -49,7 +49,7 @@ def test_retry_after_outlives_a_restart_and_holds_up_no_other_task() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     agents.ends = lambda run: {"error": "later", "retry_after_s": 20} if len(agents.runs) == 1 else {}
     task = submit(sim, retries=1, priority="critical", wait_s=1)
-    assert task["reason"] == "it pauses before the next attempt; again, since indexer-1 of beta: later"
+    assert task["reason"] == "it is backing off before the next attempt; retrying after the attempt by indexer-1 of beta ended: later"
     restart(sim)
     assert submit(sim, wait_s=5)["state"] == "DONE"
     assert 20_000 <= pauses_ms(wait(sim, task))[0] < 21_000
@@ -279,7 +279,7 @@ def test_an_old_lender_gets_nothing_new_and_is_warned_of() -> None:
     assert submit(sim, swarm="gamma")["warnings"] == []
     for swarm, old in (("beta", True), ("gamma", False)):
         output = ask(sim, "alpha", TaskGetOutput(task=submit(sim, swarm=swarm, wait_s=30)["id"]))
-        assert ("0.3 or newer for exact output" in str(output["warnings"])) == old
+        assert ("exact output requires zenmesh 0.3" in str(output["warnings"])) == old
         assert ("to report deleted files" in str(submit(sim, swarm=swarm, files="ab" * 32)["warnings"])) == old
 
 

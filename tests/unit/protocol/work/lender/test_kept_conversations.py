@@ -68,7 +68,7 @@ def test_an_expired_conversation_is_deleted_and_never_starts_empty() -> None:
     restart(sim, "beta")
     turn = ended(sim, submit(sim, continues=first["id"]))
     assert (turn["state"], len(agents.runs), needed(sim, "beta")) == ("FAILED", 1, set())
-    assert "conversation has ended at beta" in turn["error"]
+    assert "conversation is no longer available at beta" in turn["error"]
 
 
 def test_a_drain_carries_a_conversation_while_its_borrower_sleeps() -> None:
