@@ -92,7 +92,7 @@ def test_any_way_to_the_same_entries_leads_to_the_same_root(entries: Entries, or
 
 
 @given(entries=maps, target=maps)
-def test_many_changes_at_once_lead_to_the_same_as_one_by_one(entries: Entries, target: Entries) -> None:
+def test_batched_changes_give_the_same_result_as_single_ones(entries: Entries, target: Entries) -> None:
     trie = Trie(entries.items())
     assert trie.root == naive_hash(entries)  # fills the cache
     trie.update({at: target.get(at) for at in [*entries, *target]})

@@ -1,4 +1,4 @@
-"""TLC checks the TLA+ model `OneHeight.tla`: agreement holds at one height, and each planted fault breaks it."""
+"""TLC checks the TLA+ model `OneHeight.tla`: agreement holds at one height, and each injected bug breaks it."""
 
 from __future__ import annotations
 
@@ -66,6 +66,6 @@ def test_no_two_blocks_are_decided(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_planted_fault_is_found(fault: str, tmp_path: Path) -> None:
+def test_an_injected_bug_is_found(fault: str, tmp_path: Path) -> None:
     told = checked(tmp_path, **FAULTS[fault])
     assert "Invariant Agreement is violated" in told, told

@@ -38,7 +38,7 @@ async def test_a_third_member_carries_a_link_until_a_direct_one_stands() -> None
                 await trio.testing.wait_all_tasks_blocked(0.01)
 
 
-async def test_a_carried_link_ends_with_its_carrier() -> None:
+async def test_a_relayed_connection_ends_with_its_relaying_member() -> None:
     with within(PATIENCE_S):
         async with open_station(200) as one, open_station(201) as other:
             async with open_station(1) as carrier:
@@ -51,7 +51,7 @@ async def test_a_carried_link_ends_with_its_carrier() -> None:
             await other.until(PeerDown, peer=one.peer)
 
 
-async def test_strangers_are_not_carried() -> None:
+async def test_non_members_are_not_relayed() -> None:
     with within(PATIENCE_S):
         async with (
             open_station(1, trusts=peers(200)) as carrier,

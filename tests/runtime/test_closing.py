@@ -15,7 +15,7 @@ from tests.support.endpoint import open_station
 PATIENCE_S = 60
 
 
-async def test_a_peer_that_connects_anew_while_the_old_link_is_closed_is_linked(
+async def test_a_peer_that_reconnects_while_the_old_link_closes_is_linked(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with within(PATIENCE_S):

@@ -1,4 +1,4 @@
-"""A lane batches the messages that wait. A node has several to each member, so an idle one must hold nothing."""
+"""A channel batches queued messages. A node has several per member, so an idle one must not hold memory."""
 
 import sys
 from collections import Counter

@@ -56,7 +56,7 @@ async def node(host: FakeHost, seed: int, *addresses: str, passive: bool = False
 
 
 def heard_by(stranger: FakeSocket) -> list[codec.Packet]:
-    """Return the parsed packets that have arrived at a stranger's socket since the last call."""
+    """Return the parsed packets that have arrived at an unknown peer's socket since the last call."""
     packets = []
     while True:
         try:
@@ -69,7 +69,7 @@ def answers(packets: list[codec.Packet]) -> list[codec.Announcement]:
     return [announcement for packet in packets for announcement in packet.announcements]
 
 
-async def test_two_nodes_meet_at_once() -> None:
+async def test_two_nodes_discover_each_other_immediately() -> None:
     lan = FakeLan()
     async with node(lan.host("a", "10.0.0.1"), 1) as one, node(lan.host("b", "10.0.0.2"), 2) as other:
         await trio.sleep(0.3)
@@ -98,7 +98,7 @@ async def test_two_nodes_find_each_other_over_ipv6_alone() -> None:
         assert ({*one.peers()}, {*other.peers()}) == ({other.peer}, {one.peer})
 
 
-async def test_a_query_from_a_stranger_is_answered_and_followed_by_our_own_query() -> None:
+async def test_a_query_from_an_unknown_peer_is_answered_and_reciprocated() -> None:
     lan = FakeLan()
     stranger = lan.host("js", "10.0.0.7").stranger()
     async with node(lan.host("a", "10.0.0.1"), 1) as one:
@@ -132,7 +132,7 @@ async def test_many_questions_get_one_answer_a_second() -> None:
         assert 5.02 <= sent[0] <= 5.12
 
 
-async def test_a_legacy_asker_is_answered_directly() -> None:
+async def test_a_legacy_querier_is_answered_directly() -> None:
     lan = FakeLan()
     asker = lan.host("asker", "10.0.0.7")
     stranger = asker.stranger(40_000)

@@ -83,7 +83,7 @@ async def test_a_guest_and_a_member_talk_through_a_relay_that_is_no_link_of_thei
         assert [event.peer for event in one.events if isinstance(event, PeerUp)] == [other.peer]
 
 
-async def test_without_the_token_nothing_is_carried() -> None:
+async def test_nothing_is_relayed_without_the_token() -> None:
     async with running() as (relay, address), open_station(200) as member, open_station(201) as stranger:
         await use(member, address)
         for wrong in (replace(address, token="x" * 32), address.for_guest(int(time.time()) - 1)):
@@ -113,7 +113,7 @@ async def test_a_member_without_a_place_proves_a_departure_and_the_former_member
         await use(former, address)
         await use(alias, address)
         await link(former, alias, address)
-        for number in range(12):  # the proof is larger than what a stranger may send
+        for number in range(12):  # the proof is larger than what a non-member may send
             builder.order(builder.approve(f"swarm{number}"))
         builder.order(builder.leave("mallory"))
         builder.order(builder.approve("bob", peer=member.peer))
@@ -230,7 +230,7 @@ async def test_an_address_with_too_many_failures_is_refused_and_others_are_serve
         assert (await use(member, address)).connected
 
 
-async def test_a_stranger_may_send_little() -> None:
+async def test_a_non_member_may_send_little_data() -> None:
     async with running() as (relay, address), open_station(200) as stranger:
         await stranger.link(f"{address.address}/p2p/{address.peer}")
         stream = await stranger.host.new_stream(ID.from_base58(address.peer), [RELAY])
@@ -241,7 +241,7 @@ async def test_a_stranger_may_send_little() -> None:
 
 
 @pytest.mark.parametrize("helper", ["relay", "member"])
-async def test_a_dial_back_counts_only_the_asker_itself_and_leaves_its_links_alone(helper: str) -> None:
+async def test_a_dial_back_counts_only_the_requester_and_keeps_its_links(helper: str) -> None:
     async with running() as (_, address), open_station(1) as member:
         other_port = member.network.addresses[0].split("/")[4]
         with socket.socket() as closed:

@@ -48,7 +48,7 @@ def heard(endpoint: Endpoint) -> list[bytes]:
     return [event.message for event in endpoint.events if isinstance(event, MessageReceived)]
 
 
-async def test_corked_messages_share_a_frame_that_wakes_neither_lane_nor_reader(monkeypatch) -> None:
+async def test_corked_messages_share_a_frame_without_waking_channel_or_reader(monkeypatch) -> None:
     async with linked() as (one, other):
         monkeypatch.delattr(Lane, "_write_frame")
         monkeypatch.delattr(Reader, "_exactly")

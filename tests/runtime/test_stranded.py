@@ -1,4 +1,4 @@
-"""Only the connections from an address that this machine has lost are closed at once."""
+"""Only the connections from an address that this machine has lost are closed immediately."""
 
 from __future__ import annotations
 

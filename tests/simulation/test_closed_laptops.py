@@ -38,7 +38,7 @@ def test_the_last_laptop_that_is_closed_is_not_needed(size: int, apart_s: int) -
 
 
 class Suspending(Rules):
-    """A planted fault: a node has a failed member suspended."""
+    """An injected bug: a node has a failed member suspended."""
 
     def booted(self, process: Running) -> None:
         def confirm(detector, swarm, case, voters, now, out):

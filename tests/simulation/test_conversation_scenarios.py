@@ -81,11 +81,11 @@ def test_steering_holds_against_a_liar() -> None:
     assert run(STEERED).violation is None
 
 
-def test_words_that_are_dropped_at_the_end_of_a_turn_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_messages_dropped_at_the_end_of_a_turn_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Steering, "_carry_over", lambda *_: None)
     assert "finished without receiving" in str(run(STEERED).violation)
 
 
-def test_words_that_are_heard_and_passed_on_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_messages_both_delivered_and_passed_on_are_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runs, "_heard", lambda ended: ())
     assert "twice" in str(run(STEERED).violation)

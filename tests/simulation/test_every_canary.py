@@ -1,4 +1,4 @@
-"""The checkers catch every planted fault, in its stored scenario and by a search.
+"""The checkers catch every injected bug, in its stored scenario and by a search.
 
 `make soak` searches for all faults, and minimizes each scenario fully. Other runs search only for faults without a
 stored scenario, and stop at a small number of actions.
@@ -25,7 +25,7 @@ KEPT = sorted(file.stem for file in FOLDER.glob("*.json"))
 
 
 @pytest.mark.parametrize("name", KEPT)
-def test_a_planted_fault_is_seen_and_nothing_is_wrong_without_it(name: str) -> None:
+def test_a_violation_is_reported_only_with_the_injected_bug(name: str) -> None:
     scenario = scenario_of(name)
     assert scenario.canary == name
     again = f"if the nodes changed: .venv/bin/python -m tests.support.caught {name}"
@@ -34,7 +34,7 @@ def test_a_planted_fault_is_seen_and_nothing_is_wrong_without_it(name: str) -> N
 
 
 @pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.soak] * (name in KEPT)) for name in CANARIES])
-def test_a_canary_is_caught_explained_and_replayed(name: str) -> None:
+def test_an_injected_bug_is_caught_explained_and_replayed(name: str) -> None:
     catch = hunt(CANARIES[name])
     assert catch is not None, "it survived"
     search = Minimizer(catch.scenario, enough if name not in KEPT else lambda search: None)
@@ -54,7 +54,7 @@ class Misfit(Rules):
         process.node.no_such_part.clear()
 
 
-def test_a_canary_that_fits_the_code_no_more_is_not_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_outdated_injected_bug_is_not_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("chaos.fuzzing.bug_search.MOST_SEEDS", 1)
     assert hunt(Canary(name="misfit", what="-", rules=Misfit)) is None
 

@@ -274,7 +274,7 @@ def test_a_vote_that_was_given_up_is_not_given_again_also_after_a_restart() -> N
     assert any("zenmesh federation admit s" in warning for warning in fleet.status("s1")["warnings"])
 
 
-def test_the_others_found_anew_when_their_founder_was_wiped_before_they_joined() -> None:
+def test_the_others_refound_if_the_founder_is_wiped_before_they_join() -> None:
     fleet = Fleet(3, expect=3, founders=3)
     fleet.up(*fleet.hosts)
     assert fleet.run_until(lambda: any(map(member_node, fleet.hosts.values())), 60 * SECOND)

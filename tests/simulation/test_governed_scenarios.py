@@ -190,7 +190,7 @@ class Rotten(CutShort):
 
 @pytest.mark.parametrize(("rules", "decided"), [(CutShort, 1), (Rotten, 0)])
 @pytest.mark.parametrize("swarms", [3, 4])
-def test_all_go_on_after_the_power_was_cut_in_the_middle_of_their_writes(
+def test_all_nodes_recover_from_a_power_cut_during_writes(
     swarms: int, rules: type[Rules], decided: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A queen keeps voting after a torn write, because a vote that was not fully written was never sent.
@@ -258,7 +258,7 @@ def test_a_leader_is_expelled_at_its_own_height() -> None:
 
 
 @pytest.mark.parametrize("handover", [False, True])
-def test_the_creator_hands_over_and_all_go_on(handover: bool) -> None:
+def test_all_nodes_continue_after_the_governance_transfer(handover: bool) -> None:
     with_all = story(*(propose(4_000 + 500 * n, f"s{1 + n % 4}", n) for n in range(8)), handover=handover)
     held(run(with_all))
 
@@ -303,7 +303,7 @@ def test_a_host_that_was_away_syncs_to_the_decided_state(every: int, monkeypatch
 
 
 @pytest.mark.parametrize("gone", [(), ("s2",)], ids=["all live", "one of two carriers goes away"])
-def test_members_that_nobody_can_dial_decide_through_carriers(
+def test_unreachable_members_decide_through_relaying_members(
     gone: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     closed = tuple(f"s{number}" for number in range(3, 7))

@@ -86,7 +86,7 @@ def test_the_byzantine_scenario_has_one_swarm_that_lies_and_has_a_twin() -> None
     assert scenario.core == ("s1", "s2", "s3")
 
 
-def test_recovery_takes_everyone_down_at_once_and_starts_them_from_their_disks() -> None:
+def test_recovery_stops_all_nodes_together_and_restarts_them_from_disk() -> None:
     scenario = named("recovery", swarms=5, faults_s=10)
     crashes = only(scenario, Crash)
     moments = sorted({crash.at_ms for crash in crashes})

@@ -1,6 +1,6 @@
 """Scenarios that once broke an invariant still pass. Each file says why it is kept.
 
-A file with a canary must fail instead: the checkers must detect its planted fault.
+A scenario with an injected bug must fail instead: the checkers must detect the bug.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ def scenario_of(file: Path) -> Scenario:
 
 
 @pytest.mark.parametrize("file", FILES, ids=lambda file: file.stem)
-def test_a_stored_scenario_breaks_an_invariant_only_if_it_has_a_canary(file: Path) -> None:
+def test_a_stored_scenario_fails_only_if_it_has_an_injected_bug(file: Path) -> None:
     scenario = scenario_of(file)
     report = run(scenario)
     assert (report.violation is not None) == (scenario.canary is not None), report.violation

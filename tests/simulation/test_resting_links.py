@@ -130,7 +130,7 @@ def test_only_a_node_that_a_quorum_answers_now_takes_a_proposal() -> None:
     assert isinstance(others[9].replies[taken], Success)
 
 
-def test_a_queen_with_a_backup_keeps_her_quorum_until_the_backup_follows_her() -> None:
+def test_a_queen_keeps_its_quorum_until_its_backup_follows_it() -> None:
     world, hosts = at_rest(backups=("s3",))
     queen, backup = world.hosts["s3"], next(host for host in hosts if host.home.term == 0)
     contact = queen.process.node.services.find(QuorumContact)

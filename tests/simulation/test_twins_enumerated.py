@@ -54,7 +54,7 @@ def hunted(name: str, **plan: object) -> Found:
     return explore(whole, CANARIES[name].rules)
 
 
-def test_a_quorum_of_two_is_found_at_once() -> None:
+def test_a_quorum_of_two_is_found_immediately() -> None:
     found = hunted("quorum-less-one")
     assert str(found.violation) == "certified: queen 1 believes PREPARE at height 8 on 2 of 4, and 3 decide"
 

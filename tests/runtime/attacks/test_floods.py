@@ -196,7 +196,7 @@ BOOKS: dict[str, Callable[[list[bytes]], bytes]] = {
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", BOOKS)
-async def test_gossip_state_does_not_grow_with_the_input_of_a_stranger(kind: str) -> None:
+async def test_gossip_state_does_not_grow_with_a_non_members_input(kind: str) -> None:
     names = topics()
     with within(PATIENCE_S):
         async with open_station(1) as victim, serving(victim.address):

@@ -18,7 +18,7 @@ PATIENCE_S = 90
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("name", BAD_FRAMES)
-async def test_a_bad_frame_is_an_offence_and_ends_the_lane_only(name: str) -> None:
+async def test_a_bad_frame_is_an_offence_and_closes_only_its_channel(name: str) -> None:
     frame, offence = BAD_FRAMES[name]
     with within(PATIENCE_S):
         async with open_station(1) as victim, serving(victim.address):

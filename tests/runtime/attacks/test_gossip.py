@@ -1,4 +1,4 @@
-"""Gossip from strangers and faulty members: its spread, the dials that it causes, and what reaches the node."""
+"""Gossip from non-members and faulty members: its spread, the dials that it causes, and what reaches the node."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ async def heard_by(
     return heard
 
 
-async def test_a_stranger_hears_nothing_and_is_not_heard() -> None:
+async def test_a_non_member_neither_receives_nor_delivers_messages() -> None:
     with within(PATIENCE_S):
         async with open_station(1) as victim, open_station(2) as honest:
             await honest.link(victim.address)

@@ -22,13 +22,13 @@ from wire.types import KIB, MIB, Channel, MessageType
 
 PATIENCE_S = 120
 LANES = (Channel.MESH, Channel.SYNC)
-ROUNDS, AT_ONCE = 4, 6  # the messages in flight and their echoes fit the limits of a lane
+ROUNDS, AT_ONCE = 4, 6  # the messages in flight and their echoes fit the limits of a channel
 SOCKET_BUFFER = 32 * KIB
 INCOMPRESSIBLE = random.Random(1).randbytes(MIB)
 
 
 async def talk(endpoint: Endpoint, peer: PeerId, lane: Channel) -> None:
-    """Keep several large messages and their echoes under way on a lane, until all echoes are there."""
+    """Keep several large messages and their echoes in flight on a channel, until all echoes arrive."""
     for round_ in range(ROUNDS):
         texts = [b"%d.%d of %s" % (round_, number, endpoint.peer.encode()) for number in range(AT_ONCE)]
         messages = [pack_message(MessageType.HELLO, text + INCOMPRESSIBLE) for text in texts]

@@ -162,7 +162,7 @@ def test_connections_are_grouped_by_ipv4_address_or_ipv6_network(address: tuple[
 
 
 @pytest.mark.long
-async def test_strangers_that_stay_keep_no_member_out() -> None:
+async def test_lingering_non_members_keep_no_member_out() -> None:
     with within(PATIENCE_S):
         async with open_station(1, max_strangers=4) as victim, AsyncExitStack() as strangers:
             for seed in range(66, 72):

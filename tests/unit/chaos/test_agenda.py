@@ -29,7 +29,7 @@ def test_entries_are_returned_by_time_and_then_by_number(story: list[tuple[int, 
             assert entry == min(waiting)
             waiting.remove(entry)
             now = entry[0]
-            if number % 3 == 0:  # an event schedules the next one, at once or soon
+            if number % 3 == 0:  # an event schedules the next one, immediately or soon
                 number += 1
                 waiting.append((now + number % 5 * STEP, number, nothing))
                 agenda.add(waiting[-1])

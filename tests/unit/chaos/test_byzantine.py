@@ -160,7 +160,7 @@ def test_withheld_certificates_and_blocks_are_not_sent(group: FaultyGroup) -> No
 
 
 def headers(group: FaultyGroup, lie: ByzantineFault) -> list[ViewChangeHeader]:
-    """Return the headers of the Byzantine queen's VIEW_CHANGEs, after checking that she signed each."""
+    """Return the headers of the Byzantine queen's VIEW_CHANGEs, after checking that it signed each."""
     said = group.says(lie, group.change(group.rules(), locked=True))
     pairs = [open_view_change(opened(word, ViewChange).header, group.fed, keys.verify) for (word,) in said]
     assert {key for _, key in pairs} == {group.home.queen.public}
@@ -182,7 +182,7 @@ def test_a_false_base_is_ahead_or_behind(group: FaultyGroup) -> None:
 
 
 def test_a_false_base_names_no_block_of_another_height(group: FaultyGroup) -> None:
-    """Her node skipped the first blocks by state sync, so it holds only blocks of greater heights."""
+    """The faulty node skipped the first blocks by state sync, so it holds only blocks of greater heights."""
     story = story_told()
     leapt = caught_up(story.fresh(), story)
     assert leapt.first > group.chain.height + 4
@@ -213,14 +213,14 @@ def test_an_old_new_view_is_replayed_unchanged_or_with_another_view_number(group
 
 
 def test_a_new_view_that_hides_only_the_lock_of_its_leader_is_accepted(group: FaultyGroup) -> None:
-    """The faulty leader can hide a lock from her NEW_VIEW only if she alone holds it, not if a quorum does."""
+    """The faulty leader can hide a lock from its NEW_VIEW only if it alone holds it, not if a quorum does."""
     assert group.elections().open(opened(group.beginning(), NewView)).forced == block_hash(group.block)
     ((word,),) = set(group.says(ByzantineFault.UNBOUND_VIEW, group.beginning()))
     assert group.elections().open(opened(word, NewView)).forced is None
     first, later = (set(group.says(ByzantineFault.UNBOUND_VIEW, proposal(group, view))) for view in (0, 1))
     assert first == {(proposal(group),)}
     assert later.isdisjoint({(proposal(group, 1),)})
-    group.liar.key = group.rules(0)._key  # she forwards another leader's NEW_VIEW unchanged
+    group.liar.key = group.rules(0)._key  # it forwards another leader's NEW_VIEW unchanged
     assert set(group.says(ByzantineFault.UNBOUND_VIEW, group.beginning())) == {(group.beginning(),)}
 
 
@@ -237,7 +237,7 @@ def test_false_accusations_are_validly_signed_and_name_any_other_member(group: F
 
 
 def test_a_false_lock_comes_with_an_unrelated_certificate_or_none(group: FaultyGroup) -> None:
-    """The faulty queen backs a false lock with the certificate of her real lock, of the last decision, or none."""
+    """The faulty queen backs a false lock with the certificate of its real lock, of the last decision, or none."""
     said = group.says(ByzantineFault.FALSE_LOCK, group.change(group.rules(), locked=True))
     shown = [opened(word, ViewChange).certificate for (word,) in said]
     assert None in shown

@@ -22,7 +22,7 @@ NOBODY = "s2 lost its queen, and after 13.0 s no backup took over"
 
 
 class Palace(CheckerHarness):
-    """A harness in which the queen of s2 is down, while her backup and the other members are connected."""
+    """A harness in which the queen of s2 is down, while its backup and the other members are connected."""
 
     def __init__(self, profile: ProfileName = ProfileName.LAN) -> None:
         super().__init__(Succession, Scenario(seed=1, swarms=4, govern=True, backups=("s2",), profile=profile))
@@ -98,7 +98,7 @@ def test_a_queen_without_a_vote_needs_no_successor(palace: Palace, state: Member
     assert palace.after(100) == []
 
 
-def test_a_queen_is_not_gone_as_long_as_a_twin_answers_for_her(palace: Palace) -> None:
+def test_a_queen_is_not_lost_while_its_twin_responds(palace: Palace) -> None:
     twin = palace.world.add_host(palace.queen.home, "s2'")
     twin.process = palace.world.hosts["s1"].process
     palace.after(0)

@@ -294,7 +294,7 @@ def test_a_timer_falls_due_at_the_first_true_time_that_has_reached_it(ppm: int) 
         assert clocks.monotonic(at) >= instant > clocks.monotonic(at - 1)
 
 
-def test_a_wall_clock_is_off_jumps_and_stands_still_while_timers_go_on() -> None:
+def test_wall_clock_skew_jumps_and_freezes_do_not_affect_timers() -> None:
     world = quiet(2)
     for host in world.hosts.values():
         host.process = None

@@ -190,7 +190,7 @@ def test_actions_stand_in_the_order_of_their_times() -> None:
         assert sum(host in HOSTS[:SWARMS] for host in asked) == 120  # the others are twins
 
 
-def test_some_seeds_verify_every_signature_anew() -> None:
+def test_some_seeds_reverify_every_signature() -> None:
     assert [one.seed for one in scenarios() if not one.memo] == [seed for seed in SEEDS if seed % MEMOLESS == 0]
 
 

@@ -77,7 +77,7 @@ def test_bandwidth_lets_one_message_wait_for_the_other(world: World) -> None:
     assert [at - began for at in arrivals(world, "s2")] == [100_000, 150_000, 2_010_000]
 
 
-def test_a_stream_keeps_its_order_and_lanes_do_not_wait_for_each_other(world: World) -> None:
+def test_a_stream_is_ordered_and_channels_do_not_block_each_other(world: World) -> None:
     way(world).jitter = 300_000
     say(world, "s1", "s2", *MANY)
     world.run(world.now + SECOND)
@@ -90,7 +90,7 @@ def test_a_stream_keeps_its_order_and_lanes_do_not_wait_for_each_other(world: Wo
     assert sorted(mixed) == sorted(MANY[:100])
 
 
-def test_a_lossy_lane_drops_messages_at_about_its_rate(world: World) -> None:
+def test_a_lossy_channel_drops_messages_at_about_its_rate(world: World) -> None:
     way(world).loss = 0.3
     say(world, "s1", "s2", *MANY)
     world.run(world.now + SECOND)
@@ -105,7 +105,7 @@ def test_a_lossy_lane_drops_messages_at_about_its_rate(world: World) -> None:
     [(Channel.SYNC, 1.0, 0.0), (Channel.JOIN, 1.0, 0.0), (Channel.MESH, 0.0, 1.0)],
     ids=["a lane that drops nothing", "also for joins", "a cipher that does not check out"],
 )
-def test_loss_or_corruption_on_a_reliable_lane_breaks_the_connection(
+def test_loss_or_corruption_on_a_reliable_channel_breaks_the_connection(
     channel: Channel, loss: float, corrupt: float
 ) -> None:
     world = pair()
@@ -174,8 +174,8 @@ def test_a_flapping_link_delivers_waiting_messages_each_time_it_opens(world: Wor
 
 
 @pytest.mark.parametrize("channel", [Channel.MESH, Channel.SYNC], ids=["one that drops", "one that drops nothing"])
-def test_a_partition_fills_the_queue_of_a_lane(world: World, channel: Channel) -> None:
-    """When a partition fills a lane's queue, the mesh lane drops new messages. Other lanes close the link."""
+def test_a_partition_fills_a_channels_queue(world: World, channel: Channel) -> None:
+    """When a partition fills a queue, the mesh channel drops new messages. Other channels close the link."""
     perform(world, Cut(at_ms=0, sources=("s1",), targets=("s2",), for_ms=3_000))
     say(world, "s1", "s2", *[b"x"] * (MAX_WAITING + 1), channel=channel)
     world.run(world.now + SECOND)
@@ -185,7 +185,7 @@ def test_a_partition_fills_the_queue_of_a_lane(world: World, channel: Channel) -
     assert len(heard(world, "s2")) == (MAX_WAITING if kept else 0)
 
 
-def test_a_clogged_way_holds_everything_and_lets_it_go_at_once_in_order(world: World) -> None:
+def test_a_clogged_path_buffers_everything_and_releases_it_in_order(world: World) -> None:
     perform(world, Clog(at_ms=0, sources=("s1",), targets=("s2",), for_ms=3_000))
     began = world.now
     for number in range(5):
@@ -366,7 +366,7 @@ def carried() -> World:
     return world
 
 
-def test_a_carried_link_ends_where_its_carrier_loses_the_other_end() -> None:
+def test_a_relayed_connection_ends_when_the_relay_loses_the_other_end() -> None:
     world = carried()
     say(world, "s1", "s2", b"hello")
     world.run(world.now + SECOND)
@@ -377,7 +377,7 @@ def test_a_carried_link_ends_where_its_carrier_loses_the_other_end() -> None:
     assert losses(world, "s2") == ["its carrier lost the other end"]
 
 
-def test_a_carrier_that_changes_its_address_silently_stops_carrying() -> None:
+def test_a_member_that_silently_changes_address_stops_relaying() -> None:
     world = carried()
     perform(world, Roam(at_ms=0, host="s3"))
     say(world, "s1", "s2", b"lost")

@@ -55,7 +55,7 @@ def test_blocks_with_late_times_cannot_speed_up_the_chain_clock() -> None:
     ("skew_ms", "accepted"),
     [(1, True), (WINDOW_MS, True), (WINDOW_MS + 1, False)],
 )
-def test_queens_go_on_from_a_block_of_next_year(harness: ReplicaHarness, skew_ms: int, accepted: bool) -> None:
+def test_queens_continue_from_a_block_dated_next_year(harness: ReplicaHarness, skew_ms: int, accepted: bool) -> None:
     proposal = harness.proposal_tx(1)
     harness.wall_ms -= YEAR_MS
     block = harness.offer(harness.block(1, proposal, time_ms=harness.chain.time_ms + skew_ms))

@@ -154,7 +154,7 @@ def test_an_uncertified_block_is_refused_before_its_transactions_are_verified(bu
     assert len(checked) == 1
 
 
-def test_a_creator_without_its_old_key_goes_on_with_a_new_term(builder: ChainBuilder) -> None:
+def test_a_creator_without_its_old_key_resumes_in_a_new_term(builder: ChainBuilder) -> None:
     builder.governor = queen("alpha", 2)
     with pytest.raises(BadSignature):
         builder.order(builder.join("gamma"))

@@ -17,7 +17,7 @@ FEDERATION = sha256(b"some federation")
 
 
 def resealed(raw: bytes, signer: str = "alpha", federation: bytes = cose.GENESIS, **fields: object) -> bytes:
-    """An envelope whose positional fields (`f3=…`) are replaced, sealed anew by `signer`'s root key."""
+    """An envelope whose positional fields (`f3=…`) are replaced, signed again by `signer`'s root key."""
     envelope = cose.parse(raw)
     body = cbor.decode(envelope.payload)
     assert isinstance(body, list)

@@ -54,7 +54,7 @@ def test_any_two_of_three_queens_certify_after_it() -> None:
 
 
 def test_a_new_term_of_the_creator_is_certified_by_the_queens_once_they_govern() -> None:
-    """The creator's new queen can certify her own term only before the handover."""
+    """The creator's new queen can certify its own term only before the governance transfer."""
     harness = ReplicaHarness(3)
     block = harness.block(1, harness.builder.bump(CREATOR, 2))
     with pytest.raises(RemoteError):

@@ -1,4 +1,4 @@
-"""Peers show a queen her own earlier statements. Each is either known, no longer binding, or proof of lost data."""
+"""Peers show a queen its own earlier statements. Each is either known, no longer binding, or proof of lost data."""
 
 from __future__ import annotations
 

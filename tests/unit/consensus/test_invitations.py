@@ -42,7 +42,7 @@ class Queens:
         self.names = [*self.names, name]
 
     def come(self, name: str, inviter: str, **claims: int) -> bool:
-        """Join, and ask for a vote at once. Return whether it was granted."""
+        """Join, and ask for a vote immediately. Return whether it was granted."""
         self.join(name, inviter, **claims)
         why = self.chain.against_vote(swarm(name))
         if why:

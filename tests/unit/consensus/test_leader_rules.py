@@ -73,7 +73,7 @@ def test_ballots_are_waited_for_as_long_as_a_round_takes(
     assert len(txs(leader)) == 1
 
 
-def test_a_deciding_ballot_is_proposed_at_once(leader: ReplicaHarness) -> None:
+def test_a_deciding_ballot_is_proposed_immediately(leader: ReplicaHarness) -> None:
     tx, *ballots = leader.ballots()
     for each in (tx, *ballots[:2]):
         leader.submit(each)
@@ -82,7 +82,7 @@ def test_a_deciding_ballot_is_proposed_at_once(leader: ReplicaHarness) -> None:
     assert txs(leader) == [(tx, *ballots[:3])]
 
 
-def test_a_transaction_that_needs_no_ballots_is_proposed_at_once(leader: ReplicaHarness) -> None:
+def test_a_transaction_that_needs_no_ballots_is_proposed_immediately(leader: ReplicaHarness) -> None:
     tx = leader.builder.leave("beta")
     leader.submit(tx)
     assert txs(leader) == [(tx,)]

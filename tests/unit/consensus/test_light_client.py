@@ -50,7 +50,7 @@ def test_a_chain_serves_the_ends_from_an_epoch_on_and_at_least_one(builder: Chai
     assert builder.chain.epoch_ends(builder.chain.epoch, ROOM) == []
 
 
-def test_a_restored_client_goes_on_where_it_was_saved(builder: ChainBuilder) -> None:
+def test_a_restored_client_resumes_where_it_was_saved(builder: ChainBuilder) -> None:
     client = LightClient.restored(follow(builder, 2).saved())
     (last,) = builder.chain.epoch_ends(client.epoch, ROOM)
     assert names(client) == {"alpha", "beta", "gamma"}

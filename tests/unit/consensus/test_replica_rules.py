@@ -76,7 +76,7 @@ def test_when_all_is_decided_nothing_is_due(harness: ReplicaHarness) -> None:
     assert harness.tick(3600) == []
 
 
-def test_a_replica_that_joined_a_change_of_view_goes_on_though_it_has_nothing_to_decide() -> None:
+def test_an_idle_replica_continues_a_view_change_that_it_joined() -> None:
     harness = ReplicaHarness(at=1)
     harness.call_with_two(2)
     assert (harness.replica.view, harness.replica.pending) == (2, 0)
@@ -91,7 +91,7 @@ def test_votes_on_a_decided_height_are_kept_no_longer(harness: ReplicaHarness) -
     assert votes.views(Phase.PREPARE, height) == votes.views(Phase.COMMIT, height) == []
 
 
-def test_what_is_held_is_judged_anew_only_when_something_has_changed() -> None:
+def test_held_items_are_reevaluated_only_after_a_change() -> None:
     """A lagging replica asks once for missing blocks, not again for every new message."""
     harness, ahead = ReplicaHarness(at=1), ReplicaHarness(at=0)
     first = ahead.block(1)
@@ -201,7 +201,7 @@ def test_calls_of_an_epoch_before_count_no_more() -> None:
 
 
 @pytest.mark.parametrize("at", [0, 1], ids=["who would lead", "another one"])
-def test_a_replaced_queen_stops_voting_with_the_block_that_replaces_her(at: int) -> None:
+def test_a_queen_stops_voting_at_the_block_that_replaces_it(at: int) -> None:
     """Its swarm votes with another key now. The old queen's signatures would not count, and would be an offence."""
     harness = ReplicaHarness(at=at)
     harness.submit(harness.proposal_tx(2))

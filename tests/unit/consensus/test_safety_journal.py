@@ -195,7 +195,7 @@ def test_a_commit_record_without_its_lock_still_forbids_a_conflicting_commit() -
 
 
 def test_a_rewritten_journal_keeps_the_last_view_change() -> None:
-    """A rewritten journal keeps the last VIEW_CHANGE, so the queen never votes in a view that she left. Here she
+    """A rewritten journal keeps the last VIEW_CHANGE, so the queen never votes in a view that it left. Here it
     entered a later view only by its NEW_VIEW, and decided a block there.
     """
     conscience = restored(journal(change(3)))

@@ -307,7 +307,7 @@ def test_guests_of_the_creator_and_approved_members_are_exempt_from_the_invitati
     assert builder.chain.member_by_name("late") is not None
 
 
-def test_an_open_federation_lets_in_whoever_asks() -> None:
+def test_an_open_federation_admits_any_applicant() -> None:
     builder = ChainBuilder(Params(admission="open"))
     builder.order(join_tx(None, builder.certificate("eve"), None))
     assert builder.chain.member_by_name("eve") is not None

@@ -219,7 +219,7 @@ def test_a_certificate_is_of_one_phase(content: ContentType) -> None:
                 voters.open(raw, phase, FEDERATION, keys.verify)
 
 
-def test_a_strangers_signature_goes_into_no_certificate() -> None:
+def test_a_non_members_signature_is_never_included_in_a_certificate() -> None:
     voters = group((1, 1, 1, 1))
     raw = voters.certify(CORE, signatures([*NAMES[:3], NAMES[9]]))
     assert voters.open(raw, ContentType.COMMIT, FEDERATION, keys.verify) == CORE

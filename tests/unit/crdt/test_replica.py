@@ -182,7 +182,7 @@ def test_one_byte_more_than_a_full_batch_is_refused() -> None:
         LogWriter(Ring()).write(*ops_of(MAX_OPS_BYTES + 1))
 
 
-def test_a_write_changes_the_root_at_once_and_marks_the_log_dirty() -> None:
+def test_a_write_changes_the_root_immediately_and_marks_the_log_dirty() -> None:
     writer = writer_of(1)
     before = writer.replica.root()
     writer.replica.dirty.clear()

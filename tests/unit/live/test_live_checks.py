@@ -76,7 +76,7 @@ BAD: dict[str, tuple[str, str, str, Callable[[Evidence], object]]] = {
     "not back yet": (
         "convergence",
         "b",
-        "ended SYNCING: slow",
+        "state SYNCING: slow",
         lambda e: setattr(e, "final", {"a": status(), "b": status(lifecycle="SYNCING", lifecycle_reason="slow")}),
     ),
     "a write is lost": ("durability", "b", "1 of 1", lambda e: e.read.update(b={})),
@@ -95,7 +95,7 @@ BAD: dict[str, tuple[str, str, str, Callable[[Evidence], object]]] = {
         lambda e: setattr(e, "tasks", [task("a", state="FAILED", error="it broke")]),
     ),
     "a wrong result": ("tasks", "a", "1 of 1", lambda e: setattr(e, "tasks", [task("a", result={"number": 8})])),
-    "a task is done twice": ("once", "", "first a-7", lambda e: setattr(e, "worked", ["a-7", "b-7", "a-7"])),
+    "a task is done twice": ("once", "", "first is a-7", lambda e: setattr(e, "worked", ["a-7", "b-7", "a-7"])),
     "a chain goes back": ("forward", "a", "from 2 back to 1", lambda e: e.sightings.append(seen("a", height=1))),
     "a log goes back": (
         "forward",

@@ -64,7 +64,7 @@ def test_other_stories_have_one_lan() -> None:
     assert [name for name in STORIES if plan(name).lans] == ["lans"]
 
 
-def test_a_fault_in_words() -> None:
+def test_a_fault_has_a_readable_description() -> None:
     faults = plan("degraded", swarms=3).faults + plan("random", swarms=3).faults
     told = [plan(swarms=3).told(fault) for fault in faults]
     assert told[0].startswith("everyone has ")
@@ -101,10 +101,10 @@ def test_a_story_has_a_number_of_swarms_of_its_own() -> None:
     ("name", "swarms", "told"),
     [
         ("tsunami", None, ", ".join(STORIES)),
-        ("partition", 1, "2 to 16"),
-        ("partition", 17, "2 to 16"),
-        ("byzantine", 2, "3 to 16"),
-        ("lans", 3, "4 to 16"),
+        ("partition", 1, "2 and 16"),
+        ("partition", 17, "2 and 16"),
+        ("byzantine", 2, "3 and 16"),
+        ("lans", 3, "4 and 16"),
     ],
 )
 def test_a_wish_that_cannot_be(name: str, swarms: int | None, told: str) -> None:

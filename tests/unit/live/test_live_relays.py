@@ -1,4 +1,4 @@
-"""Relays carry bytes between allowed nodes, hold them on a cut or slow link, and refuse strangers."""
+"""Relays carry bytes between allowed nodes, hold them on a cut or slow link, and refuse other peers."""
 
 from __future__ import annotations
 
@@ -162,7 +162,7 @@ def test_a_cut_of_a_bad_way_outlasts_its_time() -> None:
         assert far.recv(1) == b"x"
 
 
-def test_a_stranger_is_hung_up_on() -> None:
+def test_a_non_member_is_disconnected() -> None:
     with relays() as (one, _):
         one.pids.clear()
         with dial(one) as near, contextlib.suppress(ConnectionResetError):

@@ -42,9 +42,9 @@ def test_the_config_of_a_scenario_adds_to_its_policy(tmp_path: Path) -> None:
         ({"pools": [{"type": "a", "comand": ["cat"]}]}, [], "did you mean command?"),
         ({"pools": [{"type": "a", "command": ["cat"], "environment": "A"}]}, [], "environment"),
         ({"pools": [{"type": "a", "command": ["cat"], "hosts": []}]}, [], "pool 'a' is not assigned to any host"),
-        ({"check": ["check.py"]}, [], "check: 'check.py' is no program"),
-        ({"check": ["./mine.json"]}, [], "check: './mine.json' is no program"),
-        ({}, ["--for", "3s"], "are for named scenarios"),
+        ({"check": ["check.py"]}, [], "check: 'check.py' is not an executable program"),
+        ({"check": ["./mine.json"]}, [], "check: './mine.json' is not an executable program"),
+        ({}, ["--for", "3s"], "cannot be used with a scenario file"),
     ],
 )
 def test_what_cannot_run_is_refused_before_anything_starts(

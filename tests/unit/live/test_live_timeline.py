@@ -131,7 +131,7 @@ def test_peers_have_the_names_of_their_swarms() -> None:
     assert records(data, Kind.NODE)[0][2] == ["link_up", "peer=s2 inbound=True"]
 
 
-def test_a_process_that_hangs_is_paused_until_it_goes_on() -> None:
+def test_a_hanging_process_is_paused_until_it_resumes() -> None:
     data = data_of(
         StoryStep(wall_ms=BEGIN, text="start", started=("s1",)),
         StoryStep(wall_ms=BEGIN + 10, text="hangs", paused=("s1",)),

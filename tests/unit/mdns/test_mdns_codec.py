@@ -229,7 +229,7 @@ def test_a_goodbye_reads_back() -> None:
     assert codec.parse(codec.build_response("abc", HERE, ttl_s=0)).goodbyes == (codec.key_of("abc"),)
 
 
-def test_a_legacy_asker_gets_its_question_back_and_a_short_life() -> None:
+def test_a_legacy_querier_gets_its_question_back_with_a_short_ttl() -> None:
     query = Query(id=4711, services=True, types=False, unicast=False)
     message = dns.message.from_wire(codec.build_response("abc", HERE, query=query))
     assert message.id == 4711

@@ -40,7 +40,7 @@ def test_only_so_many_senders_are_remembered() -> None:
     assert not limiter.allow("c", 0.0)
 
 
-def test_a_stranger_is_asked_back_once_a_minute() -> None:
+def test_an_unknown_peer_is_queried_back_once_a_minute() -> None:
     strangers = Strangers()
     assert strangers.next_at() == math.inf
     strangers.asked_by("a", 0.0)
@@ -53,7 +53,7 @@ def test_a_stranger_is_asked_back_once_a_minute() -> None:
     assert strangers.due(61.0) == ["a"]
 
 
-def test_strangers_are_bounded() -> None:
+def test_the_number_of_non_members_is_bounded() -> None:
     strangers = Strangers()
     for number in range(1_000):
         strangers.asked_by(str(number), 0.0)

@@ -37,7 +37,7 @@ def test_only_news_is_told() -> None:
     assert named.attributes == {"swarm": "red"}
 
 
-def test_a_peer_that_goes_on_answering_is_told_again_later() -> None:
+def test_a_peer_that_keeps_answering_is_reported_again_later() -> None:
     known = PeerTable()
     known.heard(says(FIRST), ETH4, 0.0)
     assert known.heard(says(FIRST), ETH4, table.REMIND_S - 1) is None
@@ -115,7 +115,7 @@ def test_a_hostile_life_is_cut() -> None:
     assert len(known) == 0
 
 
-def test_a_peer_that_answered_is_no_stranger() -> None:
+def test_a_peer_that_answered_is_no_longer_unknown() -> None:
     known = PeerTable()
     assert not known.speaks(ETH4.address)
     known.heard(says(FIRST), ETH4, 0.0)

@@ -41,5 +41,5 @@ def wrapped(cause: BaseException) -> BaseException:
         (ValueError(), "ValueError"),
     ],
 )
-def test_a_cause_is_told_in_words(error: BaseException, told: str) -> None:
+def test_a_dial_failure_has_a_readable_cause(error: BaseException, told: str) -> None:
     assert dial_cause(error, 3.0) == told

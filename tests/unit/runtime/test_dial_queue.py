@@ -30,7 +30,7 @@ async def starts(dials: int, *, links: int = 0, connects: bool = True, answers: 
     return times
 
 
-async def test_a_few_dials_begin_at_once(autojump_clock: MockClock) -> None:
+async def test_a_few_dials_start_concurrently(autojump_clock: MockClock) -> None:
     assert await starts(FEW) == [0] * FEW
 
 

@@ -147,7 +147,7 @@ async def test_without_a_link_a_link_local_address_is_unreachable(monkeypatch: p
     assert dial_cause(caught.value, 1) == "network is unreachable"
 
 
-def test_the_resolver_reads_its_settings_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_resolver_reloads_its_settings(monkeypatch: pytest.MonkeyPatch) -> None:
     import dns.resolver
 
     made: list[Callable[..., object]] = []

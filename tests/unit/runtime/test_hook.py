@@ -145,7 +145,7 @@ def alive(process: int) -> bool:
         return False
 
 
-async def test_no_more_run_at_once_and_wait_than_may(tmp_path: Path) -> None:
+async def test_running_and_queued_hooks_are_limited(tmp_path: Path) -> None:
     """Each program waits for a file that appears once two run. No third one starts before that."""
     node = Node()
     code = "while not os.path.exists('go'): time.sleep(0.01)\nprint(json.dumps({'choice': 'approve'}))"

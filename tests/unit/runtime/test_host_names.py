@@ -63,7 +63,7 @@ async def test_dead_name_servers_hold_up_no_other_thread(server: SlowServer, mon
     assert server.asked <= names.MAX_SEARCHES
 
 
-async def test_a_search_that_hangs_is_begun_anew(server: SlowServer, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_search_that_hangs_is_restarted(server: SlowServer, monkeypatch: pytest.MonkeyPatch) -> None:
     """A hanging lookup is restarted, because after a change of network the old name servers never answer."""
     monkeypatch.setattr(names, "REPLACE_AFTER_S", 0.0)
     hosts = Hosts()

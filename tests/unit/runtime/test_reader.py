@@ -1,4 +1,4 @@
-"""A stranger's rate limit counts its unpacked bytes and each message."""
+"""A non-member's rate limit counts its unpacked bytes and each message."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ async def heard(inbox: Inbox) -> list[object]:
     return events
 
 
-async def test_a_stranger_is_heard_message_by_message(mock_clock: MockClock, nursery: trio.Nursery) -> None:
+async def test_a_non_members_messages_are_read_one_at_a_time(mock_clock: MockClock, nursery: trio.Nursery) -> None:
     known: list[bool] = []
     inbox = Inbox()
     frames = encode_frame([pack_message(60_000, b"")] * 250) * 40
@@ -80,7 +80,7 @@ async def test_a_stranger_that_is_gone_is_not_heard_out(mock_clock: MockClock, n
 
 
 @pytest.mark.parametrize("trusted", [False, True])
-async def test_a_stranger_pays_for_what_is_unpacked(trusted: bool, nursery: trio.Nursery) -> None:
+async def test_a_non_member_is_charged_for_decompressed_bytes(trusted: bool, nursery: trio.Nursery) -> None:
     inbox = Inbox()
     frame = encode_frame([pack_message(60_000, bytes(2 * MIB))])
     assert len(frame) < KIB

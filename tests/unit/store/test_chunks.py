@@ -33,7 +33,7 @@ def fill(store: ChunkStore) -> list[bytes]:
         for group in (CHUNKS[:2], CHUNKS[2:]):
             for chunk in group:
                 assert store.put(chunk) == name(chunk)
-                assert store.get(name(chunk)) == chunk  # it can be read at once
+                assert store.get(name(chunk)) == chunk  # it can be read immediately
             store.settle()
             settled += group
     except Crash:
@@ -109,7 +109,7 @@ def test_the_last_use_of_a_chunk_survives_a_restart(tmp_path: Path) -> None:
     assert name(CHUNKS[0]) in store
     store.get(name(CHUNKS[1]))  # no use, or each sweep would renew the pages that it reads
     store = ChunkStore(tmp_path, clock=lambda: now, wall=lambda: now)
-    assert store.drop((), idle_s=4 * OWN_GRACE_S, room=0) == 0  # a command may go on after the restart
+    assert store.drop((), idle_s=4 * OWN_GRACE_S, room=0) == 0  # a command may continue after the restart
     now += OWN_GRACE_S
     assert store.drop((), idle_s=4 * OWN_GRACE_S) == 2
     assert name(CHUNKS[0]) in store

@@ -76,7 +76,7 @@ def test_a_record_whose_sync_failed_may_be_found_and_is_then_kept() -> None:
     assert left.records == [A, B, C]
 
 
-def test_a_store_whose_making_failed_is_made_anew() -> None:
+def test_a_store_whose_creation_failed_is_recreated() -> None:
     disk = SimulatedDisk(failing={"sync_directory": errno.EIO})
     with pytest.raises(StoreError):
         Store.create(HOME, disk)

@@ -1,4 +1,4 @@
-"""A newcomer fetches from several honest peers at once: each gives a part, and nobody is blamed for another."""
+"""A newcomer fetches from several honest peers concurrently: each sends a part, and none is blamed for another."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ class Servers:
 
 
 @pytest.mark.parametrize("lag", [0, 1, 2, 4])
-def test_a_log_that_comes_from_two_peers_at_once_gets_nobody_blamed(lag: int) -> None:
+def test_a_log_received_concurrently_from_two_peers_causes_no_blame(lag: int) -> None:
     servers = Servers("alpha")
     for _ in range(lag):
         servers.left.step()
@@ -113,7 +113,7 @@ def test_a_log_is_fetched_from_one_peer_until_its_session_ends() -> None:
 
 
 @pytest.mark.parametrize("written", [{}, {"k1": b"new", "k2": None, "more": b"new"}], ids=["still", "moved on"])
-def test_another_peer_goes_on_where_one_went_away(written: dict[str, bytes | None]) -> None:
+def test_another_peer_continues_where_a_lost_one_stopped(written: dict[str, bytes | None]) -> None:
     servers = Servers("alpha", values=300, shares=Shares())
     while servers.left.said.total() < 100:
         servers.left.step()

@@ -1,4 +1,4 @@
-"""Repairs of large differences: entries come in several messages and rounds, while the log goes on."""
+"""Repairs of large differences: entries come in several messages and rounds, while the log grows."""
 
 from __future__ import annotations
 

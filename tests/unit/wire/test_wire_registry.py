@@ -62,14 +62,14 @@ def test_every_registry_row_fits_a_frame_and_names_its_channels_and_signer(kind:
 
 
 @every_type
-def test_sync_and_join_have_lanes_of_their_own(kind: MessageType, spec: Spec) -> None:
+def test_sync_and_join_have_their_own_channels(kind: MessageType, spec: Spec) -> None:
     for prefix, channel in (("SYNC_", Channel.SYNC), ("JOIN_RE", Channel.JOIN)):
         if kind.name.startswith(prefix):
             assert spec.channels == (channel,)
 
 
 @every_type
-def test_gossip_messages_are_for_members_and_are_also_allowed_on_the_mesh_lane(kind: MessageType, spec: Spec) -> None:
+def test_gossip_is_for_members_and_is_also_allowed_on_the_mesh_channel(kind: MessageType, spec: Spec) -> None:
     assert Channel.GOSSIP not in spec.channels or Channel.MESH in spec.channels
     assert not (spec.stranger and Channel.GOSSIP in spec.channels), "gossip is for members"
 
@@ -80,7 +80,7 @@ def test_a_batch_fits_its_message() -> None:
 
 
 @pytest.mark.parametrize("channel", sorted(STREAMS))
-def test_a_lane_names_its_version(channel: Channel) -> None:
+def test_a_channel_names_its_version(channel: Channel) -> None:
     assert re.fullmatch(r"/zenmesh/[a-z]+/1", channel)
 
 

@@ -101,5 +101,5 @@ def test_the_largest_messages_are_read(message: Struct) -> None:
 
 
 @pytest.mark.parametrize("kind", [Hello, Refusal, Discovery, ChainBlocks, Block, Certificate])
-def test_messages_from_strangers_have_a_small_item_limit(kind: type[Struct]) -> None:
+def test_messages_from_non_members_have_a_small_item_limit(kind: type[Struct]) -> None:
     assert cbor.most_items(kind) < 6000

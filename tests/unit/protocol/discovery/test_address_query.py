@@ -61,7 +61,7 @@ def test_the_answer_is_the_announcement_as_received(sim: SimFederation) -> None:
     assert answers(sim, about(sim, "gamma")) == [known.raw]
 
 
-def test_an_announcement_that_the_asker_already_has_is_not_sent(sim: SimFederation) -> None:
+def test_an_announcement_that_the_querier_already_has_is_not_sent(sim: SimFederation) -> None:
     known = sim.node("alpha").services.find(Announcing).announcements[swarm(sim, "gamma")].body.timestamp_ms
     assert answers(sim, about(sim, "gamma", newest=known)) == []
     assert len(answers(sim, about(sim, "gamma", newest=known - 1), sim.world.now + SECOND)) == 1

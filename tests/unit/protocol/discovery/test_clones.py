@@ -23,7 +23,7 @@ def sim() -> SimFederation:
 
 
 def greet_as(sim: SimFederation, boot_nonce: bytes) -> None:
-    """Let alpha hear a process with beta's keys that has connected anew."""
+    """Let alpha hear a process with beta's keys that has reconnected."""
     link = sim.node("alpha").context.links.get(sim["beta"].peer)
     assert link is not None
     assert link.hello is not None

@@ -140,7 +140,7 @@ def tell(sim: SimFederation, *records: BlockRecord, by: str = "alpha") -> None:
     sim.world.deliver(sim["delta"], event)
 
 
-def test_a_lie_is_refused_counted_scored_and_the_node_goes_on() -> None:
+def test_a_lie_is_rejected_counted_and_scored_and_the_node_continues() -> None:
     sim = sim_of(*ALL)
     node = sim.node("delta")
     chain = node.context.chain

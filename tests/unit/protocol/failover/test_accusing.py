@@ -153,7 +153,7 @@ def test_a_node_that_is_suspected_is_accused_once_and_again_each_minute(judge: J
     assert [body.made_ms for _, body in said] == [judge.context.wall_ms(judge.began + at) for at, _ in said]
 
 
-def test_a_node_that_answered_meanwhile_is_accused_anew_when_it_is_suspected_again(judge: Judge) -> None:
+def test_a_recovered_node_is_accused_again_when_suspected_again(judge: Judge) -> None:
     assert len(judge.pass_to(SUSPECTED)) == 1
     judge.answers()
     assert judge.pass_to(SUSPECTED + PERIOD) == []
@@ -220,7 +220,7 @@ def test_a_heartbeat_refutes_by_its_incarnation(judge: Judge, term: int, incarna
     assert judge.health is health, "until somebody accuses it of the new one"
 
 
-def test_a_node_that_refuted_and_keeps_silent_is_accused_of_its_new_incarnation_at_once(judge: Judge) -> None:
+def test_silence_after_a_refutation_is_accused_immediately_in_the_new_incarnation(judge: Judge) -> None:
     judge.pass_to(SUSPECTED)
     judge.tells(1)
     ((_, body),) = judge.pass_to(SUSPECTED + LOOK)

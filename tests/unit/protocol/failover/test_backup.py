@@ -27,7 +27,7 @@ ACTIVE_WITHIN = 20 * SECOND
 
 
 def sim_with_backups(size: int, *ranks: int) -> tuple[SimFederation, str, list[str]]:
-    """Return a governed federation, its last queen, and the machines of her backups."""
+    """Return a governed federation, its last queen, and the machines of its backups."""
     sim, gone = sim_of(size), NAMES[size - 1]
     spares = [sim.add_backup(gone, rank) for rank in ranks or (0,)]
     sim.name_backups(gone, *spares)
@@ -124,8 +124,8 @@ def test_the_old_queen_comes_back_as_a_backup_of_the_new_one() -> None:
 
 
 @pytest.mark.long
-def test_a_queen_in_a_later_term_abstains_after_a_rollback_of_her_disk() -> None:
-    """Only the queen's log of the current term shows a rollback, however long her log of an earlier term is."""
+def test_a_queen_in_a_later_term_abstains_after_a_disk_rollback() -> None:
+    """Only the queen's log of the current term shows a rollback, however long its log of an earlier term is."""
     sim, gone, (spare,) = sim_with_backups(4)
     for key in ("a", "b", "c"):
         assert isinstance(put(sim, gone, key), Success)
@@ -165,7 +165,7 @@ def test_a_backup_killed_while_it_syncs_does_not_suspect_lost_votes() -> None:
 
 
 @pytest.mark.long
-def test_a_queen_that_lied_and_was_followed_is_convicted_once_she_is_queen_again() -> None:
+def test_a_replaced_queen_that_lied_is_convicted_when_it_is_queen_again() -> None:
     sim, gone, (spare,) = sim_with_backups(4)
     swarm, proof = member_of(sim, gone).swarm, contradiction(sim, gone)
     sim.world.crash(sim[gone])
@@ -183,8 +183,8 @@ def test_a_queen_that_lied_and_was_followed_is_convicted_once_she_is_queen_again
     sim.world.run_until(lambda: member_of(sim, gone).state is MemberState.QUARANTINED, limit=ACTIVE_WITHIN)
 
 
-def test_claims_of_a_quarantined_queen_are_ignored_by_her_backup() -> None:
-    """A quarantined queen's claims are ignored, or she could claim for ever that the backup lacks some of her log."""
+def test_a_backup_ignores_the_claims_of_its_quarantined_queen() -> None:
+    """A quarantined queen's claims are ignored, or it could claim forever that the backup lacks part of its log."""
     sim, gone, (spare,) = sim_with_backups(4)
     context, swarm = sim.node(spare).context, member_of(sim, gone).swarm
     assert includes_honest_member(context, [swarm])
@@ -290,7 +290,7 @@ def test_a_queen_with_resting_links_writes_right_after_naming_a_backup() -> None
     result(put(sim, "s5", "plan"))
 
 
-def test_a_queen_with_a_backup_writes_a_round_trip_after_her_restart() -> None:
+def test_a_queen_with_a_backup_writes_one_round_trip_after_a_restart() -> None:
     sim, queen, _ = sim_with_backups(3)
     restart(sim, queen)
     result(put(sim, queen, "plan"))
@@ -307,7 +307,7 @@ def test_an_answer_still_counts_when_its_sender_has_applied_another_block_since(
     assert node.services.find(QuorumContact).closed(end + 1)
 
 
-def test_without_a_backup_an_isolated_queen_goes_on_alone() -> None:
+def test_without_a_backup_an_isolated_queen_continues_alone() -> None:
     sim = sim_of(3)
     sim.world.crash(sim["alpha"])
     sim.world.crash(sim["beta"])

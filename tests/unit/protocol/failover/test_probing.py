@@ -270,7 +270,7 @@ def test_a_new_silence_after_an_answer_starts_new_indirect_probes(post: Post) ->
     assert post.look(PERIOD + 2 * LOOK), "within a period of the last question"
 
 
-def test_a_node_that_is_asked_pings_at_once_and_reports_the_answer_once(post: Post) -> None:
+def test_an_indirect_probe_pings_immediately_and_reports_once(post: Post) -> None:
     assert post.request(post.link("gamma"), "beta")
     assert post.request(post.link("delta"), "beta")
     assert post.request(post.link("delta"), "beta")
@@ -279,7 +279,7 @@ def test_a_node_that_is_asked_pings_at_once_and_reports_the_answer_once(post: Po
     assert post.pong("beta") == []
 
 
-def test_an_asker_that_is_gone_is_told_nothing(post: Post) -> None:
+def test_a_disconnected_requester_gets_no_reply(post: Post) -> None:
     post.request(post.link("gamma"), "beta")
     post.cut("gamma")
     assert post.pong("beta") == []
@@ -352,7 +352,7 @@ def test_a_second_answer_to_one_indirect_probe_changes_nothing(post: Post) -> No
 # an accusation is heard
 
 
-def test_a_node_that_is_accused_is_pinged_at_once(post: Post) -> None:
+def test_an_accused_node_is_pinged_immediately(post: Post) -> None:
     post.probes.heed(post.swarm("beta"), post.now)
     assert post.link("beta").next_ping == post.now + 1, "the next moment: those of this one may be sent already"
     assert post.silence("beta") == 0

@@ -143,7 +143,7 @@ def test_a_follower_does_not_wait_for_ever_at_a_node_that_has_left() -> None:
 
 
 @pytest.mark.long
-def test_a_follower_goes_on_after_a_snapshot_and_a_restart() -> None:
+def test_a_follower_resumes_after_a_snapshot_and_a_restart() -> None:
     sim = federation("alpha", "beta", "gamma", "delta")
     count(sim, range(2))
     proposal = deploy(sim)

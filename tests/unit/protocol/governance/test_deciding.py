@@ -139,7 +139,7 @@ def test_five_queens_split_into_two_and_three_decide_nothing() -> None:
     assert (decided["status"], decided["height"]) == ("APPROVED", height + 1)
 
 
-def test_four_go_on_without_their_leader() -> None:
+def test_four_replicas_continue_without_their_leader() -> None:
     sim = sim_of(4)
     leader = sim.node("alpha").services.find(ReplicaDriver).replica.leader().swarm
     gone = next(name for name in NAMES[:4] if swarm_hex(sim, name) == leader.hex())

@@ -1,4 +1,4 @@
-"""Any node that sees two ballots of one queen on a proposal convicts her, whether they are in flight or on
+"""Any node that sees two ballots of one queen on a proposal convicts it, whether they are in flight or on
 the chain.
 """
 

@@ -1,4 +1,4 @@
-"""A peer shows a queen her own statements before HELLO, and she accepts them as hers."""
+"""A peer shows a queen its earlier statements before HELLO, and the queen accepts them as its own."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def test_a_ballot_that_is_not_decided_is_shown_to_its_voter_before_hello(sim: tu
     assert [unpack_message(one.message)[0] for one in sent[:2]] == [MessageType.HEARD, MessageType.HELLO]
 
 
-def test_a_queen_adopts_her_own_ballot_from_a_peer_and_casts_no_other(sim: tuple[SimFederation, str, str]) -> None:
+def test_a_queen_adopts_its_own_ballot_from_a_peer_and_casts_no_other(sim: tuple[SimFederation, str, str]) -> None:
     sims, proposal, voter = sim
     said = ballot(sims, voter, proposal, Choice.REJECT)
     assert kept(hears(sims, voter, said)) == 1
@@ -105,7 +105,7 @@ def test_a_queen_adopts_her_own_ballot_from_a_peer_and_casts_no_other(sim: tuple
         pytest.param({"voter": bytes(16)}, id="of somebody else"),
     ],
 )
-def test_a_ballot_that_is_not_hers_is_left_alone(
+def test_a_ballot_that_is_not_the_queens_own_is_ignored(
     sim: tuple[SimFederation, str, str], changes: dict[str, object]
 ) -> None:
     sims, proposal, voter = sim

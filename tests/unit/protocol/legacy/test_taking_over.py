@@ -158,7 +158,7 @@ def is_back(sim: SimFederation) -> None:
 
 
 @pytest.mark.long
-def test_a_creator_that_was_cut_off_and_went_on_is_on_a_fork(sim: SimFederation) -> None:
+def test_a_creator_that_continued_while_partitioned_is_on_a_fork(sim: SimFederation) -> None:
     """Each side keeps the block that it got first, and treats the other one as an offence."""
     drafted = draft(sim, "beta")
     sim.world.partition([sim["alpha"]], [sim[name] for name in OTHERS])
@@ -270,7 +270,7 @@ def test_a_queens_key_is_no_root_key(sim: SimFederation) -> None:
     assert "not made with its root key" in said(outcome)
 
 
-def test_a_block_that_does_not_follow_is_drafted_anew(sim: SimFederation) -> None:
+def test_a_block_that_does_not_extend_the_chain_is_redrafted(sim: SimFederation) -> None:
     drafted = {**draft(sim, "beta"), "block": "00"}
     assert "create a new request" in said(submit(sim, "beta", drafted, OTHERS))
 

@@ -1,4 +1,4 @@
-"""Join requests of strangers have a bounded cost, and a member does not submit invalid ones."""
+"""Join requests from non-members have a bounded cost, and a member does not submit invalid ones."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def pending(sim: SimFederation, name: str) -> dict[str, str]:
 
 
 @pytest.mark.long
-def test_join_requests_of_strangers_do_not_use_up_the_proposals_of_a_member() -> None:
+def test_join_requests_of_non_members_do_not_use_up_a_members_proposals() -> None:
     sim = SimFederation("alpha", *STRANGERS, params=Params(admission="vote"))
     sim.form(["alpha"])
     ask_in(sim, *STRANGERS)
@@ -105,7 +105,7 @@ def test_a_node_that_does_not_know_the_rules_is_told_so_and_uses_up_no_ticket() 
     sim.settle()
 
 
-def test_a_ticket_says_whether_it_gives_a_vote_at_once() -> None:
+def test_a_ticket_states_whether_it_grants_a_vote_immediately() -> None:
     sim = SimFederation("alpha", "beta", params=Params(max_unvouched_per_inviter=1))
     sim.form(["alpha"])
     first = result(sim.world.ask(sim["alpha"], Invite()))

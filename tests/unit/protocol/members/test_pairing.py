@@ -31,7 +31,7 @@ def sim() -> SimFederation:
 
 
 class Guest:
-    """A newcomer on a stranger's link to alpha."""
+    """A newcomer connected to alpha as a non-member."""
 
     def __init__(self, sim: SimFederation, name: str = "bob", number: int = 0) -> None:
         self._sim = sim
@@ -175,7 +175,7 @@ def test_a_restarted_member_starts_no_second_attempt(sim: SimFederation) -> None
         bob.ask()
 
 
-def test_a_members_name_is_refused_at_once(sim: SimFederation) -> None:
+def test_an_existing_members_name_is_rejected_immediately(sim: SimFederation) -> None:
     with pytest.raises(Rejected, match="a member named alpha already exists"):
         Guest(sim, "alpha").ask()
 

@@ -51,7 +51,7 @@ def test_a_restored_member_of_two_writes_and_decides_again(lost: str) -> None:
 
 
 @pytest.mark.parametrize("size", [2, 3])
-def test_a_home_made_anew_from_the_root_key_is_its_swarm_again(size: int) -> None:
+def test_a_home_recreated_from_the_root_key_regains_its_swarm(size: int) -> None:
     sim = sim_of(size)
     result(sim.world.ask(sim["beta"], MemoryPut(key="kept", value=b"1")))
     sim.settle()
@@ -127,7 +127,7 @@ def test_a_creator_that_knows_nobody_does_not_order_its_new_term() -> None:
 
 
 def test_an_abstaining_member_does_not_count_towards_the_reachable_quorum() -> None:
-    """A queen whose disk may have lost votes abstains. The other of two queens cannot decide without her."""
+    """A queen whose disk may have lost votes abstains. The other of two queens cannot decide without it."""
     sim = sim_of(2)
     sim.node("beta").services.find(OwnLogCheck).forgot()
     sim.world.run(5 * SECOND)

@@ -1,4 +1,4 @@
-"""A stranger that says the same thing a thousand times is answered once, and fills no log."""
+"""A non-member that repeats a message a thousand times is answered once, and does not fill the log."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def sim() -> SimFederation:
 
 
 def said_to(sim: SimFederation, kind: MessageType, payload: bytes, times: int) -> list[Effect]:
-    """Return alpha's reaction to a stranger that sends this message many times."""
+    """Return alpha's reaction to a non-member that sends this message many times."""
     node, now = sim.node("alpha"), sim.world.now
     effects = node.handle(PeerUp(peer=STRANGER, address="/ip4/10.0.9.9/tcp/1", inbound=True), now)
     message = MessageReceived(peer=STRANGER, channel=Channel.PRIORITY, message=pack_message(kind, payload))
@@ -33,7 +33,7 @@ def said_to(sim: SimFederation, kind: MessageType, payload: bytes, times: int) -
     return effects
 
 
-def test_repeated_refusals_from_a_stranger_get_it_banned_without_filling_the_log(sim: SimFederation) -> None:
+def test_repeated_refusals_get_a_non_member_banned_without_filling_the_log(sim: SimFederation) -> None:
     refusal = cbor.encode_struct(Refusal(code="no", reason="a line\nand what looks like another"))
     effects = said_to(sim, MessageType.REFUSAL, refusal, 2000)
     lines = [effect for effect in effects if isinstance(effect, Trace)]
@@ -42,7 +42,7 @@ def test_repeated_refusals_from_a_stranger_get_it_banned_without_filling_the_log
     assert any(isinstance(effect, Disconnect) and effect.peer == STRANGER for effect in effects)
 
 
-def test_repeated_hellos_from_a_stranger_get_one_refusal(sim: SimFederation) -> None:
+def test_repeated_hellos_from_a_non_member_get_one_refusal(sim: SimFederation) -> None:
     effects = said_to(sim, MessageType.HELLO, cbor.encode_struct(HELLO), 2000)
     said = [unpack_message(effect.message)[0] for effect in effects if isinstance(effect, Send)]
     assert said == [MessageType.REFUSAL]

@@ -37,14 +37,14 @@ def doubt(sim: SimFederation) -> Doubt:
 
 
 def held(sim: SimFederation) -> int:
-    """Return the sequence number of the last batch that the queen holds of her own log."""
+    """Return the sequence number of the last batch that the queen holds of its own log."""
     context = sim.node(QUEEN).context
     head = context.replica.head(Author(context.me.swarm, context.me.term))
     return 0 if head is None else head.seq
 
 
 def told_of_more(sim: SimFederation, term: int) -> None:
-    """Make a peer claim that it holds more of the queen's log than she does."""
+    """Make a peer claim that it holds more of the queen's log than the queen does."""
     swarm = sim.node(QUEEN).context.me.swarm
     row = HeldRow(swarm=swarm, term=term, seq=held(sim) + 9, head=bytes(32))
     sim.node(QUEEN).services.find(OwnLogCheck).answer(sim.node(OTHER).context.me.swarm, row)
@@ -54,7 +54,7 @@ def told_of_more(sim: SimFederation, term: int) -> None:
 @pytest.mark.parametrize(
     ("term", "saved"), [(1, Told(((1, 1),))), (5, False)], ids=["her term", "a term that nobody knows"]
 )
-def test_an_unproven_claim_and_a_crash_do_not_cost_a_queen_her_vote(
+def test_an_unproven_claim_and_a_crash_do_not_cost_a_queen_its_vote(
     sim: SimFederation, term: int, saved: Doubt
 ) -> None:
     sim.restart(QUEEN)
@@ -67,7 +67,7 @@ def test_an_unproven_claim_and_a_crash_do_not_cost_a_queen_her_vote(
     result(propose(sim, QUEEN))
 
 
-def test_a_queen_that_was_killed_once_she_had_fetched_her_own_log_may_have_forgotten_votes(
+def test_a_queen_killed_after_fetching_its_own_log_may_have_lost_votes(
     sim: SimFederation,
 ) -> None:
     before, had = deepcopy(sim[QUEEN].disk), held(sim)

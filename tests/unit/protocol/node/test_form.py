@@ -99,7 +99,7 @@ def a_fourth_asks_while_gamma_is_away(version: int = VERSION) -> SimFederation:
 
 
 @pytest.mark.long
-def test_a_fourth_votes_at_once_though_one_of_three_is_away() -> None:
+def test_a_fourth_member_votes_immediately_with_one_of_three_offline() -> None:
     """The new member has no weight until its node is up, so the others keep their quorum."""
     sim = a_fourth_asks_while_gamma_is_away()
     seen = status(sim, "delta")["quorum"]
@@ -248,7 +248,7 @@ def test_an_admission_with_an_invalid_certificate_is_not_listed_as_pending() -> 
     assert status(sim, "alpha")["pending_joins"] == []
 
 
-def test_under_the_open_policy_whoever_asks_is_in() -> None:
+def test_the_open_policy_admits_any_applicant() -> None:
     sim = SimFederation("alpha", "beta", params=Params(admission="open"))
     sim.form(["alpha"])
     sim.swarms["beta"].intent = JoinIntent(lan=True)

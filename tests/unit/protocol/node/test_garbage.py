@@ -76,7 +76,7 @@ def test_the_node_survives_mutated_real_messages(seed: int) -> None:
     still_works(sim)
 
 
-def test_a_stranger_is_sent_off_when_it_says_nothing() -> None:
+def test_a_silent_non_member_is_disconnected() -> None:
     sim = sim_with_stranger()
     sim.world.run(15 * SECOND)
     assert PeerId(STRANGER) not in {link.peer for link in sim.node("alpha").context.links.all() if link.swarm}

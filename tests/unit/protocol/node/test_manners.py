@@ -167,7 +167,7 @@ def test_an_unrequested_chunk_is_an_offence_except_on_a_new_link(swarms: ThreeSw
     assert swarms.counted(Offence.PROTOCOL) == 1
 
 
-def test_forged_gossip_is_charged_to_whoever_handed_it_on(swarms: ThreeSwarms) -> None:
+def test_forged_gossip_is_charged_to_the_peer_that_forwarded_it(swarms: ThreeSwarms) -> None:
     [forged] = swarms.batches("a", key=SigningKey(b"f" * 32))
     topic = state_topic(swarms.alpha.context.federation)
     message = pack_message(MessageType.BATCH, forged)

@@ -80,7 +80,7 @@ def test_a_peer_that_only_the_lan_names_cannot_end_a_join_by_ticket() -> None:
     sim.settle()
 
 
-def test_a_stranger_met_where_a_member_had_been_is_left_alone() -> None:
+def test_a_non_member_at_a_members_former_address_is_left_alone() -> None:
     sim, strangers = SimFederation("alpha", "beta"), SimFederation("gamma", seed=2)
     sim.form()
     stranger, member, context = strangers["gamma"].peer, sim["beta"].peer, sim.node("alpha").context

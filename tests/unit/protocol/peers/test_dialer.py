@@ -45,7 +45,7 @@ def test_the_higher_peer_id_lets_the_lower_one_go_first() -> None:
     assert len(dials(machine, CONFIG.dial_yield)) == 1
 
 
-def test_backoff_grows_to_the_cap_and_goes_on_for_ever() -> None:
+def test_backoff_grows_to_the_cap_and_retries_forever() -> None:
     machine = dialer()
     machine.learn(A, ["x"], "mdns", 0)
     machine.want([A], 0)
@@ -204,7 +204,7 @@ def test_a_dial_that_the_node_itself_refused_may_be_tried_again() -> None:
     assert len(dials(machine, SECOND)) == 1
 
 
-def test_strangers_do_not_fill_the_book() -> None:
+def test_non_members_do_not_fill_the_address_book() -> None:
     machine = Dialer(NodeConfig(max_book=8), PeerId("0"), Rng(1))
     machine.learn(A, ["x"], "mdns", 0)
     machine.want([A], 0)
@@ -264,7 +264,7 @@ def test_many_missing_members_cost_two_dials_a_second() -> None:
     assert 180 <= late <= 260
 
 
-def test_a_hundred_members_do_not_dial_a_newcomer_at_once() -> None:
+def test_a_hundred_members_do_not_dial_a_newcomer_concurrently() -> None:
     times = []
     for seed in range(100):
         machine = Dialer(CONFIG, ZERO, Rng(seed))

@@ -118,7 +118,7 @@ def test_a_peer_that_missed_pings_is_pinged_again_once_it_is_heard_from() -> Non
 
 
 @pytest.mark.parametrize(("carrier_answers", "misses"), [(False, 1), (True, 2)])
-def test_a_carried_link_is_given_up_sooner_when_its_carrier_is_silent_too(carrier_answers: bool, misses: int) -> None:
+def test_a_relayed_connection_closes_sooner_if_the_relay_is_silent_too(carrier_answers: bool, misses: int) -> None:
     links = Links(CONFIG)
     carrier, link = established(links, "carrier"), established(links)
     link.address = relayed_address(carrier.peer)

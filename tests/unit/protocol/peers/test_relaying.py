@@ -44,7 +44,7 @@ def next_dial(machine: Dialer, peer: PeerId) -> int:
     return machine.contacts()[peer].next_dial
 
 
-def test_an_address_names_its_carrier() -> None:
+def test_an_address_names_its_relaying_member() -> None:
     assert relayed_address(A) == "/p2p/a/p2p-circuit"
     assert carrier_of(relayed_address(A)) == A
     assert carrier_of("/ip4/192.0.2.1/tcp/4150") is None
@@ -71,7 +71,7 @@ def test_a_backup_with_a_direct_link_is_asked_to_carry() -> None:
     }
 
 
-def test_the_last_carrier_is_asked_again_among_many_others() -> None:
+def test_the_last_relaying_member_is_tried_again_among_many_others() -> None:
     machine, others = dialer(), [PeerId(f"other{number}") for number in range(MOST_ASKED)]
     machine.want([*MEMBERS, *others], 0)
     for peer in others:
@@ -83,7 +83,7 @@ def test_the_last_carrier_is_asked_again_among_many_others() -> None:
     assert relayed_address(A) in asked
 
 
-def test_a_carried_link_gives_way_to_a_direct_one() -> None:
+def test_a_direct_connection_replaces_a_relayed_one() -> None:
     machine = dialer()
     dialled(machine, HIDDEN, 0)
     machine.linked(HIDDEN, relayed_address(A), inbound=False, now=0)
@@ -100,7 +100,7 @@ def test_a_carried_link_gives_way_to_a_direct_one() -> None:
     assert dialled(machine, HIDDEN, again + 2 * CONFIG.direct_again) == ()
 
 
-def test_carriers_share_the_load_and_take_turns() -> None:
+def test_relaying_members_share_the_load_and_take_turns() -> None:
     machine, hidden = Dialer(CONFIG, PeerId("0"), Rng(1)), [PeerId(f"hidden {number}") for number in range(16)]
     carriers = [PeerId(f"carrier {number}") for number in range(2 * MOST_ASKED)]
     machine.want([*hidden, *carriers], 0)
@@ -117,7 +117,7 @@ def test_carriers_share_the_load_and_take_turns() -> None:
     assert asked == set(map(relayed_address, carriers))
 
 
-def test_another_carrier_is_asked_at_once_when_a_carried_link_breaks() -> None:
+def test_another_relay_is_tried_immediately_when_a_relayed_link_breaks() -> None:
     machine = dialer()
     machine.linked(HIDDEN, relayed_address(A), inbound=False, now=0)
     machine.established(HIDDEN)
@@ -127,7 +127,7 @@ def test_another_carrier_is_asked_at_once_when_a_carried_link_breaks() -> None:
     assert dialled(machine, HIDDEN, soon) == (relayed_address(B), relayed_address(A), HIDDEN)
 
 
-def test_a_carried_link_proves_no_address() -> None:
+def test_a_relayed_connection_verifies_no_address() -> None:
     machine = dialer()
     machine.linked(HIDDEN, relayed_address(A), inbound=False, now=0)
     assert machine.addresses(HIDDEN) == (HIDDEN,)

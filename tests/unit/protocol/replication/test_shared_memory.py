@@ -190,7 +190,7 @@ def test_a_key_has_one_type_at_a_time() -> None:
     ],
     ids=lambda value: type(value).__name__,
 )
-def test_an_invalid_shared_operation_is_refused_at_once(operation: Operation, why: str) -> None:
+def test_an_invalid_shared_operation_is_rejected_immediately(operation: Operation, why: str) -> None:
     sim = formed("alpha")
     assert refused(sim.world.ask(sim["alpha"], operation, limit=0)).message.startswith(why)
 

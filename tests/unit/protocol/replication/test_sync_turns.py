@@ -1,4 +1,4 @@
-"""Only a limited number of sync sessions run at once, and a periodic round visits some peers."""
+"""Only a limited number of sync sessions run concurrently, and a periodic round visits some peers."""
 
 from __future__ import annotations
 

@@ -129,7 +129,7 @@ def test_a_turn_that_moves_as_it_is_cancelled_delivers_its_work() -> None:
     assert_goes_on(agents)
 
 
-def test_a_task_of_a_batch_goes_on_from_its_checkpoint_and_has_no_conversation() -> None:
+def test_a_batch_task_resumes_from_its_checkpoint_without_a_conversation() -> None:
     sim, agents = lenders(beta=coder())
     (task,) = ask(sim, "alpha", batch(1))["tasks"]
     sim.world.run(3 * SECOND)
@@ -286,7 +286,7 @@ def test_the_next_turn_follows_a_held_lease() -> None:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("unfit", ["another preset", "an old node", "a plain program"])
-def test_only_the_same_coding_agent_goes_on(unfit: str) -> None:
+def test_only_the_same_coding_agent_can_resume(unfit: str) -> None:
     gamma = {"another preset": coder(preset="codex"), "an old node": coder(), "a plain program": pool()}[unfit]
     sim, agents, task = in_a_turn(gamma=gamma)
     if unfit == "an old node":

@@ -154,7 +154,7 @@ def test_tasks_use_their_booking_and_nobody_else_gets_its_agent() -> None:
     assert (shown(sim, other, "gamma")["state"], held(sim), submit(sim, wait_s=5)["swarm"]) == ("DONE", [], "alpha")
 
 
-def test_a_later_run_goes_on_until_the_booking_is_used_and_then_starts_again() -> None:
+def test_a_later_run_continues_until_the_booking_is_used_then_restarts() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     book(sim, 5, "gamma", duration_s=10)
     task, _ = running(sim, agents)

@@ -1,4 +1,4 @@
-"""A borrower takes his tasks back from both nodes, and what he leaves with a lender stays within her quota."""
+"""A borrower can delete its tasks from both nodes, and its data at a lender stays within the lender's quota."""
 
 import dataclasses
 
@@ -32,7 +32,7 @@ DECOY = b"decoy-4711"
 
 
 def talking(**terms):
-    """Beta's agents leave a history, and her node records each run. Return also the orders of both nodes."""
+    """Beta's agents leave a history, and its node records each run. Return also the orders of both nodes."""
     sim, agents = sim_of({"beta": (pool(model_api="openai", **terms),)})
     agents.work, agents.ends, orders = lambda run: run.order.input, lambda run: {"state": STATE}, []
     sim.world.instruct = lambda host, order: (orders.append((host.name, order)), agents.take(host, order))
@@ -122,7 +122,7 @@ def test_a_conversation_with_a_running_turn_is_not_removed():
 
 
 @pytest.mark.long
-def test_an_absent_lender_is_asked_when_she_returns_also_after_a_restart():
+def test_an_offline_lender_is_asked_on_its_return_even_after_a_restart():
     sim, _, _ = talking()
     task = turn(sim)
     sim.world.crash(sim["beta"])
@@ -193,7 +193,7 @@ def test_nobody_deletes_the_work_of_another_borrower():
     assert (conversations(sim), has_decoy(sim, "beta")) == ([task["id"]], True)
 
 
-def test_all_of_one_borrower_is_deleted_at_once():
+def test_all_data_of_one_borrower_is_deleted_together():
     sim, _, _ = talking()
     turn(sim), turn(sim)
     other, me = turn(sim, b"other", "gamma"), sim.node("alpha").context.me
@@ -245,7 +245,7 @@ def test_removing_a_task_leaves_its_change_to_the_review():
     assert len(ask(sim, "beta", ListReviews())["reviews"]) == 1
 
 
-def test_a_borrower_that_acknowledges_no_result_gets_no_more_than_his_quota():
+def test_a_borrower_that_acknowledges_no_result_is_limited_to_its_quota():
     sim, agents = sim_of({"beta": (pool(keep_mib=40),)})
     agents.ends = lambda run: {"files": SENT, "files_size": 6 * MIB}
     sim.world.tamper = lambda host, peer, send: (

@@ -149,7 +149,7 @@ def test_the_review_of_a_former_member_says_why_it_has_ended(sim):
     assert "has expired" in refused(sim, "beta", SendReviewBack(review=id_, comment="again")).message
 
 
-def test_a_lender_that_leaves_keeps_her_own_work_and_what_waits_for_her_review(sim):
+def test_a_leaving_lender_keeps_its_own_work_and_pending_reviews(sim):
     waiting, decided, _ = change(sim)["review"]["id"], change(sim, "gamma")["review"]["id"], change(sim, "beta")
     ask(sim, "beta", RejectReview(review=decided))
     files = bytes.fromhex(ask(sim, "beta", ShowReview(review=waiting))["files"])

@@ -53,7 +53,7 @@ def move_until(sim: SimFederation, step: Step) -> None:
     sim.world.run_until(lambda: step_of(sim) is step)
 
 
-def test_an_agent_goes_on_where_it_stopped() -> None:
+def test_an_agent_resumes_where_it_stopped() -> None:
     sim, agents, task = busy_sim()
     move = ask(sim, "beta", MoveAgent(agent="indexer-1", wait=True))
     assert (move["state"], move["step"], move["from"], move["to"]) == ("DONE", "ACTIVE", "beta", "gamma")
@@ -198,7 +198,7 @@ def test_whatever_breaks_at_a_step_the_task_ends_once(step: Step, victim: str) -
 @pytest.mark.matrix
 @pytest.mark.parametrize("step", [Step.VALIDATE, Step.PREPARE, Step.TRANSFER])
 @pytest.mark.parametrize("carried", [True, False])
-def test_only_a_move_on_a_carried_link_begins_again(step: Step, carried: bool) -> None:
+def test_only_a_move_on_a_relayed_connection_restarts(step: Step, carried: bool) -> None:
     """A move restarts if its relayed link breaks, and the agent still runs only once."""
     sim, _, task = busy_sim()
     if carried:
@@ -273,7 +273,7 @@ def test_an_agent_whose_task_was_given_up_is_not_started(away_s: int) -> None:
     assert agents.runs[-1].order.checkpoint is not None or away_s == 30
 
 
-def test_a_task_whose_agent_went_to_a_lost_node_begins_anew_soon() -> None:
+def test_a_task_whose_agent_moved_to_a_lost_node_restarts_soon() -> None:
     """The borrower learns of the move after its link to the destination broke. It must not wait for the
     whole lease.
     """
@@ -288,7 +288,7 @@ def test_a_task_whose_agent_went_to_a_lost_node_begins_anew_soon() -> None:
     assert sim.world.now - left < 6 * SECOND
 
 
-def test_a_destination_that_is_lost_for_good_is_given_up_by_hand() -> None:
+def test_a_permanently_lost_destination_is_abandoned_manually() -> None:
     sim, _, task = busy_sim()
     move_until(sim, Step.RELEASE)
     sim.world.crash(sim["gamma"])

@@ -38,7 +38,7 @@ def events(documents):
     return [one["event"] for one in documents]
 
 
-def test_the_end_of_a_turn_is_told_without_the_words_of_others(world):
+def test_an_end_of_turn_notification_omits_text_written_by_others(world):
     sim, agents, documents = world
     first = ended(sim, submit(sim, **TURN))
     agents.fails = lambda run: "<a href='http://evil.test'>log in</a>"

@@ -44,7 +44,7 @@ def test_they_move_with_their_run():
     assert PERSONAL in needed(sim, "gamma")
 
 
-def test_words_after_a_rewind_still_have_them():
+def test_a_turn_after_a_rewind_keeps_the_personal_files():
     sim, agents = lenders(beta=coder())
     first = ended(sim, submit(sim, **REPO))
     ended(sim, submit(sim, continues=first["id"], personal=PERSONAL.hex(), **REPO))

@@ -1,4 +1,4 @@
-"""A change to the lender's project waits for her review. She alone decides, and the borrower gets the outcome."""
+"""A change to the lender's project needs review. Only the lender decides, and the borrower gets the outcome."""
 
 import dataclasses
 import json
@@ -40,7 +40,7 @@ ROOT = "ab" * 32
 
 @pytest.fixture
 def world():
-    """Beta lends agents on her project, and plain ones. Alpha borrows."""
+    """Beta lends agents on its project, and plain ones. Alpha borrows."""
     return sim_of({"beta": (MAINTAINER, pool())}, "alpha", "beta", "gamma")
 
 
@@ -161,7 +161,7 @@ def test_a_change_waits_again_if_git_makes_no_branch(sim):
 @pytest.mark.parametrize(
     "more", [{"files": ROOT}, {"files": ROOT, "repo": True, "check": "true"}, {"want_files": True}, {"history": True}]
 )
-def test_a_borrower_sends_only_words(sim, more):
+def test_a_borrower_can_send_only_text(sim, more):
     sim.world.run(5 * SECOND)
     assert "accepts only text" in refused(sim, "alpha", TaskSubmit(type=MAINTAINER.type, **more)).message
     assert "accepts only text" in refused(sim, "alpha", TaskSubmit(continues=request(sim)["id"], **more)).message
@@ -314,7 +314,7 @@ def test_an_owner_starts_only_so_many_turns(world):
     assert len(agents.runs) == 1 + MAX_SENT_BACK
 
 
-def test_a_borrower_has_only_so_many_reviews_and_his_further_tasks_wait(sim, monkeypatch):
+def test_further_tasks_wait_once_a_borrower_reaches_the_review_limit(sim, monkeypatch):
     monkeypatch.setattr(reviews, "MAX_WAITING", 2)
     monkeypatch.setattr("mesh.protocol.work.lender.project.drafts.MAX_DRAFTS", 2)
     first, _, third = (request(sim, wait_s=3) for _ in range(3))
@@ -420,7 +420,7 @@ def test_a_task_is_warned_if_it_starts_without_a_change(world):
     assert warning in second["warnings"][0]
 
 
-def test_a_borrower_builds_only_on_his_own_changes(world):
+def test_a_borrower_builds_only_on_its_own_changes(world):
     sim, agents = world
     theirs = request(sim, name="gamma")
     accept(sim)

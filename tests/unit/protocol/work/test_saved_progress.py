@@ -51,7 +51,7 @@ def test_the_same_lender_learns_that_its_own_copy_is_newer() -> None:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("why", ["an older lender", "another version", "a private pool", "an error"])
-def test_the_next_attempt_starts_anew(why: str) -> None:
+def test_the_next_attempt_starts_from_scratch(why: str) -> None:
     sim, agents, task = after_two_saves({"move_to": ("gamma",)} if why == "a private pool" else None, retries=1)
     if why == "an older lender":
         forget_feature(sim, "gamma", Feature.SAVED_PROGRESS)
@@ -67,7 +67,7 @@ def test_the_next_attempt_starts_anew(why: str) -> None:
 @pytest.mark.parametrize(
     ("version", "repo", "resumes"), [(None, True, True), ("another", True, False), (None, False, False)]
 )
-def test_changes_go_on_only_with_their_state_and_in_a_repository(
+def test_changes_continue_only_with_their_state_and_in_a_repository(
     version: str | None, repo: bool, resumes: bool
 ) -> None:
     sim, agents = lenders(beta=pool(), gamma=pool())

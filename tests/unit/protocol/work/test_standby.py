@@ -52,7 +52,7 @@ def test_a_standby_reserves_nothing_and_leads_no_other_task_to_a_dear_lender() -
 @pytest.mark.parametrize(
     ("away", "cost_milli", "expected"), [("beta", 0, "gamma"), ("gamma", 0, "beta"), ("beta", 9000, "beta")]
 )
-def test_the_turn_follows_its_standby_but_to_no_dearer_lender(away: str, cost_milli: int, expected: str) -> None:
+def test_a_turn_follows_its_standby_unless_that_lender_costs_more(away: str, cost_milli: int, expected: str) -> None:
     sim, _ = watched(beta=coder(cost_milli=0), gamma=coder(cost_milli=cost_milli))
     ask(sim, away, Drain())
     sim.world.run(2 * SECOND)

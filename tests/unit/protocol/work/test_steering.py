@@ -109,7 +109,7 @@ TROUBLES: dict[str, Callable[[SimFederation], None]] = {
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("trouble", TROUBLES)
-def test_words_reach_the_model_once_and_in_order(trouble: str) -> None:
+def test_messages_reach_the_model_once_and_in_order(trouble: str) -> None:
     sim, agents, task = working()
     say(sim, task, "heard and saved")
     sim.world.run(2 * SECOND)
@@ -123,7 +123,7 @@ def test_words_reach_the_model_once_and_in_order(trouble: str) -> None:
     assert all(words["said"] for words in done["words"])
 
 
-def test_words_to_a_queued_task_begin_with_it() -> None:
+def test_messages_to_a_queued_task_are_delivered_at_its_start() -> None:
     sim, agents = lenders(beta=coder())
     ask(sim, "beta", Drain())
     task = submit(sim, **REPO)
@@ -136,7 +136,7 @@ def test_words_to_a_queued_task_begin_with_it() -> None:
     assert (words.text, words.attachments) == ("use tabs", (bytes.fromhex(PICTURE),))
 
 
-def test_words_that_come_too_late_are_the_next_turn_with_the_same_work() -> None:
+def test_a_late_message_becomes_the_next_turn_with_the_same_work() -> None:
     sim, agents, task = working(model="opus", max_tokens=500)
     sim.world.run_until(lambda: agents.runs[0].ended is not None)
     assert say(sim, task, "first", key="k")["id"] == task["id"]
@@ -162,7 +162,7 @@ def test_the_next_turn_outlives_a_crash_between_two_records() -> None:
     assert heard(agents) == ["late"]
 
 
-def test_words_after_the_end_are_a_new_turn_and_any_turn_names_the_conversation() -> None:
+def test_a_message_after_the_end_starts_a_turn_and_any_turn_names_the_conversation() -> None:
     sim, agents, task = working()
     ended(sim, task)
     second = say(sim, task, "one", key="k")
@@ -181,7 +181,7 @@ def test_a_turn_that_never_ran_keeps_the_changes_before_it() -> None:
     assert ask(sim, "alpha", TaskStop(task=say(sim, task, "more")["id"]))["files"] == files is not None
 
 
-def test_a_cancel_drops_unheard_words_and_says_so() -> None:
+def test_cancelling_drops_undelivered_messages_and_reports_it() -> None:
     sim, agents, task = working()
     say(sim, task, "never mind")
     row = ask(sim, "alpha", TaskStop(task=task["id"]))
@@ -190,7 +190,7 @@ def test_a_cancel_drops_unheard_words_and_says_so() -> None:
     assert len(agents.runs) == 1
 
 
-def test_words_wait_for_their_attachment_and_keep_their_order() -> None:
+def test_messages_wait_for_their_attachment_and_keep_their_order() -> None:
     sim, agents, task = working()
     say(sim, task, "look", attachments=(PICTURE,))
     say(sim, task, "lost", attachments=(NOWHERE.hex(),))
@@ -200,7 +200,7 @@ def test_words_wait_for_their_attachment_and_keep_their_order() -> None:
     assert bytes.fromhex(PICTURE) in needed(sim, "beta")
 
 
-def test_words_that_nobody_could_take_are_refused() -> None:
+def test_a_message_that_no_agent_could_accept_is_rejected() -> None:
     sim, _, task = working()
     assert "empty" in refused(sim, "alpha", TaskSay(task=task["id"], text=" \n")).message
     for _ in range(2):
@@ -217,7 +217,7 @@ def test_words_that_nobody_could_take_are_refused() -> None:
     )
 
 
-def test_a_program_gets_words_as_its_next_turn_unless_it_has_files() -> None:
+def test_a_program_gets_a_message_as_its_next_turn_unless_it_has_files() -> None:
     sim, agents = lenders(beta=pool(count=2))
     agents.ends = lambda run: {"files": bytes(32)}
     task, with_files = submit(sim), submit(sim, **REPO)
@@ -384,7 +384,7 @@ def test_a_conversation_goes_to_the_lender_that_has_the_new_model() -> None:
         (pool(), {"attachments": (PICTURE,)}, "does not accept attachments"),
     ],
 )
-def test_a_choice_that_nobody_offers_is_refused_at_once(lent: Pool, choice: Row, why: str) -> None:
+def test_a_choice_that_nobody_offers_is_rejected_immediately(lent: Pool, choice: Row, why: str) -> None:
     sim, _ = lenders(beta=lent)
     sim.world.run(SECOND)
     assert refused(sim, "alpha", TaskSubmit(type="indexer", **choice)).message == f"the indexer agent of beta {why}"

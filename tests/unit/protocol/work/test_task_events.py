@@ -76,7 +76,7 @@ def test_an_old_borrower_gets_lines_also_of_the_time_when_it_was_away(monkeypatc
     assert [(event["kind"], event["text"]) for event in events(sim, task, typed=True)] == 2 * AS_LINES
 
 
-def test_the_output_of_a_long_command_pushes_out_no_words():
+def test_the_output_of_a_long_command_evicts_no_messages():
     sim, agents = sim_of({"beta": (pool(),)})
     task, _ = running(sim, agents)
     outputs = [encode(ToolOutput(call="1", output="." * 5000, lines=number)) for number in range(200)]

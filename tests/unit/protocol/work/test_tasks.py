@@ -73,8 +73,8 @@ def test_two_borrowers_never_have_one_agent() -> None:
 
 
 @pytest.mark.long
-def test_a_thousand_requests_at_once_share_ten_agents() -> None:
-    """No agent gets two tasks at once: the simulated agents would refuse the second."""
+def test_a_thousand_concurrent_requests_share_ten_agents() -> None:
+    """No agent gets two tasks concurrently: the simulated agents would refuse the second."""
     sim, agents = sim_of({"beta": (pool(count=10),)})
     agents.takes = 30 * SECOND
     ids = [(name, submit(sim, name)["id"]) for _ in range(500) for name in ("alpha", "gamma")]
@@ -86,7 +86,7 @@ def test_a_thousand_requests_at_once_share_ten_agents() -> None:
     assert len({run.order.run for run in agents.runs}) == 1_000
 
 
-def test_a_type_that_nobody_offers_is_said_at_once() -> None:
+def test_a_type_that_nobody_offers_is_reported_immediately() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     sim.world.run(5 * SECOND)
     failure = refused(sim, "alpha", TaskSubmit(type="painter"))
@@ -120,7 +120,7 @@ def test_a_lender_that_dies_in_the_middle_is_replaced() -> None:
         pytest.param("alpha", lambda sim: sim.restart("alpha"), 2, id="the node of an own agent restarts"),
     ],
 )
-def test_a_task_begins_anew_only_if_its_agent_was_lost(
+def test_a_task_restarts_only_if_its_agent_was_lost(
     lender: str, fault: Callable[[SimFederation], None], runs: int
 ) -> None:
     sim, agents = sim_of({lender: (pool(),)})
@@ -294,7 +294,7 @@ def test_a_task_that_begins_again_says_why() -> None:
     assert (row["state"], row["reason"]) == ("RUNNING", f"retrying after the attempt by indexer-1 of {agents.runs[0].host} ended: it broke")
 
 
-def test_a_task_waits_for_a_lender_that_starts_anew() -> None:
+def test_a_task_waits_for_a_restarting_lender() -> None:
     """The task must not be refused as if no lender had ever offered such agents."""
     sim, _ = sim_of({"beta": (pool(),)})
     sim.world.run(5 * SECOND)
@@ -312,7 +312,7 @@ def test_a_task_waits_for_a_lender_that_starts_anew() -> None:
     assert "gamma offers no agents" in refused(sim, "alpha", TaskSubmit(type="indexer", swarm="gamma")).message
 
 
-def test_a_pool_that_stays_at_home_is_not_lent() -> None:
+def test_a_local_only_pool_is_not_lent() -> None:
     sim, _ = sim_of({"beta": (pool(lend_to=("gamma",)),)})
     sim.world.run(5 * SECOND)
     assert submit(sim, "gamma", wait_s=30)["state"] == "DONE"
@@ -477,7 +477,7 @@ def test_every_task_ends_while_machines_crash(seed: int) -> None:
 
 
 def test_a_task_that_waits_for_a_broken_agent_says_so() -> None:
-    """A user who tries her own agent sees at once what is wrong with it."""
+    """A user who tries their own agent sees immediately what is wrong with it."""
     sim, _ = sim_of({"alpha": (pool(),)})
     sim.world.deliver(sim["alpha"], Notice(body=AgentGone(agent="indexer-1", reason="there is no program 'x'")))
     waits = submit(sim, wait_s=1)

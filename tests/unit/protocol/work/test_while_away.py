@@ -1,4 +1,4 @@
-"""A user who was away learns what her turn did, when it ended, and what its agent decided alone."""
+"""A user who was away learns what their turn did, when it ended, and what its agent decided alone."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def test_questions_that_nobody_answered_are_kept_until_they_are_read_or_dismisse
 
 
 @pytest.mark.long
-def test_a_conversation_goes_on_at_the_lender_that_has_its_tools():
+def test_a_conversation_continues_at_the_lender_with_its_tools():
     sim, agents = lenders(beta=coder(), gamma=coder())
     first = ended(sim, start_at(sim, "beta", **REPO))
     unfit = {"value": None, "error": "it lacks uv", "lack": Lack(tools=("uv",))}

@@ -1,4 +1,4 @@
-"""A queen that returns hands her successor the tasks whose end only she knows."""
+"""A queen that returns sends its successor the tasks whose outcome only it knows."""
 
 import pytest
 
@@ -61,7 +61,7 @@ def turns_of(sim, first, name=SPARE):
 
 
 def with_extra_turn():
-    """Return a world after a takeover, a turn that the new queen has, and the next one, which she lacks."""
+    """Return a world after a takeover, a turn that the new queen has, and the next one, which it lacks."""
     sim, agents = backed()
     first = submit(sim, wait_s=30)
     sim.world.run(SECOND)
@@ -77,7 +77,7 @@ def spend(sim, agents, tokens):
     tell(sim, "beta", RunUsage(run=agents.runs[-1].order.run, input_tokens=tokens, output_tokens=0))
 
 
-def test_the_conversation_goes_on_from_an_extra_turn():
+def test_the_conversation_continues_from_an_extra_turn():
     sim, first, extra = with_extra_turn()
     come_back(sim)
     assert shown(sim, extra, SPARE) == shown(sim, extra)
@@ -213,7 +213,7 @@ def test_a_cancel_at_a_queen_that_was_cut_off_stops_only_that_task():
     assert agents.runs[0].ended
 
 
-def test_a_subtask_that_the_takeover_cancelled_goes_on():
+def test_a_subtask_cancelled_by_a_takeover_resumes():
     sim, agents = backed(beta=(pool(count=2),))
     agents.takes = 3600 * SECOND
     parent = submit(sim, subtask_depth=1, wait_s=1)

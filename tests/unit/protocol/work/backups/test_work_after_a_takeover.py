@@ -1,4 +1,4 @@
-"""A queen copies her work to her backups, and the one that replaces her goes on with it."""
+"""A queen replicates its work to its backups, and its successor continues that work."""
 
 import pytest
 
@@ -57,7 +57,7 @@ def world():
 
 @pytest.mark.long
 @pytest.mark.parametrize("takes_s", [3, 100], ids=["it ends meanwhile", "it still runs"])
-def test_a_plan_goes_on_with_one_run_for_each_step(world, takes_s):
+def test_a_plan_continues_with_one_run_per_step(world, takes_s):
     sim, agents = world
     agents.takes, agents.effects, options = takes_s * SECOND, ("mail",), TaskOptions(type="indexer")
     steps = PlanStep(name="a", text="a", options=options), PlanStep(name="b", text="b", needs=("a",), options=options)
@@ -102,7 +102,7 @@ def test_a_backup_that_starts_after_both_have_failed_repeats_nothing_and_can_can
     assert [bool(run.ended) for run in agents.runs] == [True, True]
 
 
-def test_a_conversation_goes_on_at_its_lender_and_is_deleted_there(world):
+def test_a_conversation_continues_at_its_lender_and_is_deleted_there(world):
     sim, agents = world
     first = submit(sim, wait_s=30)
     sim.world.run(SECOND)
@@ -175,7 +175,7 @@ def test_a_task_that_the_backup_never_heard_of_frees_its_agent(world):
 
 
 @pytest.mark.long
-def test_a_queen_that_is_cut_off_starts_nothing_and_gives_up_her_tasks():
+def test_an_isolated_queen_starts_nothing_and_abandons_its_tasks():
     sim, agents = backed(alpha=(pool("own"),), beta=(pool(),))
     agents.takes = 60 * SECOND
     task = submit(sim)
@@ -217,7 +217,7 @@ def test_a_backup_that_is_switched_off_delays_no_task(off, restarted):
 
 @pytest.mark.long
 @pytest.mark.parametrize("restarted", [False, True])
-def test_a_queen_that_is_alone_goes_on_once_the_tasks_of_her_backup_are_cancelled(restarted):
+def test_a_lone_queen_resumes_once_its_backups_tasks_are_cancelled(restarted):
     sim, agents = backed(alpha=(pool("own"),), beta=(pool(),))
     agents.takes = 3600 * SECOND
     known = submit(sim)
@@ -364,7 +364,7 @@ def test_giving_the_role_back_keeps_a_running_task_and_its_account(world):
     assert (ended(sim, task)["state"], len(agents.runs)) == ("DONE", 1)
 
 
-def test_a_run_of_a_removed_queen_ends_if_her_successor_does_not_know_it(world):
+def test_a_removed_queens_run_ends_if_unknown_to_its_successor(world):
     sim, agents = world
     agents.takes = 3600 * SECOND
     swap_roles(sim)
@@ -403,7 +403,7 @@ def test_a_removal_at_a_replaced_queen_holds_everywhere(world):
     assert not is_anywhere(sim)
 
 
-def test_a_returning_queen_hands_over_what_she_has_removed_meanwhile(world):
+def test_a_returning_queen_transfers_the_removals_it_made_meanwhile(world):
     sim, _ = world
     secret = submit(sim, data=DECOY, wait_s=30)
     sim.world.run(SECOND)
@@ -415,7 +415,7 @@ def test_a_returning_queen_hands_over_what_she_has_removed_meanwhile(world):
     assert not is_anywhere(sim)
 
 
-def test_removing_a_task_that_she_gave_up_leaves_it_to_her_successor(world):
+def test_removing_an_abandoned_task_leaves_it_to_the_successor(world):
     sim, agents = world
     agents.takes = 60 * SECOND
     task = submit(sim)
@@ -426,7 +426,7 @@ def test_removing_a_task_that_she_gave_up_leaves_it_to_her_successor(world):
     assert listed(sim, SPARE) == [(task["id"], "DONE")]
 
 
-def test_tidying_up_at_a_replaced_queen_leaves_her_successors_results(world):
+def test_cleanup_at_a_replaced_queen_keeps_its_successors_results(world):
     sim, _ = world
     swap_roles(sim)
     task = submit(sim, SPARE, wait_s=30)

@@ -51,7 +51,7 @@ def test_a_key_of_an_earlier_command_gets_no_warning_that_it_passes():
 
 
 @pytest.mark.long
-def test_an_inherited_block_begins_anew_in_another_federation():
+def test_an_inherited_block_starts_over_in_another_federation():
     """Alpha has invited beta, which was no member of the earlier federation."""
     sim, _ = lenders()
     gamma, inherited = sim["gamma"], Blocked("alpha", (bytes(16),), "an earlier queen", bytes(32))

@@ -1,4 +1,4 @@
-"""No lender moves a task or a conversation to a swarm that its borrower has blocked since she sent it."""
+"""No lender moves a task or a conversation to a swarm that its borrower has blocked since submitting it."""
 
 import pytest
 
@@ -45,14 +45,14 @@ def test_a_move_that_is_under_way_ends():
 
 
 @pytest.mark.long
-def test_the_block_holds_while_she_sleeps_and_ends_if_she_wakes_without_it():
+def test_a_block_lasts_while_the_node_sleeps_and_ends_if_it_wakes_without_it():
     sim, _ = with_conversation()
     tell(sim, "alpha", BLOCK)
     sim.world.crash(sim["alpha"])
     restart(sim, "beta")
     sim.world.run(60 * SECOND)
     assert move(sim, "beta", "gamma")["cause"] == REFUSAL
-    sim.world.start(sim["alpha"])  # her configuration has no block
+    sim.world.start(sim["alpha"])  # its configuration has no block
     sim.world.run(90 * SECOND)
     assert move(sim, "beta", "gamma")["state"] == "DONE"
 

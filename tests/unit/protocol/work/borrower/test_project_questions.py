@@ -65,7 +65,7 @@ class Turn:
         return [run for run in self.agents.runs if run.order.read_only]
 
 
-def test_a_question_goes_beside_to_with_only_words_and_its_turn_shows_it():
+def test_a_question_bypasses_to_sends_only_text_and_shows_in_its_turn():
     turn = Turn(ask=("api",), swarms=("beta",), memory_prefix="job/", subtask_depth=2, **FILES)
     assert turn.agents.runs[0].order.options.project_tools
     assert turn.listed() == ["gamma/api"]
@@ -87,7 +87,7 @@ def test_a_question_goes_beside_to_with_only_words_and_its_turn_shows_it():
 
 
 @pytest.mark.long
-def test_a_further_question_goes_on_in_the_same_conversation_also_in_the_next_turn():
+def test_follow_up_questions_share_one_conversation_across_turns():
     turn = Turn(ask=("gamma/*",))
     turn.agents.takes = 5 * SECOND
     assert turn.ask("One?", wait_s=0)["state"] == "waiting"
@@ -202,7 +202,7 @@ def test_a_right_to_request_changes_adds_to_the_right_to_ask_of_earlier_turns():
     assert turn.listed() == ["gamma/api", "gamma/web"]
 
 
-def test_her_own_agent_reads_on_in_an_answer_about_uncommitted_files_without_paying_again(monkeypatch):
+def test_the_users_own_agent_reads_more_of_an_answer_on_uncommitted_files_for_free(monkeypatch):
     monkeypatch.setattr("mesh.protocol.work.directory.asking.INEXACT_HOLDS_MS", 5000)
     sim, agents = sim_of({"gamma": (project(),)})
     tell(sim, "gamma", ProjectSeen(type="api", commit="c" * 40 + "-dirty"))
@@ -227,7 +227,7 @@ def test_a_blocked_owner_gets_no_question_whatever_the_right_says():
     assert "no questions or requests are sent" in turn.denied()
 
 
-def test_an_owner_over_her_quota_says_so_at_once():
+def test_an_owner_over_its_quota_reports_it_immediately():
     turn = Turn({"beta": (CODER,), "gamma": (project(model_api="anthropic", tokens_per_day=100),)}, ask=("api",))
     turn.agents.takes = 2 * SECOND
     turn.ask(wait_s=1)

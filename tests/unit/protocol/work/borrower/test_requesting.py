@@ -67,7 +67,7 @@ class Turn:
         return self.agents.runs[-1].order.input.decode()
 
 
-def test_the_users_yes_sends_exactly_the_words_that_she_saw_although_the_agent_no_longer_waits():
+def test_approval_sends_exactly_the_text_shown_even_if_the_agent_stopped_waiting():
     turn = Turn(attached=True, ask=("api",))
     assert turn.request("Add\ncurrency.")["state"] == turn.request("Drop the tests.")["state"] == "unapproved"
     assert show(turn.sim, turn.task)["question"]["text"].endswith("\n> Add\n> currency.")
@@ -139,7 +139,7 @@ def test_nothing_is_sent_without_a_yes():
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("killed", ["beta", "alpha", "gamma"])
-def test_a_retry_makes_no_second_request_even_in_other_words(killed):
+def test_a_retry_creates_no_second_request_even_if_reworded(killed):
     turn = Turn(request_changes=("api",))
     first = turn.request()
     turn.sim.world.run(SECOND)
@@ -154,7 +154,7 @@ def test_a_retry_makes_no_second_request_even_in_other_words(killed):
     assert len(turn.requests()) == 1
 
 
-def test_a_request_outlives_its_turn_and_waits_for_an_owner_who_is_away():
+def test_a_request_outlives_its_turn_and_waits_for_an_offline_owner():
     turn = Turn(request_changes=("gamma/api",))
     turn.sim.world.crash(turn.sim["gamma"])
     restart(turn.sim)
@@ -219,7 +219,7 @@ def test_the_agent_and_the_user_learn_that_a_second_request_was_not_sent():
     assert all(part in notice for part in ("not sent", turn.requests()[0]["id"][:8], "> Add the field tax."))
 
 
-def test_a_lender_cannot_name_her_pool_like_the_project_of_another():
+def test_a_lender_cannot_name_its_pool_after_another_swarms_project():
     turn = Turn(request_changes=("delta/api",))
     tell(turn.sim, "beta", PoolsChanged(pools=(CODER, replace(MAINTAINER, type="delta/api", project=""))))
     turn.sim.world.run(5 * SECOND)
@@ -236,7 +236,7 @@ def test_a_blocked_owner_gets_no_request_even_after_a_yes():
     assert not turn.requests()
 
 
-def test_the_lender_lists_the_words_of_a_turn_without_its_news():
+def test_the_lender_lists_a_turns_prompt_without_its_news():
     turn = Turn(replace(CODER, model_api="anthropic"), request_changes=("api",))
     turn.request()
     ask(turn.sim, "alpha", TaskStop(task=turn.task["id"]))
@@ -245,7 +245,7 @@ def test_the_lender_lists_the_words_of_a_turn_without_its_news():
     assert ask(turn.sim, "beta", LentList())["runs"][-1]["summary"] == "finish\n\nit"
 
 
-def test_decisions_reach_the_user_at_once_and_the_agent_once_as_data():
+def test_decisions_reach_the_user_immediately_and_the_agent_once_as_data():
     turn, notified = Turn(request_changes=("api",)), []
     sim, instruct = turn.sim, turn.sim.world.instruct
     sim.world.instruct = lambda host, order: (

@@ -111,7 +111,7 @@ def test_tasks_that_end_their_agent_let_a_good_one_go_first() -> None:
     assert [run.order.input for run in agents.runs[:4]] == [b"1", b"1", b"1", b"null"]
 
 
-def test_a_lenders_trouble_uses_no_retry() -> None:
+def test_a_lender_side_error_uses_no_retry() -> None:
     sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(cost_milli=1),)})
     agents.ends = lambda run: (
         {"error": "bad key", "trouble": True, "retry_after_s": 600} if run.host == "beta" else {}
@@ -221,7 +221,7 @@ def sleep(sim: SimFederation, seconds: int) -> None:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize(("takes_s", "fields"), [(70, {}), (20, {}), (20, {"deadline_s": 30})])
-def test_a_borrower_that_wakes_asks_before_it_starts_anew(takes_s: int, fields: dict) -> None:
+def test_a_borrower_that_wakes_asks_before_it_restarts_a_task(takes_s: int, fields: dict) -> None:
     sim, agents = sim_of({"alpha": (pool(),), "beta": (pool(),)})
     running(sim, agents, 1)
     task, _ = running(sim, agents, takes_s, **fields)

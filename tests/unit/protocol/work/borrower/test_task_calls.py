@@ -240,7 +240,7 @@ async def test_no_call_ends_the_borrowers_node(body: bytes, kind: FailureKind) -
 
 
 @pytest.mark.long
-def test_a_lender_reaches_no_open_agent_that_is_not_lent_to_her() -> None:
+def test_a_lender_cannot_reach_an_open_agent_not_lent_to_it() -> None:
     own = pool("shell", lend_to=()), pool("closed", lend_to=(), closed=True), pool("lent", lend_to=("beta",))
     sim, agents = sim_of({"alpha": own, "beta": (pool(count=2),)})
     _, run = running(sim, agents, subtask_depth=2)

@@ -1,4 +1,4 @@
-"""A lender blocks a swarm by herself, and is told of the names in her pools that admit nobody."""
+"""A lender can block a swarm without a vote, and is warned about names in its pools that admit nobody."""
 
 import pytest
 
@@ -72,7 +72,7 @@ def test_a_blocked_swarm_gains_nothing_by_inviting_others_and_leaving():
 
 
 @pytest.mark.long
-def test_a_block_of_the_founder_covers_only_her_later_guests():
+def test_blocking_the_founder_covers_only_its_later_guests():
     sim = SimFederation("alpha", "beta", "gamma", "delta", "epsilon")
     SimulatedAgents(sim, {"beta": (pool(),)})
     sim.form(("alpha", "beta", "gamma"))

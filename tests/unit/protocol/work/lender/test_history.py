@@ -1,4 +1,4 @@
-"""A lender sees what ran on her key, and can stop one task."""
+"""A lender sees what ran on its key, and can stop one task."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_an_agent_without_a_gateway_is_listed_only_while_it_works():
     assert runs_at(sim) == []
 
 
-def test_a_stopped_task_fails_with_the_lenders_reason_and_the_others_go_on():
+def test_a_stopped_task_fails_with_the_lenders_reason_and_others_continue():
     sim, agents = lenders(beta=METERED)
     task, other = submit(sim, retries=2), submit(sim)
     assert ask(sim, "beta", LentStop(task=task["id"][:8], reason="too dear"))["borrower"] == "alpha"
@@ -152,7 +152,7 @@ def test_a_removed_draft_still_says_what_it_was():
     assert [run["summary"] for run in runs_at(sim)] == ["Write a commit message for the diff", ""]
 
 
-def test_a_borrower_who_runs_much_pushes_out_only_his_own_commands(monkeypatch):
+def test_a_busy_borrower_evicts_only_its_own_commands(monkeypatch):
     monkeypatch.setattr(activity, "MAX_KEPT", 40_000)
     sim, agents = lenders(beta=METERED)
     for name in ("gamma", "alpha", "alpha"):

@@ -100,7 +100,7 @@ def test_a_conversation_moves_to_the_same_preset_only() -> None:
     assert "a different preset" in stays["cause"]
 
 
-def test_a_turn_that_moved_and_was_lost_begins_anew_from_the_turn_before() -> None:
+def test_a_turn_lost_after_a_move_restarts_from_the_previous_turn() -> None:
     sim, agents, first = after_one_turn()
     second = submit(sim, continues=first["id"])
     ask(sim, "beta", Drain(wait=True))

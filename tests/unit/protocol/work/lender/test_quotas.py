@@ -135,7 +135,7 @@ def test_the_limit_of_a_task_moves_with_it_and_fails_it() -> None:
     assert "--max-tokens" in done["error"]
 
 
-def test_trouble_with_the_model_pauses_the_pool_until_a_reload() -> None:
+def test_a_model_error_pauses_the_pool_until_a_reload() -> None:
     sim, agents = lenders(beta=METERED)
     agents.ends = lambda run: {"trouble": True, "error": "the model refused the key", "retry_after_s": 3600}
     task = submit(sim)
@@ -147,7 +147,7 @@ def test_trouble_with_the_model_pauses_the_pool_until_a_reload() -> None:
     assert ended(sim, task)["state"] == "DONE"
 
 
-def test_trouble_that_never_passes_is_not_tried_again_until_a_reload() -> None:
+def test_a_permanent_lender_error_is_not_retried_until_a_reload() -> None:
     sim, agents = lenders(beta=METERED)
     agents.ends = lambda run: {"trouble": True, "never_passes": True, "error": "no such model", "retry_after_s": 5}
     task = submit(sim)

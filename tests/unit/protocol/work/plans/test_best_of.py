@@ -143,7 +143,7 @@ def test_a_cancel_stops_all_attempts(world):
     assert [one["state"] for one in ask(world.sim, "alpha", TaskList())["tasks"]] == ["CANCELLED"] * 4
 
 
-def test_words_to_a_running_best_of_become_the_next_turn_of_its_winner(world):
+def test_a_message_to_a_running_best_of_becomes_the_winners_next_turn(world):
     task = submit(world.sim, **SENT)
     world.sim.world.run(SECOND)
     ask(world.sim, "alpha", TaskSay(task=task["id"], text="later"))

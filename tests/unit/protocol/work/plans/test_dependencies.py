@@ -40,7 +40,7 @@ def test_it_starts_when_all_are_done_and_gets_their_answers_also_after_a_restart
     ]
 
 
-def test_a_failure_stops_those_that_need_it_at_once_and_the_others_go_on(world):
+def test_a_failure_stops_dependents_immediately_while_others_continue(world):
     sim, agents = world
     agents.fails = lambda run: "no disk" if run.order.input == b'"bad"' else ""
     bad = step(sim, "bad")

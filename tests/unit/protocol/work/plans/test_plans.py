@@ -94,7 +94,7 @@ def test_parallel_steps_share_the_budget_and_a_step_alone_gets_all_that_is_left(
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_words_that_come_too_late_for_a_step_are_a_part_of_it(restarts):
+def test_a_late_message_for_a_step_is_part_of_that_step(restarts):
     sim, agents = sim_of({"beta": (pool(mode=Mode.ACP, preset="claude"),)}, "alpha", "beta")
     sim.world.run(30 * SECOND)
     agents.takes = 10 * SECOND
