@@ -275,6 +275,13 @@ class Batch(Task, frozen=True, kw_only=True, tag="batch"):
     count: Annotated[int, Meta(ge=1, le=1_000)] = 50
 
 
+class Pay(Task, frozen=True, kw_only=True, tag="pay"):
+    """A user submits a task whose agent makes a slow payment with `task.once`, and checks for an earlier one."""
+
+    takes_ms: Millis = 10_000  # from the grant until the payment takes effect
+    timeout_ms: Millis = 0  # of the action; 0: none
+
+
 class Turn(Task, frozen=True, kw_only=True, tag="turn"):
     """A user sends the next turn of a conversation to a coding agent, as soon as the last one has ended."""
 
@@ -425,6 +432,7 @@ AnyAction = (
     | Remove
     | Task
     | Batch
+    | Pay
     | Turn
     | Say
     | Cancel

@@ -25,7 +25,7 @@ from chaos.rules import Rules
 from chaos.scenario import Policy, Scenario
 from chaos.trace import Kind
 from chaos.trace import Trace as WorldTrace
-from chaos.workers import POOL, Seeded, Site, Workers
+from chaos.workers import POOL, Charge, Seeded, Site, Workers
 from consensus.bft.replica_state import ReplicaConfig
 from consensus.governance.proposals import Choice
 from crdt.owner_log import Limits
@@ -86,6 +86,7 @@ class Environment(Protocol):
     links: Links
     gossip: Gossip
     relay: SimulatedRelay | None
+    charges: list[Charge]
 
     def at(self, time: int, action: Callable[[], None]) -> None: ...
     def later(self, delay: int, action: Callable[[], None]) -> None: ...
@@ -188,6 +189,7 @@ class Process:
             host=host.name,
             disk=host.disk,
             workspaces=host.workspaces,
+            charges=world.charges,
             now=lambda: world.now,
             later=lambda delay, act: world.later(delay, lambda: self.attempt(act)),
             tell=lambda body: self.feed(Notice(body=body)) if self.alive else None,

@@ -21,7 +21,7 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from chaos.actions import Turn
+from chaos.actions import Pay, Turn
 from chaos.calling import PATIENCE, Caller
 from chaos.chunk_store import SimulatedChunks
 from chaos.coding import STEP_TOKENS, Work, Workspaces, step_at
@@ -34,6 +34,7 @@ from mesh.protocol.agent_io import (
     AnswerCall,
     AnswerEffect,
     BasePacked,
+    Before,
     CheckDependencies,
     CopyRun,
     DeleteKept,
@@ -60,16 +61,20 @@ from mesh.protocol.agent_io import (
     TellRun,
     ThawRun,
 )
+from mesh.protocol.work.lender.roster import task_in
 from mesh.protocol.work.review_io import BasesCompared, CompareBases, MakeBranch
 from wire.errors import ZenmeshError
 from wire.ids import sha256
 from wire.rng import Rng
-from wire.time import SECOND
+from wire.time import MILLISECOND, SECOND
 
 POOL = Pool(type="coder", command=("simulated",), count=2, mode=Mode.LINES)
 ONCE = "once"  # the key of the effect in scenarios
 _BREAKS = 0.05  # the share of runs that crash
 _BATCH = b'{"do":"batch"'  # the prefix of the input of every task in a batch
+_PAY = b'{"do":"pay"'
+_POLL = SECOND
+_STOP = 5 * SECOND  # from StopRun until an agent that is in the middle of a payment is killed
 _QUICK = 0.98  # the share of batch tasks that are short; the others delay the queued tasks
 _RESTART = SECOND
 _DISK = 2_000  # the duration of a disk operation
@@ -77,6 +82,21 @@ _COPY = SECOND // 50
 _GIT = SECOND // 4  # the time to create a branch; reporting it to the node takes as long again
 _STEP = SECOND  # the duration of one step of a coding agent
 _RECOVERY = SECOND // 2  # the time to recover a coding agent's work after a start
+
+
+class Payment(NamedTuple):
+    """An effect that takes time. The agent performs it as `task.once` does, with `happened`."""
+
+    takes: int
+    timeout_ms: int = 0
+    polls: bool = True  # False: an agent that knows only the answers "done" and "unknown"
+
+
+class Charge(NamedTuple):
+    """A payment that has taken effect."""
+
+    host: str
+    run: str
 
 
 @dataclass(slots=True)
@@ -103,6 +123,8 @@ class Run:
     spends: bool = False  # its steps cost tokens, if its task has a limit
     meter: int | None = None  # its index in `Workspaces.spent`, if its task has a limit
     caller: Caller | None = None  # of a coding agent that asks another project
+    payment: Payment | None = None  # None: its effects take no time, and it never repeats one
+    pays: bool = False  # a payment is in progress
 
     def done_at(self, now: int) -> int:
         """Return how many microseconds of the run's work are done at `now`."""
@@ -156,6 +178,10 @@ class Seeded:
 
     def plan(self, run: Run) -> None:
         run.spends = True
+        if run.order.input.startswith(_PAY):
+            with suppress(msgspec.DecodeError, UnicodeDecodeError):  # a liar may send any bytes
+                pay = msgspec.json.decode(run.order.input, type=Pay)
+                run.payment = Payment(pay.takes_ms * MILLISECOND, pay.timeout_ms)
         if run.order.checkpoint is not None:
             return
         if run.order.saves:
@@ -186,6 +212,7 @@ class Site(NamedTuple):
     now: Callable[[], int]
     later: Callable[[int, Callable[[], None]], None]
     tell: Callable[[msgspec.Struct], None]
+    charges: list[Charge]  # the records of the payment service, which all hosts can reach
 
 
 class Workers:
@@ -242,7 +269,7 @@ class Workers:
                         self._after(_DISK, run, partial(self._answer, run))
             case StopRun(run=name):
                 for run in self._of(name):
-                    self._stop(run)
+                    self._stop(run, order.kill_reason)
             case CopyRun(run=name):
                 site.later(_COPY, lambda: self._copy(name, final=False))
             case FreezeRun(run=name):
@@ -286,6 +313,10 @@ class Workers:
         """Return the runs that cannot end until their borrower answers a request for an effect."""
         return [run.order.run for run in self._runs.values() if run.effects]
 
+    def paying(self) -> list[str]:
+        """Return the runs whose payments are in progress."""
+        return [run.order.run for run in self._runs.values() if run.pays]
+
     def _of(self, name: str) -> list[Run]:
         return [run for run in self._runs.values() if run.order.run == name]
 
@@ -310,7 +341,7 @@ class Workers:
         if run.done < half:
             self._after(half - run.done, run, lambda: tell(RunProgress(run=name, permille=500, note="half")))
         if run.effects:
-            self._after(half - run.done, run, partial(tell, EffectAsked(run=name, key=run.effects[0])))
+            self._after(half - run.done, run, partial(self._ask, run))
         else:
             self._after(run.takes - run.done, run, partial(self._answer, run))
 
@@ -326,8 +357,12 @@ class Workers:
         heard = tuple(dict(heard_in(run.work.history))) if run.work else ()
         self._end(run, msgspec.structs.replace(self._behaviour.outcome(run), heard=heard))
 
-    def _stop(self, run: Run) -> None:
-        stopped = RunEnded(run=run.order.run, error="stopped")
+    def _stop(self, run: Run, kill_reason: str) -> None:
+        stopped = RunEnded(run=run.order.run, error=kill_reason or "stopped", lost=bool(kill_reason))
+        if run.pays and not kill_reason:
+            run.stops = True
+            self._after(_STOP, run, partial(self._end, run, stopped))
+            return
         if run.work is None and run.order.saves and run.order.checkpoint is not None:  # it has just moved here
             with suppress(ZenmeshError):
                 run.work = self._site.workspaces.open(run.order, self.shelf)
@@ -340,10 +375,51 @@ class Workers:
     def _answered(self, run: Run, answer: AnswerEffect) -> None:
         if run.works and answer.key in run.effects[:1]:
             run.granted.append((answer.key, answer.granted, answer.before))
+            if run.payment is not None and answer.before != Before.DONE:
+                self._pay_once(run, run.payment, answer)
+                return
             if answer.granted:
                 self._site.later(_DISK, partial(self._site.tell, EffectDone(run=answer.run, key=answer.key)))
-            run.effects, run.done = run.effects[1:], run.takes // 2
-            self._work(run)
+            self._continue_after_effect(run)
+
+    def _continue_after_effect(self, run: Run) -> None:
+        run.effects, run.done = run.effects[1:], run.takes // 2
+        self._work(run)
+
+    def _ask(self, run: Run) -> None:
+        _, timeout_ms, polls = run.payment or Payment(0)
+        self._site.tell(EffectAsked(run=run.order.run, key=run.effects[0], timeout_ms=timeout_ms, polls=polls))
+
+    def _pay_once(self, run: Run, payment: Payment, answer: AnswerEffect) -> None:
+        site, name = self._site, run.order.run
+
+        def finish() -> None:
+            run.pays = False
+            site.tell(EffectDone(run=name, key=answer.key))
+            if run.stops:
+                self._end(run, RunEnded(run=name, error="stopped"))
+            else:
+                self._continue_after_effect(run)
+
+        def charge() -> None:
+            site.charges.append(Charge(site.host, name))
+            self._after(_DISK, run, finish)
+
+        if not answer.granted and any(task_in(one.run) == task_in(name) for one in site.charges):
+            finish()
+        elif answer.before == Before.RUNNING:
+            self._after(_POLL, run, partial(self._ask, run))
+        elif answer.before == Before.UNCONFIRMED:
+            self._end(run, RunEnded(run=name, error="the outcome of the payment is unknown"))
+        else:
+            run.pays = True
+            self._after(payment.takes, run, charge)
+            if payment.timeout_ms:  # the watchdog of `zenmesh.agent`, for a node that is paused
+                self._after(payment.timeout_ms * MILLISECOND + SECOND, run, partial(self._watchdog, run))
+
+    def _watchdog(self, run: Run) -> None:
+        if run.pays:
+            self._stop(run, "it ended with exit status 1")
 
     def _end(self, run: Run, *reports: msgspec.Struct, pause: int = 500) -> None:
         del self._runs[run.order.agent]
@@ -433,7 +509,7 @@ class Workers:
             if run.order.checkpoint is not None and not run.takes:  # it moves again before it has started
                 self._restore(run, run.order.checkpoint)
         for run in self._movable(name):
-            run.done = run.done_at(self._site.now())
+            run.done, run.pays = run.done_at(self._site.now()), False
             run.life, run.works, run.frozen, run.breaks = run.life + 1, False, True, False
         self._copy(name, final=True)
 

@@ -29,6 +29,7 @@ from chaos.scenario import Scenario
 from chaos.simulation import Simulation
 from chaos.summary import Summary
 from chaos.trace import Kind
+from chaos.workers import Charge
 from mesh.protocol.commands import Operation
 from mesh.protocol.core.verifier import MemoVerifier
 from mesh.protocol.effects import Effect, Persist, Send, Trace
@@ -90,6 +91,7 @@ class World(Simulation):
         self.recent_tasks: deque[tuple[Host, Send]] = deque(maxlen=4)  # the targets of cheats
         self.core: Sequence[Host] = ()  # the healed hosts; empty until the faults end
         self.summary = Summary()
+        self.charges: list[Charge] = []
         self.performed: list[AnyAction] = []  # with hosts in place of roles
         self.requests: list[tuple[AnyAction, Host, int]] = []  # that actions have made
         self._found(scenario)

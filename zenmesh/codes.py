@@ -44,6 +44,7 @@ class Code(StrEnum):
     LIMIT_RESERVED = auto()
     DEADLINE_PASSED = auto()
     ATTEMPTS_LOST = auto()
+    UNKNOWN_OUTCOME = auto()
     LEASE_ENDED = auto()
     NO_LENDER = auto()
     CONVERSATION_LOST = auto()

@@ -521,6 +521,8 @@ class Agents:
         run = agent.run if agent else None
         mover = agent if isinstance(agent, LinesAgent) else None
         match order:
+            case StopRun() if run and order.kill_reason:
+                run.abort(order.kill_reason)
             case StopRun() if run:
                 run.stop()
             case LimitRun() if run:

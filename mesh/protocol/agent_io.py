@@ -451,6 +451,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     options: AgentOptions = NO_OPTIONS
     chat: Chat = Chat()
     read_only: bool = False  # a question: no command of the project runs, and no change is reported
+    idempotency_key: str = ""  # identifies the borrower's swarm and the task's key; the same at every lender
     progress: bytes | None = (
         None  # root of what a `lines` agent saved in an earlier attempt; with `repo`, its `state`
     )
@@ -510,6 +511,7 @@ class StopRun(msgspec.Struct, frozen=True, kw_only=True):
     """End a run that is no longer needed, gracefully at first."""
 
     run: str
+    kill_reason: str = ""  # if set, kill the agent immediately and report the run as lost
 
 
 class CopyRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -536,8 +538,17 @@ class DropRun(msgspec.Struct, frozen=True, kw_only=True):
     run: str
 
 
+class Before(StrEnum):
+    """The state of an earlier grant of a once-only effect. Only an agent that polls gets the last two."""
+
+    DONE = "done"
+    UNKNOWN = "unknown"  # its holder has stopped, and the grant passes to the run that asks
+    RUNNING = "running"  # its holder may still be acting: ask again
+    UNCONFIRMED = "unconfirmed"  # the same, but further waiting is unlikely to help
+
+
 class AnswerEffect(msgspec.Struct, frozen=True, kw_only=True):
-    """Grant or refuse the once-only effect `key`. `before` is its outcome in an earlier attempt: done or unknown."""
+    """Grant or refuse the once-only effect `key`. A refusal has a value of `Before`."""
 
     run: str
     key: str
@@ -693,10 +704,19 @@ class EffectAsked(msgspec.Struct, frozen=True, kw_only=True):
 
     run: str
     key: str
+    timeout_ms: int = 0  # kill the agent if the action takes longer; 0: no limit
+    polls: bool = False  # it understands all values of `Before`
 
 
 class EffectDone(msgspec.Struct, frozen=True, kw_only=True):
     """The agent has performed the effect."""
+
+    run: str
+    key: str
+
+
+class EffectReleased(msgspec.Struct, frozen=True, kw_only=True):
+    """The agent has stopped performing the effect, and does not know whether it happened."""
 
     run: str
     key: str

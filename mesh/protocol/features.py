@@ -68,6 +68,7 @@ class Feature(StrEnum):
     PROJECTS = "projects", "0.7", "questions to a project, `--read-only`"
     SAVED_PROGRESS = "saved-progress", "0.7", "saved progress that outlives its lender"
     STANDBY = "standby", "0.7", "an agent that starts while you type"
+    EXCLUSIVE_EFFECTS = "exclusive-effects", "0.7", "`task.once` while an earlier attempt is still running"
 
 
 FEATURES = tuple(feature.value for feature in Feature)  # of this node

@@ -18,7 +18,7 @@ import msgspec
 from chaos.chunk_store import SimulatedChunks
 from chaos.coding import Workspaces
 from chaos.disk import SimulatedDisk
-from chaos.workers import Run, Site, Workers
+from chaos.workers import Charge, Payment, Run, Site, Workers
 from mesh.protocol.agent_io import Pool, RunEnded, RunTask
 from mesh.protocol.chunk_io import MissingFound
 from mesh.protocol.events import Notice
@@ -57,6 +57,8 @@ class SimulatedAgents:
         self.asks = False  # if set, a coding agent asks a question before it ends
         self.dies = False  # if set, a failed run is reported as if its agent had died
         self.effects: tuple[str, ...] = ()  # each run requests these effects before it ends
+        self.payment: Payment | None = None  # if set, each effect is a slow action
+        self.charges: list[Charge] = []
         self.workspaces: dict[str, Workspaces] = defaultdict(Workspaces)  # by host
         self._disk = SimulatedDisk(rng=Rng(0))
         self.shelf = _SharedChunks(self._disk)
@@ -66,6 +68,7 @@ class SimulatedAgents:
 
     def plan(self, run: Run) -> None:
         run.takes, run.effects, run.asks = self.takes, self.effects, self.asks
+        run.payment = self.payment
         self.runs.append(run)
 
     def last_step(self) -> int:
@@ -93,7 +96,8 @@ class SimulatedAgents:
             later(0, lambda: world.deliver(host, Notice(body=body)))
 
         if machine not in self._workers:
-            site = Site(host.name, self._disk, self.workspaces[host.name], lambda: world.now, later, tell)
+            workspaces = self.workspaces[host.name]
+            site = Site(host.name, self._disk, workspaces, lambda: world.now, later, tell, self.charges)
             self._workers[machine] = Workers(site, self.pools.get(host.name, ()), self)
             self._workers[machine].shelf = self.shelf
         return self._workers[machine]

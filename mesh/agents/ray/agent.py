@@ -45,6 +45,7 @@ from mesh.protocol.agent_io import (
     DropRun,
     EffectAsked,
     EffectDone,
+    EffectReleased,
     FreezeRun,
     KeptDeleted,
     RunCopied,
@@ -269,7 +270,9 @@ class RayAgent:
                 return report.agent == self.context.name
             case DependenciesChecked():
                 return report.check in self._checks
-            case RunProgress() | RunOutput() | EffectAsked() | EffectDone() | RunCopied() | RunEnded() | RunSaved():
+            case EffectAsked() | EffectDone() | EffectReleased():
+                return report.run in self._runs
+            case RunProgress() | RunOutput() | RunCopied() | RunEnded() | RunSaved():
                 return report.run in self._runs
         return False
 

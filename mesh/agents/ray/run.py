@@ -32,7 +32,7 @@ class RemoteRun(Run):
     def stop(self, reason: str = "it was stopped") -> None:
         """Tell the worker to stop the run."""
         super().stop(reason)
-        self._channel.send(StopRun(run=self.order.run))
+        self._channel.send(StopRun(run=self.order.run, kill_reason=reason if self.aborted else ""))
 
     def tell(self, order: TellRun) -> None:
         """Forward an update from the borrower to the worker."""

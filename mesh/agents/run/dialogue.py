@@ -8,7 +8,7 @@
     agent → {"op": "event", "task": "t1", "kind": "todos", "value": {…}} the same for `mesh.protocol.task_events`
     agent → {"op": "effect", "key": "mail-17"}                           may I do this once-only thing?
     node  → {"op": "effect", "key": "mail-17", "granted": true}          else "before": "done" or "unknown"
-    agent → {"op": "done", "key": "mail-17"}
+    agent → {"op": "done", "key": "mail-17"}                             or "release" if the action failed
     agent → {"op": "result", "task": "t1", "value": {…}}
     agent → {"op": "error", "task": "t1", "message": "…", "retry_after_s": 30}
     node  → {"op": "cancel", "task": "t1"}                               end this task soon
@@ -28,6 +28,7 @@ too. So a message may follow other text on its line, and a task's last message m
 
 from __future__ import annotations
 
+import math
 import os
 import re
 from collections.abc import Callable, Mapping
@@ -43,7 +44,15 @@ from mesh.agents.log import FILE_BYTES
 from mesh.agents.run.run import Run
 from mesh.agents.sandbox.processes import READ_BYTES, Ended, Process
 from mesh.agents.workspaces import recovery
-from mesh.protocol.agent_io import AgentReady, AnswerEffect, EffectAsked, EffectDone, RunEnded, RunProgress
+from mesh.protocol.agent_io import (
+    AgentReady,
+    AnswerEffect,
+    EffectAsked,
+    EffectDone,
+    EffectReleased,
+    RunEnded,
+    RunProgress,
+)
 from mesh.protocol.task_events import LINES, OF_AGENTS, TALK, Answered, Said, as_line, decode, encode
 from wire.errors import ZenmeshError
 from zenmesh.codes import plain
@@ -54,6 +63,7 @@ NOISY = 100  # lines at once, after which the agent must wait, so that the node 
 PROGRESS_S = 0.1  # between two reports of how far a run is
 NOTE_CHARS = 500
 EFFECT_CHARS = 256
+MAX_TIMEOUT_S = 24 * 3600  # of an effect
 MAX_ASKED = 1000  # effects that wait for their answers
 MAX_UNREAD = 32 << 20  # bytes of the node that wait for the agent to read them
 MAX_RETRY_AFTER_S = 24 * 3600
@@ -78,6 +88,8 @@ class _Line(msgspec.Struct):
     warning: Any = ""
     command: Any = ""  # only the ACP adapter sets this
     retry_after_s: Any = 0
+    timeout_s: Any = None
+    poll: Any = False
     granted: Any = None  # only the node sets this, so it marks an echo of the node's line
 
 
@@ -135,7 +147,7 @@ class Dialogue:
         # how many `done` messages may still be forwarded: one per answer, and some for an earlier process
         self._dones_left = 0
         self.leaving = False  # it was told to drain
-        self._held: list[str] | None = None  # requests for effects that are held back before a `drain`
+        self._held: list[EffectAsked] | None = None  # requests for effects that are held back before a `drain`
         self._context = place
         self._nursery = nursery
         self._given: Run | None = None
@@ -166,7 +178,7 @@ class Dialogue:
         order, view = run.order, self._context.view
         paths = {"dir": str(view.task), "out": str(view.out), "state": str(view.state)}
         one_line = msgspec.Raw(value.translate(_ONE_LINE))
-        more: dict[str, object] = {**paths}
+        more: dict[str, object] = {**paths, "idempotency_key": order.idempotency_key}
         if self._context.pool.coding_agent:
             if services := run.services:
                 more |= {"services": services, "untouched": run.is_untouched}
@@ -212,8 +224,8 @@ class Dialogue:
     def release_effects(self) -> None:
         """Send the queued requests for effects to the borrower, because the agent does not move after all."""
         held, self._held = self._held or [], None
-        for key in held:
-            self._ask(key)
+        for request in held:
+            self._ask(request)
 
     def drain(self, within_s: float) -> None:
         """Ask the agent to exit."""
@@ -359,26 +371,32 @@ class Dialogue:
         self._report_progress()
 
     def _on_effect(self, said: _Line) -> None:
-        key = _text(said.key)
+        key, limit = _text(said.key), said.timeout_s
         if len(key) > EFFECT_CHARS:  # a truncated key could collide with another
             self._context.log.note(f"refused: the key of an effect has at most {EFFECT_CHARS} characters")
             self.say("effect", key=key, granted=False, before="unknown")
         elif len(self.asked) + len(self._held or ()) >= MAX_ASKED:
             self._kill(f"it asked for more than {MAX_ASKED} effects without waiting for the answers")
-        elif self._held is not None:
-            self._held.append(key)
+        elif self._run is None:
+            return
+        elif limit is not None and not (type(limit) in (int, float) and 0 < limit <= MAX_TIMEOUT_S):
+            self._kill(f"timeout_s of an effect must be a number above 0 and at most {MAX_TIMEOUT_S}")
         else:
-            self._ask(key)
+            timeout_ms = math.ceil((limit or 0) * 1000)
+            self._ask(EffectAsked(run=self._run.order.run, key=key, timeout_ms=timeout_ms, polls=said.poll is True))
 
-    def _ask(self, key: str) -> None:
-        if self._run is not None:
-            self.asked.append(key)
-            self._context.report(EffectAsked(run=self._run.order.run, key=key))
+    def _ask(self, request: EffectAsked) -> None:
+        if self._held is not None:
+            self._held.append(request)
+        elif self._run is not None:
+            self.asked.append(request.key)
+            self._context.report(request)
 
     def _on_done(self, said: _Line) -> None:
         if self._run is not None and self._dones_left and len(key := _text(said.key)) <= EFFECT_CHARS:
             self._dones_left -= 1
-            self._context.report(EffectDone(run=self._run.order.run, key=key))
+            report = EffectDone if said.op == "done" else EffectReleased
+            self._context.report(report(run=self._run.order.run, key=key))
 
     def _on_result(self, said: _Line) -> None:
         if (run := self._ended_by(said)) is None:
@@ -422,6 +440,7 @@ HANDLERS: Mapping[str, Callable[[Dialogue, _Line], None]] = {
     "planning": Dialogue._on_planning,
     "effect": Dialogue._on_effect,
     "done": Dialogue._on_done,
+    "release": Dialogue._on_done,
     "result": Dialogue._on_result,
     "error": Dialogue._on_error,
 }

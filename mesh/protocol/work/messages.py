@@ -54,6 +54,8 @@ MAX_ATTACHED = 25  # to one task, in all
 MAX_ATTACHMENT = 20 * 1024 * 1024  # bytes of one
 MAX_WAITING_S = 30 * 60  # the total wait for answers on one lease; it does not count against a time limit
 LEASE_TTL = seconds(30)  # a lease ends this long after its last renewal
+MAX_GRANT_AGE = seconds(5)  # a lender ignores a grant with a timeout that arrives this long after its request
+MAX_EFFECT_MS = 24 * 3600 * 1000  # the longest timeout of an effect
 CONVERSATION_S = 7 * 24 * 3600  # a lender keeps a conversation this long after its last turn
 RESULT_S = 30 * 24 * 3600  # and a result that was not fetched this long: a laptop may be closed for a holiday
 MAX_ABOUT = 200  # characters
@@ -597,16 +599,25 @@ class EffectRequest(Struct, frozen=True, array_like=True):
     key: EffectKey
     number: Natural
     done: bool = False
+    polls: bool = False  # answer immediately, even while another run holds the grant
+    timeout_ms: Annotated[int, Meta(ge=0, le=MAX_EFFECT_MS)] = 0  # the lender kills a slower agent; 0: no limit
+    sent_ms: Natural = 0  # with a timeout: the time from the first transmission of the request to this one
+    released: bool = False  # not a request: the agent has stopped acting on the answer to `number`
+
+    EARLIER_FIELDS = 4
 
 
 class EffectAnswer(Struct, frozen=True, array_like=True):
-    """Grants an effect durably, or refuses it. `before` is the outcome of the earlier grant: done or unknown."""
+    """Grants an effect durably, or refuses it. A refusal has a value of `agent_io.Before`."""
 
     run: Run
     key: EffectKey
     number: Natural
     granted: bool
     before: Annotated[str, Meta(max_length=16)] = ""
+    sent_ms: Natural = 0  # copied from the request
+
+    EARLIER_FIELDS = 5
 
 
 class OutputLine(Struct, frozen=True, array_like=True):

@@ -362,10 +362,16 @@ def _agent_bodies() -> dict[MessageType, list[Struct]]:
         MessageType.COPIES_DELETED: [CopiesDeleted(lease)],
         MessageType.WORK_COPY: [WorkCopy(lease, 0, cbor.encode_struct(Parcel((), (), ((task.task, 7),))), True)],
         MessageType.WORK_COPIED: [WorkCopied(lease, 0, (task.task,))],
-        MessageType.EFFECT: [EffectRequest(run, "mail-17", 1), EffectRequest(run, "mail-17", 0, True)],
+        MessageType.EFFECT: [
+            EffectRequest(run, "mail-17", 1),
+            EffectRequest(run, "mail-17", 0, True),
+            EffectRequest(run, "mail-17", 2, polls=True, timeout_ms=30_000, sent_ms=2000),
+            EffectRequest(run, "mail-17", 2, released=True),
+        ],
         MessageType.EFFECT_ANSWER: [
             EffectAnswer(run, "mail-17", 1, True),
             EffectAnswer(run, "mail-17", 1, False, "done"),
+            EffectAnswer(run, "mail-17", 2, False, "running", 2000),
         ],
         MessageType.MOVE_REQUEST: [
             MoveRequest(

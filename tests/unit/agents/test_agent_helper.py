@@ -1,4 +1,4 @@
-"""`zenmesh.agent`, as the node runs it: in a Python that has nothing installed."""
+"""Tests `zenmesh.agent` the way a node runs it: in an interpreter without any installed packages."""
 
 from __future__ import annotations
 
@@ -15,16 +15,19 @@ from mesh.protocol.agent_io import (
     DependenciesChecked,
     EffectAsked,
     EffectDone,
+    EffectReleased,
     Mode,
     Pool,
     RunOutput,
     RunProgress,
+    StopRun,
 )
 from tests.support.agents import bubblewrap, working
 
 
-def helped(body: str, options: str = "", kind: str = "def", **settings: Any) -> Pool:
-    code = f"import os\nfrom zenmesh.agent import *\n@agent({options})\n{kind} work(task):\n    {body}\nwork.run()"
+def helped(body: str, options: str = "", kind: str = "def", prelude: str = "", **settings: Any) -> Pool:
+    code = f"import os\nfrom zenmesh.agent import *\n{prelude}\n"
+    code += f"@agent({options})\n{kind} work(task):\n    {body}\nwork.run()"
     return Pool(type="test", command=(sys.executable, "-S", "-c", code), mode=Mode.LINES, **settings)
 
 
@@ -43,7 +46,7 @@ async def test_values_errors_and_output_reach_the_node(tmp_path: Path, closed: b
 
 
 @pytest.mark.long
-async def test_a_task_is_cancelled_or_moves_with_what_it_saved(tmp_path: Path) -> None:
+async def test_task_can_be_cancelled_or_moved_with_its_saved_state(tmp_path: Path) -> None:
     body = """if task.resumed: return task.saved
     task.save({"step": task.input}); task.progress(0.5); task.sleep(600)"""
     async with working(tmp_path, helped(body, count=2)) as driver:
@@ -57,23 +60,69 @@ async def test_a_task_is_cancelled_or_moves_with_what_it_saved(tmp_path: Path) -
         assert (await driver.ended(run)).value == b'{"step": 2}'
 
 
-async def test_an_action_happens_once(tmp_path: Path) -> None:
-    body = """acts, happened = [], None if task.input is None else lambda: task.input
-    task.once("mail", lambda: acts.append(1), happened=happened)
+ONCE = """acts, checks = [], task.input
+    task.once("mail", lambda: acts.append(1), happened=None if checks is None else lambda: checks.pop(0))
     return len(acts)"""
-    cases = [("", None, b"1"), ("done", None, b"0"), ("unknown", True, b"0"), ("unknown", False, b"1")]
-    async with working(tmp_path, helped(body)) as driver:
-        for before, happened, value in [*cases, ("unknown", None, None)]:
-            run = await driver.start("test-1", happened)
-            await driver.heard(EffectAsked, key="mail")
-            driver.order(AnswerEffect(run=run, key="mail", granted=not before, before=before))
+
+
+async def test_action_runs_only_with_a_grant(tmp_path: Path) -> None:
+    cases = [  # the node's answers, the results of `happened`, the task's result, and the agent's report
+        ([""], None, b"1", EffectDone),
+        (["done"], None, b"0", None),
+        (["unknown"], [True], b"0", EffectDone),
+        (["unknown"], [False], b"1", EffectDone),
+        (["unknown"], None, None, EffectReleased),
+        (["running"], [True], b"0", EffectDone),
+        (["running", "unknown"], [False, True], b"0", EffectDone),
+        (["unconfirmed"], [False], None, None),
+    ]
+    pool = helped(ONCE, prelude="import zenmesh.agent; zenmesh.agent._POLL_S = 0")
+    async with working(tmp_path, pool) as driver:
+        for answers, checks, value, report in cases:
+            run = await driver.start("test-1", checks)
+            for before in answers:
+                await driver.heard(EffectAsked, key="mail", polls=True, timeout_ms=0)
+                driver.order(AnswerEffect(run=run, key="mail", granted=not before, before=before))
             assert (await driver.ended(run)).value == value
-            assert (EffectDone(run=run, key="mail") in driver.history) == (value is not None and before != "done")
+            reports = [one for one in driver.history if isinstance(one, EffectDone | EffectReleased)]
+            assert [type(one) for one in reports if one.run == run] == ([report] if report else [])
 
 
-async def test_dependencies_are_checked_as_the_agent_sees_them(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.parametrize("node_kills", [True, False])
+async def test_agent_is_killed_when_an_action_times_out(tmp_path: Path, node_kills: bool) -> None:
+    body = """task.once("pay", lambda: time.sleep(600), timeout=task.input)"""
+    pool = helped(body, prelude="import time, zenmesh.agent; zenmesh.agent._WATCHDOG_S = 0")
+    async with working(tmp_path, pool) as driver:
+        run = await driver.start("test-1", 600 if node_kills else 0.01)
+        await driver.heard(EffectAsked, timeout_ms=600_000 if node_kills else 10)
+        driver.order(AnswerEffect(run=run, key="pay", granted=True))
+        if node_kills:
+            driver.order(StopRun(run=run, kill_reason="too slow"))
+        ended = await driver.ended(run)
+    assert (ended.lost, ended.error == "too slow") == (True, node_kills)
+
+
+async def test_outcome_waits_for_an_action_in_another_thread(tmp_path: Path) -> None:
+    body = """started = threading.Event()
+    def pay(): started.set(); task._changes.wait(lambda: task._ended); task.say("paid")
+    threading.Thread(target=task.once, args=("pay", pay)).start(); started.wait()"""
+    async with working(tmp_path, helped(body, prelude="import threading")) as driver:
+        run = await driver.start("test-1")
+        await driver.heard(EffectAsked)
+        driver.order(AnswerEffect(run=run, key="pay", granted=True))
+        assert "paid" in (await driver.ended(run)).log
+    assert EffectDone(run=run, key="pay") in driver.history
+
+
+async def test_idempotency_key_depends_only_on_the_task_and_the_action(tmp_path: Path) -> None:
+    async with working(tmp_path, helped("return task.idempotency_key(task.input)")) as driver:
+        cases = [("a" * 32, "pay"), ("a" * 32, "pay"), ("a" * 32, "mail"), ("b" * 32, "pay")]
+        keys = [await driver.result("test-1", action, idempotency_key=task) for task, action in cases]
+    assert (keys[0], len(set(keys))) == (keys[1], 3)
+    assert keys[0] == "bdf1fd127f25aa1fbcfd8d9cf8e43133"  # it must not change between versions
+
+
+async def test_dependencies_are_checked_inside_the_sandbox(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "unseen").touch(0o755)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
     for name in ("GIVEN", "WITHHELD"):

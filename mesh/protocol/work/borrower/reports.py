@@ -2,8 +2,6 @@
 
 Only a node that was given a run may report on it (`mesh.protocol.work.senders`). After a move the earlier lender may
 still deliver output and report effects as done. Everything else counts only from the node that has the run now.
-
-This node grants each effect once for the key of a task, whatever became of the attempt that asked for it.
 """
 
 from __future__ import annotations
@@ -28,16 +26,16 @@ from mesh.protocol.spending import MAX_TOKENS, Usage
 from mesh.protocol.task_events import TALK, Cost
 from mesh.protocol.work.borrower.attempt import Attempt, task_of
 from mesh.protocol.work.borrower.checkpoints import Checkpoints
+from mesh.protocol.work.borrower.grants import Grants
 from mesh.protocol.work.borrower.live import next_line
 from mesh.protocol.work.borrower.notices import TaskAsks
 from mesh.protocol.work.borrower.resolutions import Resolutions
 from mesh.protocol.work.borrower.store import TaskStore
-from mesh.protocol.work.borrower.task import Effect, Task
+from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
 from mesh.protocol.work.commands import TaskState
 from mesh.protocol.work.files import Files
 from mesh.protocol.work.messages import (
-    EffectAnswer,
     EffectRequest,
     OutputAck,
     TaskAck,
@@ -74,6 +72,7 @@ class Reports(Service):
         self._tasks = tasks
         self._checkpoints = Checkpoints(files, store, tasks)
         self._resolutions = Resolutions()
+        self._grants = Grants(direct, store, tasks)
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
         return {UnresolvedFound: self._resolutions.on_found}
@@ -216,6 +215,7 @@ class Reports(Service):
             self._turn_away_result(peer, result, now, out)
             return
         task, attempt = held
+        self._grants.on_run_ended(peer, result.run, now)
         self._book(task, attempt, result.usage, now, out, works=False)
         if not result.uncounted or peer == self._context.me.peer:  # this node's own runs reported at once
             self._tasks.release(task, result.run, now, out)
@@ -296,6 +296,7 @@ class Reports(Service):
             self._tasks.give_up(task, why, now, out)
 
     def _turn_away_result(self, peer: PeerId, result: TaskResult, now: Instant, out: Outbox) -> None:
+        self._grants.on_run_ended(peer, result.run, now)
         if not self._is_current(result.run):
             self._acknowledge(peer, result, now, out)
 
@@ -309,23 +310,12 @@ class Reports(Service):
         task = self._store.get(task_of(question.run))
         if task is None:
             return
-        known = self._store.effect(task.key, question.key)
-        if question.done:
-            if known is not None and not known.done:
-                self._store.save_effect(replace(known, done=True), now, out)
-            return
-        if (held := self._held(peer, question.run)) is None:
-            return
-        if known is None and not task.ended and not held[1].answered:
-            task.lost = 0  # it makes progress, so the task is not the cause of its lost attempts
-            known = Effect(task_key=task.key, key=question.key, run=question.run, number=question.number)
-            self._store.save_effect(known, now, out)
-        granted = known is not None and (known.run, known.number) == (question.run, question.number)
-        before = "" if granted or known is None else "done" if known.done else "unknown"
-        answer = EffectAnswer(
-            run=question.run, key=question.key, number=question.number, granted=granted, before=before
-        )
-        self._direct.send(peer, MessageType.EFFECT_ANSWER, answer, now, out)
+        if question.done or question.released:
+            self._grants.on_report(peer, task, question, now, out)
+        elif not self._is_current(question.run):
+            self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=question.run), now, out)
+        elif (held := self._held(peer, question.run)) is not None:
+            self._grants.on_request(peer, held[0], question, now, out)
 
     # moves
 

@@ -488,6 +488,17 @@ class Task(Struct, array_like=True, kw_only=True):
         )
 
 
+class Holder(Struct, frozen=True, array_like=True):
+    """The only run that may perform an effect. The fields are those of its request."""
+
+    run: str
+    number: Natural
+    lender: str
+    timeout_ms: Natural = 0
+    sent_ms: Natural = 0
+    released: bool = False
+
+
 class Effect(Struct, frozen=True, array_like=True, kw_only=True):
     """A once-only effect that was granted; the body of an EFFECT record."""
 
@@ -496,3 +507,4 @@ class Effect(Struct, frozen=True, array_like=True, kw_only=True):
     run: str
     number: Natural
     done: bool = False
+    holder: Holder | None = None  # None in a record of an earlier version: the holder is `run`

@@ -8,17 +8,21 @@ from __future__ import annotations
 from functools import partial
 from typing import NamedTuple
 
-from mesh.protocol.agent_io import AnswerCall, AnswerEffect, RunCall
+from msgspec.structs import replace
+
+from mesh.protocol.agent_io import AnswerCall, AnswerEffect, Before, EffectAsked, RunCall
 from mesh.protocol.commands import FailureKind
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.direct import Direct
 from mesh.protocol.core.sendable import Unsendable, sendable
 from mesh.protocol.effects import Instruct
+from mesh.protocol.features import Feature
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.work.lender.grants import HeldGrants
 from mesh.protocol.work.lender.roster import Run, borrower_of, run_name
-from mesh.protocol.work.messages import CallAnswer, EffectAnswer, EffectRequest, TaskCall
+from mesh.protocol.work.messages import MAX_GRANT_AGE, CallAnswer, EffectAnswer, EffectRequest, TaskCall
 from wire.ids import PeerId
-from wire.time import Instant, seconds
+from wire.time import MILLISECOND, Instant, seconds
 from wire.types import KIB, MessageType
 
 AGAIN = seconds(2)  # the pause before a question is repeated; as much is added for each 64 KiB of its size
@@ -29,25 +33,25 @@ class _Question(NamedTuple):
     kind: MessageType
     body: EffectRequest | TaskCall
     call: int = 0  # the runtime's number for it
+    agent: str = ""
+    asked: Instant = 0
 
 
 class Questions:
     """The open questions of all runs."""
 
-    def __init__(self, context: Context, direct: Direct) -> None:
+    def __init__(self, context: Context, direct: Direct, grants: HeldGrants) -> None:
         self._context = context
         self._direct = direct
+        self._grants = grants
         self._open: dict[str, dict[int, _Question]] = {}  # by run and number
 
-    def ask_effect(self, run: Run, key: str, now: Instant, out: Outbox) -> None:
-        """Ask whether the agent may do `key`. Raises Unsendable if the answer could not travel."""
-        request = EffectRequest(run.order.run, key, self._number())
-        sendable(MessageType.EFFECT_ANSWER, EffectAnswer(request.run, key, request.number, False, "unknown"))
-        self._ask(run, _Question(MessageType.EFFECT, request), now, out)
-
-    def effect_done(self, run: Run, key: str, now: Instant, out: Outbox) -> None:
-        """Report that the agent has performed the effect."""
-        self._direct.send(run.borrower, MessageType.EFFECT, EffectRequest(run.order.run, key, 0, done=True), now, out)
+    def ask_effect(self, run: Run, notice: EffectAsked, now: Instant, out: Outbox) -> None:
+        """Ask whether the agent may perform an effect. Raises Unsendable if the answer could not travel."""
+        name, key, number = run.order.run, notice.key, self._number()
+        sendable(MessageType.EFFECT_ANSWER, EffectAnswer(name, key, number, False, Before.UNCONFIRMED.value, number))
+        request = EffectRequest(name, key, number, polls=notice.polls, timeout_ms=notice.timeout_ms)
+        self._ask(run, _Question(MessageType.EFFECT, request, agent=run.loan.agent.name, asked=now), now, out)
 
     def call(self, run: Run, notice: RunCall, now: Instant, out: Outbox) -> None:
         """Pass a call on, or refuse it at once."""
@@ -62,10 +66,18 @@ class Questions:
         """Hand the answer to the agent, once. Ignore an answer about another key: the agent would keep waiting."""
         name = run_name(peer, answer.run)
         question = self._open.get(name, {}).get(answer.number)
-        if question is not None and question.body == EffectRequest(answer.run, answer.key, answer.number):
-            self._settle(name, answer.number)
-            order = AnswerEffect(run=name, key=answer.key, granted=answer.granted, before=answer.before)
-            out.add(Instruct(order=order))
+        if question is None or not isinstance(request := question.body, EffectRequest) or request.key != answer.key:
+            return
+        before, is_exclusive = answer.before, self._direct.knows(peer, Feature.EXCLUSIVE_EFFECTS)
+        if request.polls and not (is_exclusive or answer.granted or before == Before.DONE):
+            before = Before.UNCONFIRMED.value  # an older borrower does not check that the holder has stopped
+        if answer.granted or before == Before.UNKNOWN:
+            age = now - question.asked - answer.sent_ms * MILLISECOND
+            if request.timeout_ms and is_exclusive and age > MAX_GRANT_AGE:
+                return  # the borrower's timer is too far ahead; the next repetition restarts it
+            self._grants.add(name, question.agent, request, now)
+        self._settle(name, answer.number)
+        out.add(Instruct(order=AnswerEffect(run=name, key=answer.key, granted=answer.granted, before=before)))
 
     def on_call_answer(self, peer: PeerId, answer: CallAnswer, now: Instant, out: Outbox) -> None:
         """Hand the answer to the agent, once."""
@@ -116,6 +128,8 @@ class Questions:
 
     def _send(self, peer: PeerId, question: _Question, now: Instant, out: Outbox) -> None:
         body = question.body
+        if isinstance(body, EffectRequest) and body.timeout_ms:
+            body = replace(body, sent_ms=(now - question.asked) // MILLISECOND)
         if self._direct.send(peer, question.kind, body, now, out):
             size = len(body.body) if isinstance(body, TaskCall) else 0
             at = now + AGAIN * (1 + size // (64 * KIB))

@@ -24,6 +24,7 @@ from mesh.protocol.agent_io import (
     Chat,
     EffectAsked,
     EffectDone,
+    EffectReleased,
     ExpectRun,
     Mode,
     Pool,
@@ -52,6 +53,7 @@ from mesh.protocol.peers.links import Link
 from mesh.protocol.work.lender.audit.history import LentStop
 from mesh.protocol.work.lender.backlog import Backlogs, unstarted
 from mesh.protocol.work.lender.conversations import ANOTHER_TURN
+from mesh.protocol.work.lender.grants import HeldGrants
 from mesh.protocol.work.lender.notices import FilesCame
 from mesh.protocol.work.lender.offers import unmet_by
 from mesh.protocol.work.lender.output import LiveOutput
@@ -80,7 +82,7 @@ from mesh.protocol.work.messages import (
 )
 from mesh.protocol.work.saved_progress import LINES_AGENT, is_progress, lines_agent
 from mesh.protocol.work.senders import Sender, guarded
-from wire.ids import PeerId
+from wire.ids import PeerId, sha256
 from wire.time import SECOND, Instant
 from wire.types import MessageType
 from zenmesh import results
@@ -113,7 +115,8 @@ class Runs(Service):
         self._backlogs = Backlogs(context, parts.roster, self._results)
         self._unfinished = Unfinished(parts.roster)
         self._output = LiveOutput(context, direct)
-        self._questions = Questions(context, direct)
+        self._grants = HeldGrants(context, direct)
+        self._questions = Questions(context, direct, self._grants)
         self._steering = Steering(context, parts.files)
         self._fetching: list[Run] = []  # once for each directory on its way, also after the run's end
         self._recent: deque[results.RecentRun] = deque(maxlen=RECENT)
@@ -143,7 +146,8 @@ class Runs(Service):
             RunOutput: self._of_run(self._run_output),
             RunCall: self._of_run(self._questions.call),
             EffectAsked: self._of_run(self._effect_asked),
-            EffectDone: self._of_run(self._effect_done),
+            EffectDone: self._effect_done,
+            EffectReleased: lambda notice, now, out: self._grants.release(notice.run, notice.key, now, out),
             RunSaved: self._of_run(self._run_saved),
             RunUsage: self._run_usage,
             RunEnded: self._run_ended,
@@ -199,6 +203,8 @@ class Runs(Service):
         self._output.linked(peer, now, out)
         for lines in filter(None, (kept.lines for kept in results.values())):
             self._output.take_up(peer, lines, now, out)
+        for name in (*(run.name for run in runs), *results):
+            self._grants.repeat_done(name, now, out)
         self._questions.linked(peer, now, out)
         for run in runs:
             self._tell_progress(run, now, out)
@@ -221,7 +227,8 @@ class Runs(Service):
         return next((node for node in nodes if self.knows(run_name(node, run))), peer)
 
     def _under_way(self, name: str) -> bool:
-        return name in self._roster.runs or name in self._roster.stopping or self._backlogs.has(name)
+        roster = self._roster
+        return name in roster.runs or name in roster.stopping or self._backlogs.has(name) or self._grants.has(name)
 
     def unfetched(self) -> int:
         """Count the results that wait for their borrowers."""
@@ -234,6 +241,8 @@ class Runs(Service):
     def report(self, peer: PeerId, run: str, why_unknown: str, now: Instant, out: Outbox) -> None:
         """Resend the result of a run, or report an unknown run as lost. Send nothing while the run is under way."""
         name = run_name(peer, run)
+        if name not in self._roster.runs:
+            self._grants.repeat_done(name, now, out)
         if not self._results.repeat(name, now, out) and not self._under_way(name):
             unknown = TaskResult(run, None, why_unknown, lost=True, uncounted=True)
             self._direct.send(peer, MessageType.TASK_RESULT, unknown, now, out)
@@ -278,6 +287,7 @@ class Runs(Service):
         duration_s = min(order.duration_s, run.pool.max_duration_s, lent.left_s(now))
         words, attended = self._steering.start(run, duration_s, now)
         draft = self._lender.drafts.of_run(run)
+        swarm = self._context.swarm_behind(run.borrower) or b""
         task = RunTask(
             agent=agent.name,
             run=run.name,
@@ -289,7 +299,7 @@ class Runs(Service):
             epoch=lent.lease.epoch,
             checkpoint=run.checkpoint,
             duration_s=duration_s,
-            borrower=(self._context.swarm_behind(run.borrower) or b"").hex(),
+            borrower=swarm.hex(),
             raw=order.raw,
             input_files=order.input_files,
             repo=order.repo,
@@ -320,6 +330,7 @@ class Runs(Service):
             options=order.options,
             chat=_chat_for(run),
             read_only=order.read_only,
+            idempotency_key=sha256(swarm + order.key.encode()).hex()[:32],  # `run.key` differs between lenders
         )
         out.add(Instruct(order=task))
 
@@ -374,6 +385,7 @@ class Runs(Service):
             arrived.left()
         self._lender.metering.close(run.name, now, out)
         self._unfinished.close(run.name, out)
+        self._grants.release_run(run.name, now, out)
         self._lender.conversations.turn_moved(run, to, now, out)
         self._backlogs.give_back(run.loan, now, out)
         self._over(run, "moved", now, out)
@@ -588,15 +600,18 @@ class Runs(Service):
 
     def _effect_asked(self, run: Run, notice: EffectAsked, now: Instant, out: Outbox) -> None:
         try:
-            self._questions.ask_effect(run, notice.key, now, out)
+            self._questions.ask_effect(run, notice, now, out)
         except Unsendable as error:
-            out.add(Instruct(order=StopRun(run=run.name)))
-            self._finish(run, RunEnded(run=run.name, error=f"the key of an effect cannot be sent: {error}"), now, out)
+            why = f"the key of an effect cannot be sent: {error}"
+            out.add(Instruct(order=StopRun(run=run.name, kill_reason=why)))  # it may hold another grant
+            self._finish(run, RunEnded(run=run.name, error=why), now, out)
 
-    def _effect_done(self, run: Run, notice: EffectDone, now: Instant, out: Outbox) -> None:
-        self._questions.effect_done(run, notice.key, now, out)
+    def _effect_done(self, notice: EffectDone, now: Instant, out: Outbox) -> None:
+        if self._under_way(notice.run):
+            self._grants.finish(notice.run, notice.key, now, out)
 
     def _run_ended(self, notice: RunEnded, now: Instant, out: Outbox) -> None:
+        self._grants.release_run(notice.run, now, out)
         if notice.changed and (metered := self._lender.metering.run(notice.run)) is not None:
             self._lender.history.changed(metered, notice, out)
         if (run := self._roster.runs.get(notice.run)) is not None:
@@ -607,6 +622,7 @@ class Runs(Service):
 
     def _agent_is_idle(self, notice: AgentReady | AgentGone, now: Instant, out: Outbox) -> None:
         """Report the stopping runs of an idle or dead agent as lost: saved work is always reported before this."""
+        self._grants.release_agent(notice.agent, now, out)
         for turn in self._unfinished.stopping():
             if turn.conversation.agent == notice.agent:
                 self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)

@@ -132,7 +132,7 @@ def test_a_task_begins_anew_only_if_its_agent_was_lost(
     assert (done["state"], done["result"], len(agents.runs)) == ("DONE", {"by": lender}, runs)
 
 
-@pytest.mark.parametrize(("reported", "outcome"), [(True, "done"), (False, "unknown")])
+@pytest.mark.parametrize(("reported", "outcome"), [(True, "done"), (False, "running")])
 def test_an_effect_is_granted_once_over_all_attempts(reported: bool, outcome: str) -> None:
     """The lender dies after the grant: before or after it has reported the effect as done."""
     sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
