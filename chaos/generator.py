@@ -31,6 +31,7 @@ from chaos.actions import (
     Move,
     MoveConversations,
     Pause,
+    Pay,
     Remove,
     Roam,
     Say,
@@ -67,6 +68,8 @@ TASKS_PER_S = 0.5
 DEMANDING_PER_S = 0.2  # tasks that name their lenders, or a budget
 BATCHES_PER_S = 0.05  # at most
 BATCH_LEAD_MS = 400  # the longest time by which a batch precedes a fault
+MAX_PAYMENTS = 2
+MAX_PAYMENT_MS = 20_000
 COSTLY = 0.3  # the share of lenders whose agents have a cost
 MOST_MOVES_PER_S = 1.0
 WITH_CODERS = 0.7  # the share of seeds with agents that also have coding agents
@@ -145,6 +148,7 @@ def generate(
         costly = tuple(host for host in lenders if lending.random() < COSTLY)
         actions += demanding_tasks(lending.split("demands"), hosts, lenders, faults_s)
         actions += batches(lending.split("batches"), hosts, lenders, faults, faults_s)
+        actions += payments(Rng(seed).split("payments"), hosts, faults)
         actions += cheats(lending.split("cheats"), groups["hostile"], faults_s)
         if len(lenders) > 1:
             actions += moves(lending.split("moves"), lenders, faults_s)
@@ -248,6 +252,22 @@ def tasks(rng: Rng, hosts: list[str], faults_s: int, per_s: float = TASKS_PER_S)
             priority=rng.choice([Priority.NORMAL, Priority.HIGH]),
         )
         for _ in range(round(faults_s * per_s))
+    ]
+
+
+def payments(rng: Rng, hosts: list[str], faults: Sequence[AnyAction]) -> list[AnyAction]:
+    """Draw slow payments that start shortly before faults.
+
+    All have a timeout. Without one, a retry may wait for its first lender for longer than the run lasts.
+    """
+    return [
+        Pay(
+            at_ms=max(0, fault.at_ms - rng.randbelow(4_000)),
+            host=rng.choice(hosts),
+            takes_ms=(takes_ms := 1 + rng.randbelow(MAX_PAYMENT_MS)),
+            timeout_ms=takes_ms + 1_000,
+        )
+        for fault in rng.sample(list(faults), min(len(faults), rng.randbelow(MAX_PAYMENTS + 1)))
     ]
 
 

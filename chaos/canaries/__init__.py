@@ -23,6 +23,7 @@ from chaos.actions import (
     Lie,
     Link,
     Move,
+    Pay,
     Propose,
     Say,
     Silence,
@@ -43,6 +44,7 @@ from chaos.canaries.lending import (
     AgentLentTwice,
     GrantedAgain,
     LateCheckpointWins,
+    RetryIgnoresHolder,
     RunningTasksLost,
     WaitsForDeadLender,
 )
@@ -148,6 +150,12 @@ SPENT_UNSEEN: tuple[AnyAction, ...] = (  # a lender works on while it is cut off
     Cut(at_ms=6_000, sources=("s2",), targets=("s1", "s3"), for_ms=90_000),
     Start(at_ms=6_000, host="s3"),
 )
+PAID_UNSEEN: tuple[AnyAction, ...] = (  # s2 is cut off during a slow payment, and the task is retried at s3
+    Crash(at_ms=0, host="s3"),
+    Pay(at_ms=4_000, host="s1", takes_ms=45_000),
+    Cut(at_ms=7_000, sources=("s2",), targets=("s1", "s3"), for_ms=50_000),
+    Start(at_ms=7_000, host="s3"),
+)
 ASKED_AGAIN: tuple[AnyAction, ...] = (  # a lender is killed after its agent has asked, and the turn is retried
     Turn(at_ms=4_000, host="s1", targets=("s2",), conversation="asks", takes_ms=15_000, project="s3"),
     Crash(at_ms=10_000, host="s2"),
@@ -182,6 +190,7 @@ class Canary:
     plot: tuple[AnyAction, ...] = ()  # actions added to the random ones; s1 then has a backup, unless `plain`
     core: tuple[str, ...] | None = None  # the hosts to heal; None: drawn by the seed
     agents: bool | None = None  # whether swarms lend agents; None: drawn by the seed
+    lenders: tuple[str, ...] = ()  # with `agents=False`: hosts whose agents get only the tasks in `plot`
     coders: tuple[str, ...] = ()  # the hosts with coding agents; empty: drawn by the seed
     owners: tuple[str, ...] = ()  # the hosts that review changes; empty: drawn by the seed
     projects: tuple[str, ...] = ()  # the hosts that answer questions
@@ -202,7 +211,7 @@ class Canary:
             return None
         actions = sorted([*drawn.actions, *self.plot], key=lambda action: action.at_ms)
         planted = replace(drawn, canary=self.name, actions=tuple(actions), core=self.core, relay=self.relay)
-        planted = replace(planted, projects=self.projects)
+        planted = replace(planted, projects=self.projects, agents=self.lenders or drawn.agents)
         planted = replace(planted, coders=self.coders, private=()) if self.coders else planted
         planted = replace(planted, owners=self.owners) if self.owners else planted
         return replace(planted, late=(), policy=Policy.APPROVE) if self.plain else planted
@@ -385,6 +394,15 @@ CANARIES: dict[str, Canary] = {
         Canary(name="booked-twice", what="a lender promises a window twice", rules=BookedTwice, agents=True),
         Canary(
             name="granted-again", what="a restart forgets which effects were granted", rules=GrantedAgain, agents=True
+        ),
+        Canary(
+            name="retry-ignores-holder",
+            what="a retry repeats a once-only action that an earlier attempt is still running",
+            rules=RetryIgnoresHolder,
+            agents=False,
+            lenders=("s2", "s3"),
+            plot=PAID_UNSEEN,
+            plain=True,
         ),
         Canary(
             name="handoff-before-fsync",

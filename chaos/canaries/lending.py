@@ -10,6 +10,7 @@ from chaos.rules import Rules
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.attempt import Attempt
 from mesh.protocol.work.borrower.borrowing import Borrowing
+from mesh.protocol.work.borrower.reports import Reports
 from mesh.protocol.work.borrower.store import TaskStore
 from mesh.protocol.work.borrower.task import Task
 from mesh.protocol.work.borrower.tasks import Tasks
@@ -36,6 +37,13 @@ class GrantedAgain(Rules):
 
     def booted(self, process: Running) -> None:
         process.node.services.find(TaskStore)._effects.clear()
+
+
+class RetryIgnoresHolder(Rules):
+    """A retry takes over an effect while the earlier attempt may still be performing it."""
+
+    def booted(self, process: Running) -> None:
+        plant(process.node.services.find(Reports)._grants._may_take_over, lambda grants, effect, asking, now: True)
 
 
 class RunningTasksLost(Rules):

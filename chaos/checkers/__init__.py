@@ -44,6 +44,7 @@ from chaos.checkers.departures import NothingKept
 from chaos.checkers.durability import Acknowledged, DurableFirst
 from chaos.checkers.durable_acks import DurableAcks
 from chaos.checkers.durable_reads import DurableReads
+from chaos.checkers.effects import ChargedOnce
 from chaos.checkers.fenced import Fenced
 from chaos.checkers.lending import Finished, Lent
 from chaos.checkers.limits import Budgeted, Confined
@@ -93,6 +94,7 @@ ALL: tuple[type[Checker], ...] = (
     RelayPlaces,
     Acknowledged,
     Lent,
+    ChargedOnce,
     Booked,
     Moved,
     Authorized,

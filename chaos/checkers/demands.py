@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from chaos.actions import Batch, Task, Turn
+from chaos.actions import Batch, Pay, Task, Turn
 from chaos.checkers.base import Checker
 from chaos.host import Host, Running
 from chaos.world import World
@@ -14,7 +14,7 @@ from mesh.protocol.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct
 from wire.ids import PeerId
 
-_ACTION: msgspec.json.Decoder[Task] = msgspec.json.Decoder(Task | Batch | Turn)
+_ACTION: msgspec.json.Decoder[Task] = msgspec.json.Decoder(Task | Batch | Pay | Turn)
 
 
 def allowed(world: World, task_input: bytes, borrower: Host, lender: Host) -> bool:

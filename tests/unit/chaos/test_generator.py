@@ -31,6 +31,7 @@ from chaos.actions import (
     Move,
     MoveConversations,
     Pause,
+    Pay,
     Propose,
     Remove,
     Roam,
@@ -121,7 +122,7 @@ def test_every_fault_of_a_disk_is_drawn() -> None:
 
 def test_every_action_is_drawn() -> None:
     drawn = {type(action) for scenario in scenarios() for action in scenario.actions}
-    work = {Task, Batch, Move, Turn, Say, Cancel, MoveConversations, Step, Amend, Judge, Book, Unbook}
+    work = {Task, Batch, Pay, Move, Turn, Say, Cancel, MoveConversations, Step, Amend, Judge, Book, Unbook}
     assert drawn == {*FAULTS.values(), Start, Write, Remove, *work, Propose, Vote, Leave, Deceive, Cheat}
 
 

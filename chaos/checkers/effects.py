@@ -1,0 +1,53 @@
+"""A slow once-only action takes effect at most once, and no attempt may start it while another is running it.
+
+A task is exempt if its borrower's swarm has a Byzantine host or a damaged disk, or if a backup took over, since a
+backup may lack the newest grants. An action at a Byzantine lender does not count.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from chaos.checkers.base import Checker
+from chaos.checkers.lending import is_sound
+from chaos.checkers.succession import was_replaced
+from chaos.host import Running
+from chaos.world import World
+from mesh.protocol.agent_io import AnswerEffect, Before
+from mesh.protocol.effects import Effect, Instruct
+from mesh.protocol.events import InEvent
+from mesh.protocol.work.lender.roster import borrower_of, task_in
+
+
+class ChargedOnce(Checker):
+    """Reads the records of the simulated payment service, which no node can see."""
+
+    name = "charged-once"
+    judges = (Instruct,)
+
+    def __init__(self) -> None:
+        self._seen = 0
+        self._first: dict[str, str] = {}  # by task: the host that charged
+
+    def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
+        answer = effect.order if isinstance(effect, Instruct) else None
+        if not (isinstance(answer, AnswerEffect) and (answer.granted or answer.before == Before.UNKNOWN)):
+            return
+        task = task_in(answer.run)
+        for host in world.hosts.values():
+            runs = host.process.workers.paying() if host.process is not None and host.honest else []
+            if task in map(task_in, runs) and process.host.honest and _is_covered(world, answer.run):
+                yield f"it lets an agent pay for task {task[:8]}, while an agent at {host.name} is still paying"
+
+    def stepped(self, world: World, process: Running, event: InEvent) -> Iterator[str]:
+        while self._seen < len(world.charges):
+            charge, self._seen = world.charges[self._seen], self._seen + 1
+            if world.hosts[charge.host].honest and _is_covered(world, charge.run):
+                if (task := task_in(charge.run)) in self._first:
+                    yield f"task {task[:8]} is charged at {charge.host}, and was charged at {self._first[task]}"
+                self._first[task] = charge.host
+
+
+def _is_covered(world: World, run: str) -> bool:
+    borrower = world.host_of(borrower_of(run))
+    return borrower is not None and is_sound(world, borrower) and not was_replaced(world, borrower)
