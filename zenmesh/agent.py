@@ -14,6 +14,9 @@ The return value is the task's result, and an exception fails the task. If the t
 move to another node, `progress`, `save`, `check`, `sleep` and `once` raise `Interrupted`. After a move, the function
 is called again and can resume from `task.saved`.
 
+The function can be `async`. All tasks of a process then share one event loop, asyncio or trio, and a cancellation or
+a move cancels the current `await`.
+
 This module implements the JSON-lines contract, so the pool needs `mode = "lines"`. It requires only the standard
 library, and the node makes it importable for every agent.
 """
@@ -23,14 +26,15 @@ from __future__ import annotations
 import inspect
 import json
 import os
-import queue
 import sys
 import threading
 import traceback
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 __all__ = ["Agent", "Failed", "Interrupted", "Task", "UnknownOutcome", "agent"]
 
@@ -38,6 +42,7 @@ _SAVED = "zenmesh-saved.json"  # in the task's state directory
 _MAX_KEY = 256  # characters in the key of a once-only action
 _MAX_TIMEOUT_S = 24 * 3600
 _POLL_S = 1.0  # the interval between requests while an earlier attempt may still be running an action
+_NEEDS_AWAIT = "task.once cannot await its action or happened: use `await task.once_async(...)`"
 _WATCHDOG_S = 1.0  # after an action's timeout, the process exits by itself if the node has not killed it
 
 
@@ -86,6 +91,8 @@ class Task:
         self._changes = node.changes  # guards the fields below
         self._interrupted = False
         self._ended = False
+        self._is_unwinding = False  # `Interrupted` was raised, or the function's `await` was cancelled
+        self._on_interrupt: Callable[[], object] | None = None  # cancels an async function; any thread may call it
         self._calls: set[str] = set()  # the keys of the `once` calls in progress
         self._answers: dict[str, dict[str, Any] | None] = {}  # by key; None until the node has answered
         self._granted: set[str] = set()  # the keys of the actions that only this task may run now
@@ -129,11 +136,17 @@ class Task:
     def check(self) -> None:
         """Raise `Interrupted` if the task must stop. Call this, or a method that calls it, every few seconds."""
         if self._interrupted:
+            self._is_unwinding = True
             raise Interrupted
 
     def sleep(self, seconds: float) -> None:
-        """Sleep, but raise `Interrupted` as soon as the task must stop."""
+        """Sleep, but raise `Interrupted` as soon as the task must stop. In async code, use `sleep_async`."""
         self._changes.wait(lambda: self._interrupted, seconds)
+        self.check()
+
+    async def sleep_async(self, seconds: float) -> None:
+        """Like `sleep`, but without blocking the event loop."""
+        await self._changes.wait_async(lambda: self._interrupted, seconds)
         self.check()
 
     def idempotency_key(self, key: str) -> str:
@@ -178,33 +191,67 @@ class Task:
         Raises:
             UnknownOutcome: An earlier attempt started the action, and either there is no `happened`, or that
                 attempt could not be confirmed to have stopped.
-            TypeError: `action` or `happened` returned an awaitable.
+            TypeError: `action` or `happened` returned an awaitable. Use `once_async` for those.
         """
         if inspect.iscoroutinefunction(action) or inspect.iscoroutinefunction(happened):
-            raise TypeError("a once-only action must be a plain function, not an async one")
+            raise TypeError(_NEEDS_AWAIT)
+
+        async def wait(is_ready: Callable[[], object], seconds: float | None = None) -> None:
+            self._changes.wait(is_ready, seconds)
+
+        try:
+            self._once(key, action, happened, timeout, wait, _refuse_awaitable).send(None)
+        except StopIteration as stop:
+            return bool(stop.value)
+        raise AssertionError("the blocking form never suspends")
+
+    async def once_async(
+        self,
+        key: str,
+        action: Callable[[], object],
+        *,
+        happened: Callable[[], bool | Awaitable[bool]] | None = None,
+        timeout: float | None = None,  # noqa: ASYNC109  the node enforces it, also if this process hangs
+    ) -> bool:
+        """Like `once`, but without blocking the event loop. `action` and `happened` may return awaitables.
+
+        If the task is cancelled or moves while `action` is running, the cancellation is delayed until it returns.
+        """
+        return await self._once(key, action, happened, timeout, self._changes.wait_async, _resolve)
+
+    async def _once(
+        self,
+        key: str,
+        action: Callable[[], object],
+        happened: Callable[[], object] | None,
+        limit: float | None,
+        wait: Callable[..., Awaitable[None]],
+        resolve: Callable[[object], Awaitable[object]],
+    ) -> bool:
+        """Implement both forms of `once`. Only `wait` and `resolve` can suspend."""
         if not 0 < len(key) <= _MAX_KEY:
             raise ValueError(f"the key of a once-only action must have 1 to {_MAX_KEY} characters")
-        if timeout is not None and not 0 < timeout <= _MAX_TIMEOUT_S:
+        if limit is not None and not 0 < limit <= _MAX_TIMEOUT_S:
             raise ValueError(f"timeout must be greater than 0 and at most {_MAX_TIMEOUT_S} seconds")
-        self._changes.wait(lambda: self._claim(key))
+        await wait(lambda: self._claim(key))
         try:
             while True:
-                self._request(key, timeout)
-                self._changes.wait(lambda: self._answers[key] or self._interrupted or self._ended)
+                self._request(key, limit)
+                await wait(lambda: self._answers[key] or self._interrupted or self._ended)
                 before = self._take_answer(key)
                 if before == "done":
                     return False
-                with _watchdog(timeout if key in self._granted else None):
-                    if before and happened is not None and happened():
+                with _watchdog(limit if key in self._granted else None):
+                    if before and happened is not None and await resolve(happened()):
                         self._report("done", key)
                         return False
                     if not before or (before == "unknown" and happened is not None):
-                        action()
+                        await resolve(action())
                         self._report("done", key)
                         return True
                 if before != "running":
                     raise UnknownOutcome(_explain_unknown(key, before))
-                self._changes.wait(lambda: self._interrupted, _POLL_S)
+                await wait(lambda: self._interrupted, _POLL_S)
         finally:
             self._unclaim(key)
 
@@ -242,6 +289,7 @@ class Task:
         with self._changes:
             self._node.send(op, key=key)
             self._granted.discard(key)
+            self._cancel_soon()
 
     def _on_answer(self, answer: dict[str, Any]) -> None:
         key = answer["key"]
@@ -259,11 +307,78 @@ class Task:
     def _interrupt(self) -> None:
         with self._changes:
             self._interrupted = True
+            self._cancel_soon()
+
+    def _cancel_soon(self) -> None:
+        if self._interrupted and self._on_interrupt is not None:
+            self._on_interrupt()
+
+    def _cancel(self, cancel: Callable[[], object]) -> None:
+        """Cancel an async function, unless that would cut short a once-only action or its `finally` blocks."""
+        with self._changes:
+            if not (self._granted or self._is_unwinding or self._ended):
+                self._is_unwinding = True
+                cancel()
 
     def _end(self) -> None:
         """Refuse further grants. The outcome must wait for `_granted` to empty, because it releases them all."""
         with self._changes:
             self._ended = True
+
+
+async def _resolve(value: object) -> object:
+    """Await `value` until the result is no longer awaitable."""
+    while inspect.isawaitable(value):
+        value = await value
+    return value
+
+
+async def _refuse_awaitable(value: object) -> object:
+    if not inspect.isawaitable(value):
+        return value
+    if stop := getattr(value, "close", None) or getattr(value, "cancel", None):
+        stop()
+    raise TypeError(_NEEDS_AWAIT)
+
+
+def _running_trio() -> Any:
+    """Return the trio module if the caller is a trio task, otherwise None."""
+    if (trio := sys.modules.get("trio")) is not None:
+        with suppress(RuntimeError):
+            trio.lowlevel.current_task()
+            return trio
+    return None
+
+
+def _thread_safe(callback: Callable[[], object]) -> Callable[[], None]:
+    """Return a function that any thread can call to run `callback` in the current event loop."""
+    if trio := _running_trio():
+        schedule = trio.lowlevel.current_trio_token().run_sync_soon
+    else:
+        import asyncio
+
+        schedule = asyncio.get_running_loop().call_soon_threadsafe
+
+    def call() -> None:
+        with suppress(RuntimeError):  # the loop has closed
+            schedule(callback)
+
+    return call
+
+
+async def _wait_for_event(event: Any, seconds: float | None) -> None:
+    if trio := _running_trio():
+        with trio.move_on_after(float("inf") if seconds is None else seconds):
+            await event.wait()
+        return
+    import asyncio
+
+    timer = None if seconds is None else asyncio.get_running_loop().call_later(seconds, event.set)
+    try:
+        await event.wait()
+    finally:
+        if timer is not None:
+            timer.cancel()
 
 
 def _explain_unknown(key: str, before: str) -> str:
@@ -295,18 +410,44 @@ class _Changes:
 
     def __init__(self) -> None:
         self._condition = threading.Condition()
+        self._wakers: list[Callable[[], None]] = []
 
     def __enter__(self) -> None:
         self._condition.acquire()
 
     def __exit__(self, *error: object) -> None:
         self._condition.notify_all()
+        while self._wakers:
+            self._wakers.pop()()
         self._condition.release()
 
     def wait(self, is_ready: Callable[[], object], timeout: float | None = None) -> None:
         """Block until `is_ready`, which is called with the lock held, returns true or the timeout expires."""
         with self._condition:
             self._condition.wait_for(is_ready, timeout)
+
+    async def wait_async(self, is_ready: Callable[[], object], seconds: float | None = None) -> None:
+        """Like `wait`, but without blocking the event loop."""
+        if trio := _running_trio():
+            new_event, clock = trio.Event, trio.current_time
+        else:
+            import asyncio
+
+            new_event, clock = asyncio.Event, asyncio.get_running_loop().time
+        deadline = None if seconds is None else clock() + seconds
+        while True:
+            wake = _thread_safe((event := new_event()).set)
+            with self._condition:
+                if is_ready():
+                    return
+                self._wakers.append(wake)
+            try:
+                await _wait_for_event(event, None if deadline is None else max(0, deadline - clock()))
+            finally:
+                with self._condition, suppress(ValueError):
+                    self._wakers.remove(wake)
+            if deadline is not None and clock() >= deadline:
+                return
 
 
 class _Node:
@@ -321,7 +462,7 @@ class _Node:
         os.dup2(2, 1)
         self._writing = threading.Lock()
         self.changes = _Changes()
-        self.tasks: queue.SimpleQueue[Task | None] = queue.SimpleQueue()
+        self.tasks: deque[Task | None] = deque()  # None: there will be no more
         self.draining = False
 
     def send(self, op: str, **members: object) -> None:
@@ -342,7 +483,7 @@ class _Node:
                 elif op == "task":
                     task, resumed = Task(self, message, resumed=resumed or message.get("resume", False)), False
                     with self.changes:
-                        self.tasks.put(task)
+                        self.tasks.append(task)
                 elif op == "effect" and task is not None:
                     task._on_answer(message)
                 elif op == "cancel" and task is not None and message["task"] == task.id:
@@ -354,51 +495,178 @@ class _Node:
             if task is not None:
                 task._interrupt()
             with self.changes:
-                self.tasks.put(None)
+                self.tasks.append(None)
 
 
 class Agent:
     """A function that performs tasks. Create one with the `agent` decorator, and start it with `run`."""
 
-    def __init__(self, work: Callable[[Task], object], ready: dict[str, object]) -> None:
+    def __init__(self, work: Callable[[Task], object], ready: dict[str, object], loop: str = "asyncio") -> None:
         self.work = work
         """The decorated function."""
         self._ready = ready
+        self._loop = loop
+        self._executor: Any = None  # asyncio's default thread pool, if `run` owns the loop
 
     def run(self) -> None:
-        """Perform tasks one at a time, until the node stops or the agent moves."""
+        """Perform tasks one at a time, until the node stops or the agent moves.
+
+        If the function is async, the event loop starts with the first task and keeps running between tasks.
+        """
+        if self._loop == "trio":
+            import trio  # before the agent reports that it is ready
+        node = self._connect()
+        while True:
+            node.changes.wait(lambda: node.tasks)
+            if (task := node.tasks.popleft()) is None:
+                return
+            with _reporting_errors(node, task):
+                try:
+                    value = self.work(task)
+                    if inspect.isawaitable(value):
+                        break
+                except BaseException:
+                    _finish(task)
+                    raise
+                _finish(task)
+                node.send("result", task=task.id, value=value)
+        if self._loop == "trio":
+            trio.run(self._serve, node, (task, value))
+            return
+        import asyncio
+
+        async def serve() -> None:
+            await self._replace_executor()
+            await self._serve(node, (task, value))
+
+        if asyncio.isfuture(value):  # it already belongs to a loop
+            value.get_loop().run_until_complete(serve())
+        else:
+            asyncio.run(serve())
+
+    async def run_async(self) -> None:
+        """Like `run`, but in the caller's asyncio or trio event loop.
+
+        Use this to open connections before the first task, and to close them after the last.
+        """
+        await self._serve(self._connect(), None)
+
+    def _connect(self) -> _Node:
         if os.isatty(0):
             sys.exit('this program is a zenmesh agent: add it to a pool with mode = "lines", and the node starts it')
         node = _Node()
         node.send("ready", **self._ready)
         threading.Thread(target=node.listen, daemon=True).start()
-        for task in iter(node.tasks.get, None):
-            try:
-                node.send("result", task=task.id, value=self._result(task))
-            except Interrupted:
-                if not node.draining:
-                    node.send("error", task=task.id, message="cancelled")
-            except Failed as error:
-                node.send("error", task=task.id, message=str(error), retry_after_s=error.retry_after_s)
-            except Exception as error:
-                traceback.print_exc()
-                node.send("error", task=task.id, message=f"{type(error).__name__}: {error}")
+        return node
 
-    def _result(self, task: Task) -> object:
+    async def _serve(self, node: _Node, started: tuple[Task, object] | None) -> None:
+        """Perform tasks in the running loop. `started` is a task and the awaitable that its function returned."""
+        if started is not None:
+            await self._perform(node, started[0], lambda task: started[1])
+        while True:
+            await node.changes.wait_async(lambda: node.tasks)
+            if (task := node.tasks.popleft()) is None:
+                return
+            await self._perform(node, task, self.work)
+
+    async def _perform(self, node: _Node, task: Task, work: Callable[[Task], object]) -> None:
+        get_result = await _run_cancellable(task, work)
+        task._end()
+        await node.changes.wait_async(lambda: not task._granted)
+        if task._interrupted and self._executor is not None:
+            await self._replace_executor()
+        with _reporting_errors(node, task):
+            node.send("result", task=task.id, value=get_result())
+
+    async def _replace_executor(self) -> None:
+        """Wait for the threads of a cancelled `asyncio.to_thread`, which could write into the next task's files."""
+        import asyncio
+        from concurrent.futures import ThreadPoolExecutor
+
+        old, self._executor = self._executor, ThreadPoolExecutor(thread_name_prefix="asyncio")
+        asyncio.get_running_loop().set_default_executor(self._executor)
+        if old is not None:
+            await asyncio.to_thread(old.shutdown)
+
+
+def _finish(task: Task) -> None:
+    task._end()
+    task._changes.wait(lambda: not task._granted)
+
+
+async def _run_cancellable(task: Task, work: Callable[[Task], object]) -> Callable[[], object]:
+    """Run `work` until it ends or the task is interrupted. Return a function that returns or raises its outcome."""
+    outcome: Callable[[], object] = partial(_raise, Interrupted())
+
+    async def run(cancel: Callable[[], object], cancelled: type[BaseException]) -> None:
+        nonlocal outcome
+        with task._changes:
+            task._on_interrupt = _thread_safe(partial(task._cancel, cancel))
+            task._cancel_soon()
         try:
-            value = self.work(task)
-            if inspect.iscoroutine(value):
-                import asyncio
+            value = await _resolve(work(task))
+            outcome = lambda: value  # noqa: E731
+        except (cancelled, SystemExit, KeyboardInterrupt):
+            raise
+        except BaseException as error:
+            if not any(isinstance(one, cancelled) for one in _leaves(error)):
+                outcome = partial(_raise, error)
+            elif not task._interrupted:
+                raise
 
-                return asyncio.run(value)
-            return value
-        finally:
-            task._end()
-            task._changes.wait(lambda: not task._granted)
+    if trio := _running_trio():
+        with trio.CancelScope() as scope:
+            await run(scope.cancel, trio.Cancelled)
+        return outcome
+    import asyncio
+
+    child: asyncio.Task[None] = asyncio.ensure_future(run(lambda: child.cancel(), asyncio.CancelledError))
+    try:
+        await asyncio.wait([child])
+    finally:
+        if child.cancel():  # the caller of `run_async` was cancelled
+            await asyncio.wait([child])
+    if child.cancelled() and not task._interrupted:
+        return partial(_raise, Failed("the agent's function was cancelled by its own code"))
+    return outcome
+
+
+def _raise(error: BaseException) -> None:
+    raise error
+
+
+def _leaves(error: BaseException) -> list[BaseException]:
+    """Return the exceptions in an exception group, or else the exception itself."""
+    if not any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__):  # or its backport
+        return [error]
+    return [leaf for inner in error.exceptions for leaf in _leaves(inner)]  # type: ignore[attr-defined]
+
+
+@contextmanager
+def _reporting_errors(node: _Node, task: Task) -> Iterator[None]:
+    """Report an exception as the task's error. Task groups and nurseries wrap exceptions in groups."""
+    try:
+        yield
+    except BaseException as error:
+        first = (leaves := _leaves(error))[0]
+        if not all(isinstance(one, (Exception, Interrupted)) for one in leaves):
+            raise
+        if any(isinstance(one, Interrupted) for one in leaves):
+            if not node.draining:
+                node.send("error", task=task.id, message="cancelled")
+        elif isinstance(first, Failed):
+            node.send("error", task=task.id, message=str(first), retry_after_s=first.retry_after_s)
+        else:
+            traceback.print_exc()
+            node.send("error", task=task.id, message=f"{type(first).__name__}: {first}")
 
 
 def agent(
-    *, version: str = "1", programs: Sequence[str] = (), variables: Sequence[str] = ()
+    *,
+    version: str = "1",
+    programs: Sequence[str] = (),
+    variables: Sequence[str] = (),
+    loop: Literal["asyncio", "trio"] = "asyncio",
 ) -> Callable[[Callable[[Task], object]], Agent]:
     """Turn a function, plain or async, into an `Agent`.
 
@@ -406,6 +674,9 @@ def agent(
         version: The version of the saved state. A running task moves only to an agent with the same version.
         programs: Programs that the destination of a move must have.
         variables: Environment variables that the destination of a move must have.
+        loop: The event loop in which `Agent.run` runs an async function.
     """
+    if loop not in ("asyncio", "trio"):
+        raise ValueError(f'loop must be "asyncio" or "trio", not {loop!r}')
     dependencies = {"programs": list(programs), "variables": list(variables)}
-    return lambda work: Agent(work, {"version": version, "state": True, "dependencies": dependencies})
+    return lambda work: Agent(work, {"version": version, "state": True, "dependencies": dependencies}, loop)
