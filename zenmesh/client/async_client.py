@@ -9,12 +9,13 @@ from __future__ import annotations
 import functools
 import math
 import threading
-from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator
 from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 import anyio
+import anyio.from_thread
 import anyio.to_thread
 
 from zenmesh.client.client import Client
@@ -24,7 +25,7 @@ from zenmesh.client.target import StrPath
 from zenmesh.client.task import Task
 from zenmesh.client.transport import Transport
 from zenmesh.codes import Coded
-from zenmesh.common.waiting import abandoned
+from zenmesh.common.waiting import abandoned, run_in_loop
 from zenmesh.plans.plan import Plan
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ async def in_thread(work: Callable[[], R]) -> R:
 
     def run() -> R:
         abandoned.set(gone)  # in the thread's own copy of the context
+        run_in_loop.set(lambda awaitable: anyio.from_thread.run(_await, awaitable))
         return work()
 
     try:
@@ -53,6 +55,10 @@ async def in_thread(work: Callable[[], R]) -> R:
         return await anyio.to_thread.run_sync(run, abandon_on_cancel=True, limiter=unlimited)
     finally:
         gone.set()
+
+
+async def _await(awaitable: Awaitable[R]) -> R:
+    return await awaitable
 
 
 def _call(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[_Wrapper[S], P], Coroutine[Any, Any, R]]:

@@ -12,7 +12,7 @@ from zenmesh.client.transport import Transport
 from zenmesh.codes import Code, Coded, coded
 from zenmesh.common.old_sentences import recognise
 from zenmesh.common.version import node_too_old
-from zenmesh.common.waiting import Deadline
+from zenmesh.common.waiting import Deadline, resolve
 from zenmesh.errors import BY_CODE, Busy, NotRunning, OperationFailed, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
@@ -52,7 +52,7 @@ class Session:
 
     def warn(self, warning: str) -> None:
         """Pass a warning to the client's callback, always with a code."""
-        self._on_warning(coded(warning))
+        resolve(self._on_warning(coded(warning)))
 
     def call(self, operation: str, fields: Fields | None = None) -> dict[str, Any]:
         """Send an operation once, and return its result."""
@@ -96,7 +96,8 @@ class Session:
         def call_raw(operation: str, body: bytes) -> bytes:
             return self._reconnecting(lambda: bytes_of(*self._post(operation, body)), Deadline())
 
-        return NodeChunks(call_raw, self._on_transfer)
+        report = self._on_transfer
+        return NodeChunks(call_raw, report and (lambda done, total: resolve(report(done, total))))
 
     def _post(self, operation: str, body: bytes) -> tuple[int, bytes]:
         if not re.fullmatch(r"[\w/-]+", operation, re.ASCII):

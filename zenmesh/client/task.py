@@ -19,7 +19,7 @@ from zenmesh.common.coded_rows import field_code, warnings_in
 from zenmesh.common.consent import CONSENT
 from zenmesh.common.old_sentences import note_in
 from zenmesh.common.version import node_too_old
-from zenmesh.common.waiting import Deadline
+from zenmesh.common.waiting import Deadline, resolve
 from zenmesh.errors import Rejected, TaskCancelled, TaskFailed, UsageError, ZenmeshError
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ class Task:
         while self.info["state"] not in ENDED:
             self._update(next(answers))
             if on_change:
-                on_change(self.info)
+                resolve(on_change(self.info))
         self._warn_of_check()
         return self.info
 
@@ -143,7 +143,7 @@ class Task:
         if first["task"]["state"] not in ENDED:
             self._update(first["task"])
         if on_change:
-            on_change(first["task"])
+            resolve(on_change(first["task"]))
         yield from first["events"]
         if follow:
             yield from self._events(fields, first["next"], deadline, on_change)
@@ -156,7 +156,7 @@ class Task:
             if page["task"]["state"] not in ENDED:  # the row of an ended task comes without its result here
                 self._update(page["task"])
             if on_change:
-                on_change(page["task"])
+                resolve(on_change(page["task"]))
             yield from page["events"]
             if page["ended"]:
                 self.wait()

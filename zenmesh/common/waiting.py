@@ -5,11 +5,14 @@ from __future__ import annotations
 import math
 import threading
 import time
+from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
+from typing import Any
 
 from zenmesh.errors import WaitTimeout
 
 abandoned: ContextVar[threading.Event] = ContextVar("abandoned")
+run_in_loop: ContextVar[Callable[[Awaitable[Any]], Any]] = ContextVar("run_in_loop")
 _NEVER = threading.Event()
 
 
@@ -21,6 +24,16 @@ def pause(seconds: float = 0) -> None:
     """Sleep. Raises Abandoned as soon as this thread's asynchronous caller is cancelled."""
     if abandoned.get(_NEVER).wait(seconds):
         raise Abandoned
+
+
+def resolve(value: Any) -> Any:
+    """Return the result of a user's callback. `AsyncClient` awaits an awaitable, and `Client` raises TypeError."""
+    while isinstance(value, Awaitable):
+        if (run := run_in_loop.get(None)) is None:
+            getattr(value, "close", lambda: None)()
+            raise TypeError("a callback returned an awaitable: use a plain function, or AsyncClient")
+        value = run(value)
+    return value
 
 
 class Deadline:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from zenmesh.client.session import Session
 from zenmesh.common.manifest import shown
+from zenmesh.common.waiting import resolve
 from zenmesh.errors import Rejected, UsageError
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.git_sending import differing_paths
@@ -125,7 +126,7 @@ class Bases:
         except DirectoryError:  # the node has dropped them
             return False
         if changes and decide:
-            return decide(f"{changes} in {repo}")
+            return bool(resolve(decide(f"{changes} in {repo}")))
         if changes and self._keep:
             warn(f"the plan keeps the files of its last run, though you have changed {changes} in {repo}")
         elif changes:

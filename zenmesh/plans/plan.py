@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 from zenmesh.client.session import Session, given
 from zenmesh.client.task import Task, left_out_in
 from zenmesh.codes import prefixed
-from zenmesh.common.waiting import Deadline
+from zenmesh.common.waiting import Deadline, resolve
 from zenmesh.conversation.settings import restrictions
 from zenmesh.errors import Rejected, UsageError
 from zenmesh.plans.plan_file import PlanFile, Step
@@ -49,7 +49,7 @@ class Plan:
         while self.info["state"] == "RUNNING":
             before = self.info
             if self._update(next(answers)) != before and on_change:
-                on_change(self.info)
+                resolve(on_change(self.info))
         return self.info
 
     def cancel(self) -> PlanInfo:
