@@ -1,4 +1,4 @@
-"""A process persists each batch of memory writes only once, however often it receives it."""
+"""Checks that a process persists each batch of memory writes only once, even if it receives duplicates."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from mesh.protocol.effects import Persist, RecordKind
 
 
 class Once(Checker):
-    """Remembers the batches of memory writes that each process persisted."""
+    """Tracks the batches of memory writes that each process has persisted."""
 
     name = "once"
 
@@ -25,5 +25,5 @@ class Once(Checker):
         signed = parse(record.body).signed
         written = self._written.of(process)
         if signed.hash in written:
-            yield f"it takes batch {signed.header.seq} of {world.owner(signed.header.swarm).name} twice"
+            yield f"it persists batch {signed.header.seq} of {world.owner(signed.header.swarm).name} twice"
         written[signed.hash] = None

@@ -1,11 +1,11 @@
-"""An agent that answers with a language model, on the machine that lends it.
+"""An agent that answers questions with a language model that runs on the lender's machine.
 
-It speaks JSON lines (mode = "lines"), needs `pip install torch transformers`, and takes tasks such as
+It requires mode = "lines" and `pip install torch transformers`. For example:
 
     zenmesh task submit --type ask --text "What can idle computers do at night?" --wait
 
-Its argument names the model: one of huggingface.co that is made for conversations, or a directory. The first start
-downloads it. Each task is a conversation of its own, and the same question gives the same answer.
+The program's argument is the name of a chat model on huggingface.co, which is downloaded on the first start, or a
+local directory. Each task is a separate conversation, and the same question always gives the same answer.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from transformers import pipeline
 from zenmesh.agent import Failed, Task, agent
 
 MODEL = sys.argv[1]
-MOST_TOKENS = 500  # the longest answer
+MAX_TOKENS = 500  # per answer
 
 chat = pipeline("text-generation", model=MODEL)
 
@@ -26,8 +26,8 @@ chat = pipeline("text-generation", model=MODEL)
 def ask(task: Task) -> str:
     """Answer one question."""
     if not isinstance(task.input, str) or not task.input.strip():
-        raise Failed("the input is no question: write a text in quotes")
-    [found] = chat([{"role": "user", "content": task.input}], max_new_tokens=MOST_TOKENS, do_sample=False)
+        raise Failed("the input must be a question: use --text")
+    [found] = chat([{"role": "user", "content": task.input}], max_new_tokens=MAX_TOKENS, do_sample=False)
     return str(found["generated_text"][-1]["content"])
 
 

@@ -1,9 +1,9 @@
 #!/bin/sh
-# An agent in shell: which files of a directory are the same? A plain program (mode = "once").
+# A shell agent that finds duplicate files in a directory. It is a plain program (mode = "once").
 #
 #     zenmesh task submit --type duplicates --dir photos/ --wait
 #
-# It prints groups of files with equal contents, an empty line after each.
+# It prints groups of identical files, separated by empty lines.
 set -eu
 find . -type f -size +0 -exec sha256sum {} + | sort | awk '
     { hash = $1; sub(/^[^ ]+ +\*?/, "") }

@@ -1,14 +1,13 @@
-"""An agent that indexes a directory of texts: the positions of each word.
+"""An agent that indexes a directory of text files, recording the positions of each word.
 
-It speaks JSON lines (mode = "lines"), needs Python alone, and takes tasks such as
+It requires mode = "lines", and only the standard library. For example:
 
     zenmesh task submit --type indexer --input '{"lang": "de"}' --dir corpus/ --out index/ --wait
 
-`index.jsonl` comes back: one word a line, in order, with the places where it stands, counted in words. The same texts
-give the same bytes, wherever they are indexed. `lang` (de or en) leaves out the words that every text has.
+It returns `index.jsonl`, which has one line per word in sorted order, with the word's offsets in each file. The
+output is the same on every machine. `lang` (de or en) omits that language's stop words.
 
-Each finished text is kept in the task's state directory. An agent that moves, or that is stopped and gets the task
-again, goes on where it was.
+The result for each file is cached in the task's state directory, so the agent resumes after a move or a retry.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ COMMON = {
     "with",
 }
 
-Places = dict[str, list[int]]  # by word: where it stands in one text
+Places = dict[str, list[int]]  # each word's offsets in one file
 
 
 @agent(version="2")
@@ -41,10 +40,10 @@ def indexer(task: Task) -> dict[str, object]:
     corpus, out = task.dir, task.out
     asked = task.input or {}
     if not isinstance(asked, dict):
-        raise Failed('the input is an object, such as {"lang": "de"}')
+        raise Failed('the input must be an object, such as {"lang": "de"}')
     lang = asked.get("lang", "")
     if lang not in COMMON:
-        raise Failed(f"no language {lang!r}: there are de and en, or leave it out")
+        raise Failed(f"unknown language {lang!r}: use de or en, or omit lang")
     common = COMMON[lang].split()
     kept = task.state / "kept"
     kept.mkdir(exist_ok=True)

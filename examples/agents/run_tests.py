@@ -1,10 +1,10 @@
-"""An agent that runs somebody's test suite: a plain program (mode = "once") in the directory that came with the task.
+"""An agent that runs the test suite in the directory that the borrower sent. It is a plain program (mode = "once").
 
     zenmesh task submit --type tests --dir . --out report/ --wait
     zenmesh task submit --type tests --input '{"command": ["make", "check"]}' --dir . --wait
 
-It executes what the borrower sends, so its pool says `runs_code = true`. The result says whether the tests passed,
-how long they took and how their output ends; the whole output comes back as `test-output.txt`.
+It executes the borrower's code, so its pool sets `runs_code = true`. The result says whether the tests passed and how
+long they took, and includes the end of their output. The full output is returned as `test-output.txt`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ OUTPUT = Path("test-output.txt")
 END_CHARS = 4000
 
 # Marker files, and the test command for each. The first match is used.
-WAYS = (
+COMMANDS = (
     ("package.json", ["npm", "test"]),
     ("Cargo.toml", ["cargo", "test"]),
     ("go.mod", ["go", "test", "./..."]),
@@ -36,11 +36,11 @@ def main() -> None:
     """Run the tests, and print the result as JSON."""
     asked = json.load(sys.stdin) or {}
     if not isinstance(asked, dict):
-        sys.exit('the input is an object, such as {"command": ["make", "check"]}')
-    found = next((command for file, command in WAYS if Path(file).exists() and shutil.which(command[0])), PLAIN)
+        sys.exit('the input must be an object, such as {"command": ["make", "check"]}')
+    found = next((command for file, command in COMMANDS if Path(file).exists() and shutil.which(command[0])), PLAIN)
     command = asked.get("command", found)
     if command is PLAIN and not any(Path().rglob("test*.py")):
-        sys.exit('found no tests here: say how to run them, with --input \'{"command": ["make", "check"]}\'')
+        sys.exit('no tests found: specify the command with --input \'{"command": ["make", "check"]}\'')
     began = time.monotonic()
     with OUTPUT.open("wb") as output:
         streams = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}

@@ -1,4 +1,4 @@
-"""An agent that counts words, without any library. It shows the bare `lines` contract, for other languages.
+"""An agent that counts words, without any library. Use it as a model for agents in other languages.
 
 zenmesh task submit --type words --text "four words to count" --wait
 """

@@ -1,4 +1,4 @@
-"""The agents in `examples/agents` do what they say, started as their `config.toml` has it."""
+"""The agents in `examples/agents` work when they are started as in their `config.toml`."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ async def test_the_indexer_finds_every_word(tmp_path: Path) -> None:
         assert found["strasse"].get(file.name, []) == places
 
 
-async def test_an_indexer_that_gets_its_task_again_goes_on_where_it_was(tmp_path: Path) -> None:
+async def test_indexer_resumes_after_a_retry(tmp_path: Path) -> None:
     corpus = texts(tmp_path / "corpus")
     kept = tmp_path / "agents" / "indexer-1" / "state" / "kept"
     read, stuck = (kept / sha256((corpus / name).read_bytes()).hexdigest() for name in ("0.txt", "1.txt"))
@@ -103,7 +103,7 @@ async def test_an_indexer_that_gets_its_task_again_goes_on_where_it_was(tmp_path
     assert not list((tmp_path / "agents").rglob("kept"))
 
 
-async def test_an_indexer_that_moved_goes_on_where_it_was(tmp_path: Path) -> None:
+async def test_indexer_resumes_after_a_move(tmp_path: Path) -> None:
     corpus = texts(tmp_path / "corpus")
     kept = tmp_path / "left" / "state" / "kept"
     kept.mkdir(parents=True)
@@ -123,12 +123,12 @@ async def test_the_bare_contract_counts_words(tmp_path: Path) -> None:
         assert (await driver.work("words-1", 4)).error == "the input must be text: use --text"
 
 
-async def test_the_indexer_says_what_it_cannot(tmp_path: Path) -> None:
+async def test_indexer_rejects_invalid_input(tmp_path: Path) -> None:
     async with examples(tmp_path, "indexer") as driver:
         ended = await driver.work("indexer-1", {"lang": "xx"})
-        assert ended.error == "no language 'xx': there are de and en, or leave it out"
+        assert ended.error == "unknown language 'xx': use de or en, or omit lang"
         ended = await driver.work("indexer-1", "de")  # such an input once crashed the agent at every attempt
-        assert (ended.error, ended.lost) == ('the input is an object, such as {"lang": "de"}', False)
+        assert (ended.error, ended.lost) == ('the input must be an object, such as {"lang": "de"}', False)
 
 
 async def test_duplicates_are_found(tmp_path: Path) -> None:
@@ -154,7 +154,7 @@ async def test_a_test_suite_is_run(tmp_path: Path, passes: bool) -> None:
         assert ended.files is not None
         unpack(ended.files, driver.chunks, tmp_path / "report")
         result = json.loads(ended.value)
-        assert "the input is an object" in (await driver.work("tests-1", "make check")).error
+        assert "the input must be an object" in (await driver.work("tests-1", "make check")).error
         assert (await driver.work("tests-1")).error.endswith("""--input '{"command": ["make", "check"]}'""")
     assert result["passed"] is passes
     assert (tmp_path / "report" / "test-output.txt").read_text() == result["end"]
@@ -169,4 +169,4 @@ async def test_a_language_model_answers(tmp_path: Path, monkeypatch: pytest.Monk
         answer = json.loads((await driver.work("ask-1", question)).value or b"")
         assert "Paris" in answer
         assert json.loads((await driver.work("ask-1", question)).value or b"") == answer
-        assert (await driver.work("ask-1", 7)).error == "the input is no question: write a text in quotes"
+        assert (await driver.work("ask-1", 7)).error == "the input must be a question: use --text"

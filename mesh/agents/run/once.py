@@ -1,4 +1,4 @@
-"""Agents that are plain programs, started for each task: the input is standard input, the output is the result."""
+"""Runs plain programs as agents: one process per task, with the input on stdin and the result on stdout."""
 
 from __future__ import annotations
 
@@ -18,32 +18,32 @@ from mesh.protocol.agent_io import AgentGone, AgentReady, RunEnded, RunProgress,
 from wire.errors import ZenmeshError
 from zenmesh import files
 
-TELL_S = 1.0  # between two progress reports
-LOOK_S = 5.0  # the interval between checks whether a missing program has been installed
-MAX_OUTPUT = 1 << 30  # bytes that travel as a file
+PROGRESS_S = 1.0  # the interval between progress reports
+LOOK_S = 5.0  # the interval between checks for a missing program
+MAX_OUTPUT = 1 << 30  # the maximum size of output that is sent as a file
 _READY = re.compile(rb'\{"op":\s*"ready"')
 
 
 class OnceAgent:
-    """An agent that starts its program anew for each task, one task at a time."""
+    """An agent that starts a new process for each task, and runs one task at a time."""
 
     def __init__(self, place: AgentContext) -> None:
         self.context = place
         self.run: Run | None = None
-        self.ready: AgentReady | None = None  # the report to send while it is free
+        self.ready: AgentReady | None = None  # the report to send while the agent is idle
 
     def begin(self, order: RunTask) -> None:
-        """Start a task. The agent must be free."""
+        """Start a task. The agent must be idle."""
         self.run, self.ready = Run(order, self.context), None
         self.context.changes.notify()
 
     async def live(self) -> None:
-        """Work until the agent is retired."""
+        """Run tasks until the agent is retired."""
         context = self.context
         if reason := context.setup.obstacle():
             LOGGER.error("agent %s: %s", context.name, reason)
             context.report(AgentGone(agent=context.name, reason=reason))
-            while context.setup.obstacle() and not context.retired:  # until somebody installs it
+            while context.setup.obstacle() and not context.retired:  # wait until the program is installed
                 await context.pause(LOOK_S)
         await context.host.launcher.open()
         await in_thread(context.workspace.reset)
@@ -76,7 +76,7 @@ class OnceAgent:
                     readers.start_soon(context.log_errors, process, run.live.write)
                     async with trio.open_nursery() as helpers:
                         helpers.start_soon(self._feed, run, process)
-                        helpers.start_soon(self._tell_progress, order)
+                        helpers.start_soon(self._report_progress, order)
                         ended = await process.wait()
                         helpers.cancel_scope.cancel()
             finally:
@@ -85,7 +85,7 @@ class OnceAgent:
             await self._conclude(run, ended, output)
 
     async def _feed(self, run: Run, process: Process) -> None:
-        """Write the input, never faster than the program reads it."""
+        """Stream the input to the program, with backpressure."""
         if run.order.input_files is None:
             await process.send(run.order.input)
         else:
@@ -94,17 +94,17 @@ class OnceAgent:
                 while part := await in_thread(next, parts, b""):
                     await process.send(part)
             except (ZenmeshError, OSError) as error:
-                run.abort(f"its input cannot be read: {self.context.workspace.without_paths(str(error))}")
-                return  # the program must not mistake partial input for all of it
+                run.abort(f"cannot read the input: {self.context.workspace.without_paths(str(error))}")
+                return  # the program must not see EOF after partial input
         process.close_input()
         await process.pump()
 
     async def _read(self, run: Run, process: Process, output: IO[bytes]) -> None:
-        most = min(MAX_OUTPUT, run.caps.size) if run.order.exact_output else MAX_VALUE
+        limit = min(MAX_OUTPUT, run.caps.size) if run.order.exact_output else MAX_VALUE
         is_text = True
         async for part in process.output:
-            if output.tell() + len(part) > most:
-                run.stop(f"it wrote more than {most} bytes: write files instead")
+            if output.tell() + len(part) > limit:
+                run.stop(f"the program's output exceeds {limit} bytes: write files instead")
                 output.truncate(min(output.tell(), MAX_VALUE))
                 process.kill()
                 return
@@ -116,7 +116,7 @@ class OnceAgent:
         """Set the run's outcome. Attach the exact output unless the borrower can derive it from the value."""
         output.seek(0)
         head = output.read(MAX_VALUE + 1)
-        outcome = self._judge(run, ended, head)
+        outcome = self._outcome_of(run, ended, head)
         outcome = replace(outcome, exit_status=None if ended.failure else ended.status)
         value = outcome.value or b""
         if run.order.exact_output and not outcome.lost and not (value and _printed(value) == head):
@@ -128,16 +128,18 @@ class OnceAgent:
                 outcome = replace(outcome, output_files=root)
         run.outcome = outcome
 
-    def _judge(self, run: Run, ended: Ended, head: bytes) -> RunEnded:
+    def _outcome_of(self, run: Run, ended: Ended, head: bytes) -> RunEnded:
         """Return the value or the error of a program whose output begins with `head`."""
         log, name = self.context.log, run.order.run
         if run.reason:
             return RunEnded(run=name, error=run.reason, lost=run.aborted)
         if _READY.match(head) and not (_READY.match(run.order.input) or run.order.input_files):
-            return RunEnded(run=name, error='it speaks JSON lines: its pool needs mode = "lines"')
+            return RunEnded(
+                run=name, error='the program uses the JSON-lines contract: set mode = "lines" in its pool'
+            )
         if ended.status != 0 or ended.failure:
             cause = log.last
-            if not log.tail() or not run.order.exact_output:  # many tools say on standard output what went wrong
+            if not log.tail() or not run.order.exact_output:  # many tools print their errors to stdout
                 log.write(head[-4000:])
                 log.flush()
             error = ": ".join(filter(None, (str(ended), cause or log.last)))
@@ -146,15 +148,15 @@ class OnceAgent:
             return RunEnded(run=name, value=value)
         if run.order.exact_output:
             return RunEnded(run=name, value=b"null")
-        return RunEnded(run=name, error=f"its output has more than {MAX_VALUE} bytes as JSON: write files instead")
+        return RunEnded(run=name, error=f"the output exceeds {MAX_VALUE} bytes as JSON: write files instead")
 
-    async def _tell_progress(self, order: RunTask) -> None:
-        """Report the last line of standard error as progress, since long programs print it there."""
-        told = ""
+    async def _report_progress(self, order: RunTask) -> None:
+        """Report the last line of standard error as progress, since long-running programs print it there."""
+        reported = ""
         while True:
-            await trio.sleep(TELL_S)
-            if (note := self.context.log.now) != told:
-                told = note
+            await trio.sleep(PROGRESS_S)
+            if (note := self.context.log.now) != reported:
+                reported = note
                 self.context.report(RunProgress(run=order.run, permille=0, note=note))
 
 
@@ -166,5 +168,5 @@ def as_json(output: bytes) -> bytes:
 
 
 def _printed(value: bytes) -> bytes:
-    """The output that the borrower derives from a value."""
+    """Return the output that the borrower would derive from a value."""
     return (msgspec.json.decode(value, type=str).encode() if value.startswith(b'"') else value) + b"\n"

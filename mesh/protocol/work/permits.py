@@ -1,10 +1,10 @@
 """Permits: the borrower's signed statement of which swarms may run a task, at what cost, and until when.
 
-A permit travels with its run from lender to lender. Source and destination of a move both check it, so the borrower
-need not be awake.
+A permit is passed along with its run from lender to lender. The source and the destination of a move both check it,
+so the borrower does not need to be online.
 
-A node that is asked to take a run sees the permit, even if it refuses. So the permit has the hash of a secret token,
-which travels in TASK and MOVE_HANDOFF alone. Showing the token proves that a lender of the run handed it over.
+A node that is asked to accept a run sees the permit even if it refuses. The permit therefore contains the hash of a
+secret token, which is sent only in TASK and MOVE_HANDOFF. Presenting it proves that a lender handed the run over.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ from wire.keys import SigningKey, Verify
 from wire.time import Instant
 from wire.types import ContentType
 
-MAX_SWARMS = 64  # that one task may name
+MAX_SWARMS = 64  # the most swarms that one task can specify
 
 _TOKEN_DOMAIN = b"zenmesh/run-token\0"
 
 
 class Permit(Struct, frozen=True, array_like=True, kw_only=True):
-    """The signed content of a permit. With `swarms` None, any member may run the task."""
+    """The signed content of a permit. If `swarms` is None, any member may run the task."""
 
     run: Run
     lease: Bytes16
@@ -47,20 +47,20 @@ class Permit(Struct, frozen=True, array_like=True, kw_only=True):
     token_hash: Bytes32
 
     def is_token(self, token: bytes) -> bool:
-        """Return True for the token of this run."""
+        """Return True if `token` is this run's token."""
         return sha256(token) == self.token_hash
 
     def covers(self, order: TaskOrder) -> bool:
-        """Return True if the borrower signed it for this order."""
+        """Return True if the borrower signed this permit for `order`."""
         signed = self.run, self.lease, self.conversation, self.work
         return signed == (order.run, order.lease, order.conversation, _digest(order))
 
     def admits(self, swarm: bytes | None) -> bool:
-        """Return True if this swarm may have the task."""
+        """Return True if this swarm may run the task."""
         return swarm is not None and (self.swarms is None or swarm in self.swarms)
 
     def objection(self, swarm: bytes | None, cost_milli: int, at_ms: int, *, idle: bool) -> str:
-        """Say why the work may not move to this swarm, if so. `idle`: it is a conversation between turns."""
+        """Return why the work may not move to this swarm, or "". `idle` means a conversation between turns."""
         if not self.admits(swarm):
             return "the borrower did not name it with --to"
         if self.budget_milli is not None and cost_milli > self.budget_milli:
@@ -73,7 +73,7 @@ class Permit(Struct, frozen=True, array_like=True, kw_only=True):
 def permit_for(
     order: TaskOrder, type_: str, swarms: tuple[bytes, ...] | None, budget_milli: int | None, at_ms: int
 ) -> Permit:
-    """The permit for an order that is sent at `at_ms`."""
+    """Build the permit for an order that is sent at `at_ms`."""
     return Permit(
         run=order.run,
         lease=order.lease,
@@ -90,7 +90,7 @@ def permit_for(
 def with_permit(
     context: Context, order: TaskOrder, type_: str, swarms: Sequence[str], budget_milli: int | None, now: Instant
 ) -> TaskOrder:
-    """Sign a complete order. `swarms` has the names or ids of `--to`. If it is empty, any member may run it."""
+    """Sign a complete order. `swarms` lists the names or IDs from `--to`; empty allows any member."""
     ids = tuple(swarm_named(context.chain, name) for name in swarms) or None
     token = blake2b(order.run.encode(), key=_secret(context.me.queen_key), digest_size=32).digest()
     order = msgspec.structs.replace(order, token=token)
@@ -100,7 +100,7 @@ def with_permit(
 
 
 def open_permit(context: Context, sealed: bytes, borrower: PeerId) -> Permit | None:
-    """Return the permit if `borrower` signed it, else None. Nobody is blamed: lenders only pass permits on."""
+    """Return the permit if `borrower` signed it, else None. No peer is penalized: lenders only forward permits."""
     try:
         return read_permit(sealed, context.federation, _keys_of(context, borrower), context.verify)
     except RemoteError:
@@ -108,7 +108,7 @@ def open_permit(context: Context, sealed: bytes, borrower: PeerId) -> Permit | N
 
 
 def read_permit(sealed: bytes, federation: bytes, signers: Sequence[bytes], verify: Verify) -> Permit:
-    """Open the envelope. Raises RemoteError unless one of `signers` signed it."""
+    """Verify and decode a permit. Raises RemoteError unless one of `signers` signed it."""
     envelope = cose.open_as(sealed, ContentType.PERMIT, federation, limit=MAX_PERMIT, verify=verify)
     if envelope.kid not in signers:
         raise BadSignature("the permit is not signed by the borrower")
@@ -116,7 +116,7 @@ def read_permit(sealed: bytes, federation: bytes, signers: Sequence[bytes], veri
 
 
 def shown_by(context: Context, peer: PeerId, moved: TaskMoved) -> Permit | None:
-    """Return the permit of a TASK_MOVED if this node signed it, it admits the sender, and the token is right."""
+    """Return the permit of a TASK_MOVED if this node signed it, it admits the sender, and the token matches."""
     permit = open_permit(context, moved.permit, context.me.peer)
     if permit is None or not permit.is_token(moved.token):
         return None
@@ -130,7 +130,7 @@ def _secret(key: SigningKey) -> bytes:
 
 
 def _keys_of(context: Context, peer: PeerId) -> list[bytes]:
-    """Return the keys of a borrower, and of the queens before her."""
+    """Return the keys of a borrower, and of the earlier queens of its swarm."""
     swarm = context.swarm_of(peer)
     member = None if swarm is None else context.chain.member(swarm)
     if member is None:

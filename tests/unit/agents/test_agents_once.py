@@ -1,4 +1,4 @@
-"""Plain programs as agents: input on standard input, the output is the result, everything else is an error."""
+"""Plain programs as agents: the input goes to stdin, stdout is the result, and a non-zero exit is an error."""
 
 from __future__ import annotations
 
@@ -40,18 +40,18 @@ async def test_the_output_is_the_result(tmp_path: Path) -> None:
     ],
     ids=lambda value: repr(value)[:20],
 )
-def test_output_is_json_where_it_is_json_and_else_text(output: bytes, value: object) -> None:
+def test_output_is_parsed_as_json_or_else_as_text(output: bytes, value: object) -> None:
     assert msgspec.json.decode(as_json(output)) == value
 
 
-async def test_another_exit_status_is_an_error_with_what_was_said(tmp_path: Path) -> None:
+async def test_nonzero_exit_fails_the_task_with_its_last_output(tmp_path: Path) -> None:
     async with working(tmp_path, python("import sys; print('half'); sys.exit('no such \\x1b[1mword')")) as driver:
         ended = await driver.work("test-1")
     assert ended.error == "it ended with exit status 1: no such word"
     assert (ended.value, ended.lost) == (None, False)
 
 
-async def test_a_program_that_was_killed_may_do_better_elsewhere(tmp_path: Path) -> None:
+async def test_killed_program_is_reported_as_lost(tmp_path: Path) -> None:
     async with working(tmp_path, python("import os; os.kill(os.getpid(), 9)")) as driver:
         ended = await driver.work("test-1")
     assert (ended.error, ended.lost) == ("it was ended by SIGKILL", True)
@@ -66,12 +66,14 @@ async def test_a_run_ends_when_it_takes_too_long_or_is_stopped(tmp_path: Path) -
         assert (await driver.ended(run)).error == "it was stopped"
 
 
-async def test_an_agent_in_json_lines_is_no_plain_program(tmp_path: Path) -> None:
+async def test_json_lines_agent_in_a_plain_pool_is_reported(tmp_path: Path) -> None:
     async with working(tmp_path, replace(speaker("next(heard())['op']"), mode=Mode.ONCE)) as driver:
-        assert (await driver.work("test-1", 5)).error == 'it speaks JSON lines: its pool needs mode = "lines"'
+        assert (
+            await driver.work("test-1", 5)
+        ).error == 'the program uses the JSON-lines contract: set mode = "lines" in its pool'
 
 
-async def test_what_a_long_program_says_is_its_progress(tmp_path: Path) -> None:
+async def test_last_stderr_line_is_reported_as_progress(tmp_path: Path) -> None:
     code = r"""
 import sys, time
 print("starting", end="\n 10 %\r\033[1m 20 %\r", file=sys.stderr, flush=True)
@@ -92,10 +94,10 @@ async def test_a_program_may_remove_its_directory(tmp_path: Path) -> None:
 
 async def test_too_much_output_is_an_error(tmp_path: Path) -> None:
     async with working(tmp_path, python("while True: print('y' * 1000)")) as driver:
-        assert (await driver.work("test-1")).error == "it wrote more than 1048576 bytes: write files instead"
+        assert (await driver.work("test-1")).error.endswith("1048576 bytes: write files instead")
 
 
-async def test_nobody_works_twice_or_without_a_program(tmp_path: Path) -> None:
+async def test_busy_agent_or_missing_program_rejects_a_task(tmp_path: Path) -> None:
     missing = Pool(type="missing", command=("no-such-program",))
     async with working(tmp_path, missing, python("import time; time.sleep(600)")) as driver:
         gone = await driver.heard(AgentGone)
@@ -135,7 +137,7 @@ async def test_nobody_works_twice_or_without_a_program(tmp_path: Path) -> None:
         ),
     ],
 )
-async def test_a_script_that_cannot_run_says_why(tmp_path: Path, mode: str, text: str, rights: int, why: str) -> None:
+async def test_unrunnable_script_is_explained(tmp_path: Path, mode: str, text: str, rights: int, why: str) -> None:
     script = tmp_path / "count.sh"
     script.write_bytes(text.encode())
     script.chmod(rights)
@@ -154,15 +156,15 @@ async def test_a_script_that_cannot_run_says_why(tmp_path: Path, mode: str, text
         "",
     ],
 )
-def test_whatever_may_run_is_tried(tmp_path: Path, line: str) -> None:
+def test_runnable_script_has_no_obstacle(tmp_path: Path, line: str) -> None:
     script = tmp_path / "agent"
     script.write_text(line, newline="")
     script.chmod(0o755)
     assert obstacle(str(script)) == ""
 
 
-async def test_a_script_that_is_missing_is_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise an agent without its script would count as free, and fail each task."""
+async def test_agent_waits_for_a_missing_script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise an agent without its script would be offered as idle, and fail every task."""
     monkeypatch.setattr("mesh.agents.run.once.LOOK_S", 0.01)
     script = tmp_path / "five.py"
     pool = Pool(type="test", command=(sys.executable, "-u", str(script), str(tmp_path / "made-later.py")))
@@ -172,11 +174,11 @@ async def test_a_script_that_is_missing_is_waited_for(tmp_path: Path, monkeypatc
         assert await driver.result("test-1") == 5
 
 
-def test_a_line_for_the_shell_is_no_program() -> None:
+def test_shell_command_line_is_not_a_program() -> None:
     assert 'write each word on its own, or ["sh", "-c", "…"]' in obstacle("wc -w | sort")
 
 
-async def test_an_upgrade_while_the_node_runs_leaves_its_agents_alone(
+async def test_upgrade_of_a_running_node_does_not_affect_its_agents(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with working(tmp_path, python("print(5)")) as driver:
@@ -214,7 +216,7 @@ async def test_a_program_inherits_nothing_but_its_three_streams(tmp_path: Path) 
         assert await driver.result("test-3") == []
 
 
-async def test_no_agent_takes_the_last_room_on_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_agent_cannot_fill_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     wait = "import sys, time\nfor line in sys.stdin: time.sleep(600)"
     async with working(tmp_path, python(wait), speaker("for line in heard(): pass", type="other")) as driver:
         runs = []

@@ -1,4 +1,4 @@
-"""A borrower's requirements hold across moves, and no other member can speak for it."""
+"""A borrower's requirements are enforced across moves, and no other member can act on its behalf."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ from wire.types import MessageType
         ({}, {"mode": Mode.ONCE}, "a plain program cannot go on elsewhere"),
     ],
 )
-def test_work_that_may_not_go_stays_unseen_and_the_drain_says_why(demands: Row, terms: Row, why: str) -> None:
+def test_forbidden_move_reveals_nothing_and_drain_gives_the_reason(demands: Row, terms: Row, why: str) -> None:
     sim, _ = lenders(beta=pool(**terms), gamma=pool(cost_milli=50_000))
     tap, task = Tap(sim), start_at(sim, "beta", **demands)
     (stays,) = ask(sim, "beta", Drain())["staying"]
@@ -75,7 +75,7 @@ def test_work_that_may_not_go_stays_unseen_and_the_drain_says_why(demands: Row, 
 @pytest.mark.parametrize(
     ("demands", "terms"), [({"swarms": ("beta", "gamma")}, {}), ({}, {"knows": "shop", "move_to": ("gamma",)})]
 )
-def test_a_restriction_holds_for_the_second_move_too(demands: Row, terms: Row) -> None:
+def test_restriction_also_applies_to_a_second_move(demands: Row, terms: Row) -> None:
     sim, _ = lenders(beta=pool(**terms), gamma=pool(), delta=pool())
     task = start_at(sim, "beta", **demands)
     sim.world.run(3 * SECOND)
@@ -164,7 +164,7 @@ def test_every_message_about_work_has_a_rule_for_its_sender() -> None:
     } == set(SENDERS)
 
 
-def test_a_newcomer_does_not_inherit_what_was_lent_to_its_name() -> None:
+def test_new_member_with_a_reused_name_inherits_no_access() -> None:
     sim, _ = lenders(beta=pool(lend_to=("gamma",)))
     assert ask(sim, "gamma", GetAgents())["offers"]
     sim.world.crash(sim["gamma"])
@@ -193,7 +193,7 @@ def test_a_destination_checks_dependencies_before_the_agent_stops(environment: t
         assert ask(sim, "gamma", GetAgents())["agents"][0]["state"] == "free"
 
 
-def test_a_move_needs_no_borrower_awake_and_leaves_its_story() -> None:
+def test_move_succeeds_and_is_recorded_while_the_borrower_is_offline() -> None:
     sim, agents = lenders(beta=pool(), gamma=pool())
     agents.takes = 60 * SECOND
     task = start_at(sim, "beta")
@@ -216,7 +216,7 @@ def test_a_move_needs_no_borrower_awake_and_leaves_its_story() -> None:
 
 @pytest.mark.parametrize("in_a_turn", [False, True])
 @pytest.mark.parametrize("wanted", [None, "gamma"])
-def test_work_moves_between_swarms_that_lend_to_the_borrower_alone(wanted: str | None, in_a_turn: bool) -> None:
+def test_work_moves_between_swarms_that_lend_only_to_the_borrower(wanted: str | None, in_a_turn: bool) -> None:
     sim, agents = lenders(beta=pool(lend_to=("alpha",)), delta=pool(lend_to=("gamma",)), gamma=pool(lend_to=()))
     agents.ends = lambda run: {"state": bytes(32)}
     tap, task = Tap(sim), submit(sim)
