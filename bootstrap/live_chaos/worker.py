@@ -23,7 +23,7 @@ def main() -> None:
     for heard in map(json.loads, sys.stdin):
         if heard["op"] == "task":
             task = {**heard, "began_ms": time.time_ns() // 1_000_000}
-            _say("effect", key="work")
+            _say("effect", key="work", poll=True)
         elif heard["op"] == "effect":
             _work(task, granted=heard["granted"])
         elif heard["op"] == "drain":

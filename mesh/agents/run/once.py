@@ -18,7 +18,7 @@ from mesh.protocol.agent_io import AgentGone, AgentReady, RunEnded, RunProgress,
 from wire.errors import ZenmeshError
 from zenmesh import files
 
-PROGRESS_S = 1.0  # the interval between progress reports
+TELL_S = 1.0  # the interval between progress reports
 LOOK_S = 5.0  # the interval between checks for a missing program
 MAX_OUTPUT = 1 << 30  # the maximum size of output that is sent as a file
 _READY = re.compile(rb'\{"op":\s*"ready"')
@@ -154,7 +154,7 @@ class OnceAgent:
         """Report the last line of standard error as progress, since long-running programs print it there."""
         reported = ""
         while True:
-            await trio.sleep(PROGRESS_S)
+            await trio.sleep(TELL_S)
             if (note := self.context.log.now) != reported:
                 reported = note
                 self.context.report(RunProgress(run=order.run, permille=0, note=note))
