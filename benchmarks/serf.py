@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from bootstrap.live_chaos.relays import free_port
+from chaos.live.relays import free_port
 from tests.support.processes import patiently
 
 START_S = 60.0
@@ -41,7 +41,7 @@ class Agent:
 
 @contextlib.contextmanager
 def agents(directory: Path, count: int) -> Iterator[list[Agent]]:
-    """Agents that all know each other."""
+    """Start serf agents, and yield them once they have all discovered each other."""
     group: list[Agent] = []
     try:
         for number in range(count):

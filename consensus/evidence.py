@@ -8,7 +8,7 @@
 | two BATCH headers | same (swarm, term, seq), other bytes |
 
 Repeating a statement is no offence, and neither are statements that only look odd. In particular, a queen may vote on
-two proposals with the same id, of which at most one can be on the chain. Only their proposer is at fault.
+two proposals with the same ID, of which at most one can be on the chain. Only their proposer is at fault.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def convicted(first: bytes, second: bytes, federation: bytes, verify: keys.Verif
     for envelope in (one, two):
         cose.check(envelope, federation, verify)
     if one.kid != two.kid or not _contradict(one, two):
-        raise ProtocolViolation("two statements that do not conflict")
+        raise ProtocolViolation("invalid evidence: the two statements do not conflict")
     return one.kid
 
 

@@ -1,15 +1,13 @@
-"""The limits on invitations. A ticket admits its holder at once as a learner with weight 0.
+"""Limits on invitations. A ticket immediately admits its holder as a learner with weight 0.
 
-    it gets a vote once its node has caught up     if the inviter has invited fewer than
-                                                   `max_unvouched_per_inviter` voters, and
-                                                   its group stays below a third of the weight
-    it gets a vote only by `set_weight`            otherwise
-    the members vote on whether it may join        once the inviter's group has `MAX_WITHOUT_VOTE`
-                                                   members without a vote
+The learner gets a vote once its node has caught up, provided that the inviter has invited fewer than
+`max_unvouched_per_inviter` voters and the inviter's group stays below a third of the weight. Otherwise it needs an
+approved `set_weight` proposal. Once the inviter's group has `MAX_WITHOUT_VOTE` non-voting members, the members must
+vote on each further join.
 
-A group is a member that the creator or a decision admitted, plus everyone that it invited, directly or indirectly,
-even through members that have left. So a chain of invitations gains nothing. The creator is in no group, because at
-first nobody else could decide about its guests. Only the limit on their number applies to them.
+A group is a member admitted by the creator or by a proposal, plus everyone it invited, directly or indirectly, even
+through members that have left. A chain of invitations therefore gains nothing. The creator is in no group, because at
+first nobody else could vote on its invitees. Only the limit on their number applies to them.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ MAX_WITHOUT_VOTE = 16
 _NEXT = SwarmId(bytes(16))  # a placeholder for the next joiner
 
 
-def brought_in(membership: Membership, swarm: SwarmId, creator: SwarmId) -> set[SwarmId]:
+def with_invitees(membership: Membership, swarm: SwarmId, creator: SwarmId) -> set[SwarmId]:
     """Return `swarm` and every swarm that it invited, directly or not: past members too, but never the creator."""
     guests: dict[SwarmId | None, list[SwarmId]] = {}
     for member in membership.everyone.values():
@@ -39,25 +37,27 @@ def brought_in(membership: Membership, swarm: SwarmId, creator: SwarmId) -> set[
 def against_vote(
     membership: Membership, inviter: SwarmId, creator: SwarmId, most: int, guest: SwarmId = _NEXT
 ) -> str:
-    """Return the reason why `inviter`'s `guest` needs a decision to get a vote; empty if it gets one at once.
+    """Return why `inviter`'s `guest` needs a proposal to get a vote, or "" if it gets one automatically.
 
     `guest` defaults to the next joiner. `most` is the number of voters that one member may invite.
     """
     voters = [m for m in membership.members() if m.inviter == inviter and m.certified_weight]
     if len(voters) >= most:
-        return f"{_name(membership, inviter)} has brought in {len(voters)} members that vote, of {most} that one may"
+        return (
+            f"{_name(membership, inviter)} has already invited {len(voters)} voting members, and the limit is {most}"
+        )
     if inviter == creator:
         return ""
     first = _first_of_group(membership, inviter, creator)
-    group = brought_in(membership, first, creator) | {guest}
+    group = with_invitees(membership, first, creator) | {guest}
     weights = {m.swarm: m.certified_weight for m in membership.members() if m.weight or _returns(m, group)}
     weights = clamped({**weights, guest: 1})
     share, total = sum(weight for swarm, weight in weights.items() if swarm in group), sum(weights.values())
     if not reaches_weak_quorum(share, total):
         return ""
     return (
-        f"{_name(membership, first)} and all whom it brought in, directly or not, would have {share} of {total}"
-        " weight, and have to stay below a third"
+        f"{_name(membership, first)} and the members it invited, directly or indirectly, would have {share} of"
+        f" {total} voting weight, but must stay below one third"
     )
 
 
@@ -65,7 +65,7 @@ def without_vote(membership: Membership, inviter: SwarmId, creator: SwarmId) -> 
     """Count the members without a vote in the inviter's group, or among the creator's own guests."""
     if inviter == creator:
         return sum(1 for m in membership.members() if m.inviter == creator and not m.certified_weight)
-    group = brought_in(membership, _first_of_group(membership, inviter, creator), creator)
+    group = with_invitees(membership, _first_of_group(membership, inviter, creator), creator)
     return sum(1 for m in membership.members() if m.swarm in group and not m.certified_weight)
 
 

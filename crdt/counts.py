@@ -8,8 +8,8 @@ have removed more than an actor ever added, the swarm starts a new actor, so tha
 
     entry = CBOR [PNCounter added, PNCounter taken, removed, ids]
 
-`ids` makes additions idempotent. Each id is a hash prefix of the name that a user gave an addition. The entry keeps
-the latest ids, concatenated, and an addition with one of them is not applied again.
+`ids` makes additions idempotent. Each ID is a hash prefix of the name that a user gave an addition. The entry keeps
+the latest IDs, concatenated, and an addition with one of them is not applied again.
 """
 
 from __future__ import annotations
@@ -70,12 +70,12 @@ class Count:
         entry = cbor.decode_as(raw, _Entry)
         added = PNCounter.decode(entry.added)
         if not all(actor.startswith(_name(author)) for actor in _actors(added)):
-            raise DecodeError("a count with totals of another swarm")
+            raise DecodeError("counter entry contains another swarm's totals")
         return Count(added, PNCounter.decode(entry.taken), entry.removed, entry.ids)
 
 
 def id_of(name: str) -> bytes:
-    """Return the id that an entry stores for the name of an addition."""
+    """Return the hash prefix that is stored for an addition's idempotency key."""
     return sha256(name.encode())[:_ID]
 
 

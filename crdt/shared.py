@@ -282,7 +282,7 @@ class Shared:
 
     # garbage collection
 
-    def waste(self, author: Author, latest: int) -> Iterator[Op]:
+    def obsolete_entry_ops(self, author: Author, latest: int) -> Iterator[Op]:
         """Yield ops that delete those of `author`'s entries that have no effect on any visible value."""
         for key in dict.fromkeys([*self._keys, *self._undecoded]):
             for (collection, element), entries in self._slots(key).items():
@@ -316,7 +316,7 @@ def _decode_value(op: Op, author: Author) -> Any:
     if place in ((SETS, OpKind.ADD), (VALUES, OpKind.PUT)):
         return op.value
     if op.kind is not OpKind.PUT or op.value is None:
-        raise DecodeError(f"an op of kind {op.kind} in {op.collection}")
+        raise DecodeError(f"operation kind {op.kind} is not valid in {op.collection}")
     if op.collection == COUNTS:
         return Count.decode(op.value, author)
     rows = shape(cbor.decode(op.value), list[tuple[bytes, Natural, Natural, Natural]])

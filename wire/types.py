@@ -18,7 +18,7 @@ BATCH_LIMIT = 300 * KIB
 
 
 class Channel(StrEnum):
-    """A channel between two nodes. The value is the libp2p protocol id, which includes the version."""
+    """A channel between two nodes. The value is the libp2p protocol ID, which includes the version."""
 
     MESH = "/zenmesh/mesh/1"
     PRIORITY = "/zenmesh/priority/1"
@@ -159,7 +159,7 @@ class Spec:
     channels: tuple[Channel, ...]
     limit: int
     signer: str
-    stranger: bool = False  # accepted from a peer that is no member (yet)
+    stranger: bool = False  # also accepted from non-members
 
 
 _LINK = "nobody: the authenticated link"

@@ -1,4 +1,4 @@
-"""The process of `zenmesh relay`: it runs the server and its metrics until a signal ends it."""
+"""The `zenmesh relay` process: runs the relay server and its metrics endpoint until it receives a signal."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from bootstrap.daemon.open_files import raise_limit
 from bootstrap.daemon.systemd import notify
 from mesh.api.metrics import Metrics
 from mesh.api.server import serve_metrics
-from mesh.runtime.allocator import give_back, keep_trimming, one_arena
+from mesh.runtime.allocator import keep_trimming, one_arena, release_free_memory
 from mesh.runtime.relay_server.server import RelayConfig, RelayServer, open_relay
 from mesh.runtime.reporting import configure_logging
 from wire.errors import ZenmeshError
 
 _SPARE_FILES = 256  # descriptors for unadmitted peers, dial-back tests and metrics clients
 
-Started = Callable[[RelayServer, list[str]], None]  # gets the addresses of the metrics
+Started = Callable[[RelayServer, list[str]], None]  # called with the addresses of the metrics endpoint
 
 
 def run_relay(config: RelayConfig, seed: bytes, metrics: str | None, started: Started) -> None:
-    """Run a relay until told to stop. Raises ConfigError or Busy if it cannot listen."""
+    """Run a relay until it is stopped. Raises ConfigError or Busy if it cannot listen."""
     configure_logging("text", logging.INFO)
     one_arena()
     raise_limit(2 * config.max_nodes + _SPARE_FILES, "--max-nodes")
@@ -43,7 +43,7 @@ async def _serve(config: RelayConfig, seed: bytes, metrics: str | None, started:
             scraped = await nursery.start(serve_metrics, lambda: _metrics(relay), metrics) if metrics else []
             nursery.start_soon(keep_trimming)
             started(relay, scraped)
-            give_back()
+            release_free_memory()
             notify("READY=1")
             await anext(signals)
             nursery.cancel_scope.cancel()

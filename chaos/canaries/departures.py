@@ -1,22 +1,22 @@
-"""A canary that keeps the work of a former member."""
+"""An injected bug that retains a former member's work."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.rules import Rules
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.lender.project.reviews import Reviews
 from mesh.protocol.work.lender.roster import Covers
 from wire.time import Instant
 
 if TYPE_CHECKING:
-    from chaos.host import Running
+    from chaos.simulator.host import Running
 
 
 class ReviewOutlivesMembership(Rules):
-    """A lender deletes all of a former member's work but its reviews."""
+    """A lender deletes all of a former member's work except its reviews."""
 
     def booted(self, process: Running) -> None:
         def close_all(reviews: Reviews, covers: Covers, now: Instant, out: Outbox) -> list[bytes]:

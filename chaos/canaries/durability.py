@@ -1,11 +1,11 @@
-"""Canaries that break durability: they send before persisting, skip writes, or ignore a damaged journal."""
+"""Injected durability bugs: sending before persisting, skipping writes, or ignoring a damaged journal."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
-from chaos.rules import Rules
+from chaos.simulator.rules import Rules
 from mesh.protocol.effects import Effect
 from mesh.protocol.group_commit import Commit
 from mesh.storage.store import Doubt, Recovered

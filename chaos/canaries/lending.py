@@ -1,12 +1,12 @@
-"""Canaries that break the guarantees between borrowers and lenders."""
+"""Injected bugs that break the guarantees between borrowers and lenders."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from chaos.host import Running
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.attempt import Attempt
 from mesh.protocol.work.borrower.borrowing import Borrowing
@@ -33,7 +33,7 @@ class AgentLentTwice(Rules):
 
 
 class GrantedAgain(Rules):
-    """A restart forgets which effects were granted."""
+    """Effect grants are lost on restart."""
 
     def booted(self, process: Running) -> None:
         process.node.services.find(TaskStore)._effects.clear()
@@ -47,7 +47,7 @@ class RetryIgnoresHolder(Rules):
 
 
 class RunningTasksLost(Rules):
-    """A restart forgets the running tasks."""
+    """Running tasks are lost on restart."""
 
     def booted(self, process: Running) -> None:
         tasks = process.node.services.find(TaskStore)

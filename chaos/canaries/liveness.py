@@ -1,10 +1,10 @@
-"""Canaries that break liveness. Only the final checks of a run catch them."""
+"""Injected bugs that break liveness. Only the final checks of a run detect them."""
 
 from __future__ import annotations
 
-from chaos.host import Running
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 
 

@@ -1,10 +1,10 @@
-"""Canaries that let a buffer grow beyond its stated limit."""
+"""Injected bugs that let a buffer grow beyond its documented limit."""
 
 from __future__ import annotations
 
-from chaos.host import Running
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from mesh.protocol.messages import Ping
 from mesh.protocol.peers.links import Link
 from wire.time import Instant

@@ -1,12 +1,12 @@
-"""Canaries that fail on real networks: firewalls, slow links, and addresses that change."""
+"""Injected bugs that only show on realistic networks, with firewalls, slow links and changing addresses."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from chaos.host import Running
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from crdt.ops import Author
 from crdt.owner_log import Limits
 from crdt.sync.shares import Shares
@@ -14,7 +14,7 @@ from crdt.sync.staging import Staging
 from mesh.protocol.governance.replica_driver import ReplicaDriver
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.dialer import Contact, Dialer
-from mesh.protocol.peers.relaying import carrier_of, through
+from mesh.protocol.peers.relaying import carrier_of, relayed_address
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 from wire.errors import ProtocolViolation
 from wire.ids import PeerId, SwarmId
@@ -72,12 +72,12 @@ class OneStagingArea(Rules):
 
 
 def _last_carrier_only(dialer: Dialer, peer: PeerId, contact: Contact) -> tuple[str, ...]:
-    """Always dial through the last carrier, even if it is gone."""
-    return (through(contact.carrier),) if contact.carrier else Dialer._relay_routes(dialer, peer, contact)
+    """Always dial through the last relaying member, even if it is gone."""
+    return (relayed_address(contact.carrier),) if contact.carrier else Dialer._relay_routes(dialer, peer, contact)
 
 
 class CarrierNeverReplaced(Rules):
-    """A relayed link never changes its carrier."""
+    """A relayed connection never switches to another relaying member."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.context.dialer._relay_routes, _last_carrier_only)

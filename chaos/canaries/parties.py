@@ -1,11 +1,11 @@
-"""Canaries that skip a check of who may send a message about a task, or of what its borrower demanded."""
+"""Injected bugs that skip checking who may send a message about a task, or the borrower's constraints."""
 
 from __future__ import annotations
 
 from typing import Any
 
-from chaos.host import Running
-from chaos.rules import Rules
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from mesh.protocol.work.borrower.attempt import task_of
 from mesh.protocol.work.borrower.reports import Reports
 from mesh.protocol.work.borrower.task import Task

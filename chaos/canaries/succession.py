@@ -1,10 +1,10 @@
-"""Canaries in failover: a replaced queen's writes are still accepted, no backup takes over, or it loses work."""
+"""Injected failover bugs: a replaced queen's writes are still accepted, no backup takes over, or work is lost."""
 
 from __future__ import annotations
 
-from chaos.host import Running
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from mesh.protocol.failover.backup import BackupQueen
 from mesh.protocol.work.backups.copy import Copy
 
@@ -18,7 +18,7 @@ class OldTermAfterFailover(Rules):
 
 
 class WorkLeftBehind(Rules):
-    """A backup takes over without the tasks of its copy."""
+    """A backup takes over without the tasks that were replicated to it."""
 
     def booted(self, process: Running) -> None:
         plant(process.node.services.find(Copy).work, lambda copy: copy._now.others)

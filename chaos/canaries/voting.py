@@ -1,4 +1,4 @@
-"""Canaries in consensus: votes sent too early or too late, false quorums, and timeouts that never reset."""
+"""Injected consensus bugs: votes sent too early or too late, false quorums, and timeouts that never reset."""
 
 from __future__ import annotations
 
@@ -6,15 +6,15 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import ClassVar
 
-from chaos.host import Running
-from chaos.planting import plant
-from chaos.rules import Rules
+from chaos.canaries.patching import plant
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
 from consensus.bft.messages import Phase
 from consensus.bft.normal_case import NormalCase
 from consensus.bft.pacemaker import Pacemaker
 from consensus.bft.replica import Replica
 from consensus.bft.safety import SafetyRules
-from consensus.bft.viewchange import Change, Plan, ViewChangeRules
+from consensus.bft.viewchange import Change, NewViewPlan, ViewChangeRules
 from consensus.bft.views import Views
 from consensus.blocks import Block, Core
 from consensus.chain import Chain
@@ -42,13 +42,13 @@ class VoteBeforeFsync(Rules):
             yield Commit(compact=None, records=late, rest=())
 
 
-def _plan_without_lock(elections: ViewChangeRules, changes: Iterable[Change]) -> Plan:
+def _plan_without_lock(elections: ViewChangeRules, changes: Iterable[Change]) -> NewViewPlan:
     """Plan a view without its forced block."""
     return replace(ViewChangeRules.plan(elections, changes), forced=None)
 
 
 def _begin_epoch(views: Views) -> None:
-    """Plant the bug again in each new epoch."""
+    """Inject the bug again in each new epoch."""
     Views.begin_epoch(views)
     plant(views._change_rules.plan, _plan_without_lock)
 
@@ -80,7 +80,7 @@ def _commit_in_left_views(normal_case: NormalCase, now: Instant) -> None:
 
 
 class CommitAfterLeaving(Rules):
-    """COMMIT is sent in a view that was left."""
+    """COMMIT is sent in an abandoned view."""
 
     def booted(self, process: Running) -> None:
         replica = process.node.services.find(ReplicaDriver).replica

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from chaos.checkers.base import Checker
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 from crdt import batch
 from crdt.owner_log import Flag
 from crdt.replica import Row
@@ -34,10 +34,12 @@ class Authentic(Checker):
             try:
                 signed_root = self._root_of(world, row, head.envelope)
             except RemoteError as error:
-                yield f"it holds state of {world.owner(row.swarm).name} without its signature: {error.detail}"
+                yield (
+                    f"the node stores {world.owner(row.swarm).name}'s state without a valid signature: {error.detail}"
+                )
             else:
                 if signed_root != row.root:
-                    yield f"it serves another state of {world.owner(row.swarm).name} than was signed"
+                    yield f"the node's copy of {world.owner(row.swarm).name}'s state does not match the signed root"
 
     def _root_of(self, world: World, row: Row, envelope: bytes) -> bytes:
         known = self._verified.get(envelope)

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 import msgspec
 
-from chaos.actions import Batch, Pay, Task, Turn
 from chaos.checkers.base import Checker
-from chaos.host import Host, Running
-from chaos.world import World
+from chaos.scenarios.actions import Batch, Pay, Task, Turn
+from chaos.simulator.host import Host, Running
+from chaos.simulator.world import World
 from mesh.protocol.agent_io import RunTask
 from mesh.protocol.effects import Effect, Instruct
 from wire.ids import PeerId
@@ -42,4 +42,7 @@ class Demands(Checker):
             case Instruct(order=RunTask(run=run, task=task, input=given, raw=False)) if process.host.honest:
                 borrower = honest_borrower(world, run)
                 if borrower is not None and not allowed(world, given, borrower, process.host):
-                    yield f"it runs task {task[:8]} against the demands of {borrower.name}: {given.decode()}"
+                    yield (
+                        f"the lender ran task {task[:8]} in violation of {borrower.name}'s constraints:"
+                        f" {given.decode()}"
+                    )

@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from chaos.checkers.base import Checker
 from chaos.checkers.lending import is_sound
 from chaos.checkers.succession import was_replaced
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 from mesh.protocol.agent_io import AnswerEffect, Before
 from mesh.protocol.effects import Effect, Instruct
 from mesh.protocol.events import InEvent

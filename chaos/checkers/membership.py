@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from chaos.checkers.base import Checker
 from chaos.checkers.statements import promised
-from chaos.host import Running
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 
 
 class OneChain(Checker):
@@ -24,6 +24,6 @@ class OneChain(Checker):
         if process.host.byzantine or not promised(world):
             return
         if self._heads.setdefault(chain.height, chain.head_hash) != chain.head_hash:
-            yield f"it holds another block at height {chain.height} than others"
+            yield f"the node's block at height {chain.height} differs from that of other nodes"
         if self._members.setdefault(chain.height, chain.state_hash) != chain.state_hash:
-            yield f"it holds other members at height {chain.height} than others"
+            yield f"the node's membership at height {chain.height} differs from that of other nodes"

@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from chaos.checkers.base import Checker
-from chaos.checkers.statements import VOTES, kept_in
-from chaos.host import Running
-from chaos.world import World
+from chaos.checkers.statements import VOTES, persisted_statement
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
 from mesh.protocol.effects import Persist
 from wire.ids import PublicKey
 from wire.types import MessageType
@@ -35,18 +35,18 @@ class MonotonicViews(Checker):
         self._places: dict[PublicKey, _Place] = {}
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
-        kept = kept_in(record)
+        kept = persisted_statement(record)
         if kept is None or not process.host.honest:
             return
         said, me = kept[1], process.node.context.me.queen_key.public
         place = self._places.setdefault(me, _Place())
         if said.epoch > place.epoch:
             place.epoch, place.view = said.epoch, 0
-        what = f"it signs {said.kind.name} in view {said.view} of epoch {said.epoch}"
+        what = f"the node signed {said.kind.name} in view {said.view} of epoch {said.epoch}"
         if (said.epoch, said.view) < (place.epoch, place.view):
-            yield f"{what}, and has left for view {place.view} of epoch {place.epoch}"
+            yield f"{what} after moving to view {place.view} of epoch {place.epoch}"
         next_height = process.node.context.chain.height + 1
         if said.kind in VOTES and not said.height <= next_height:
-            yield f"{what} for height {said.height}, and the next one is {next_height}"
+            yield f"{what} for height {said.height}, but the next height is {next_height}"
         if said.kind is MessageType.VIEW_CHANGE:
             place.view = max(place.view, said.view)

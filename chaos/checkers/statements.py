@@ -9,11 +9,11 @@ from __future__ import annotations
 from functools import lru_cache
 from typing import NamedTuple
 
-from chaos.host import Running
-from chaos.ledger import quorum
-from chaos.world import World
+from chaos.simulator.host import Running
+from chaos.simulator.reference_chain import quorum
+from chaos.simulator.world import World
 from consensus.bft.messages import NewView, NewViewHeader, PrePrepare, ViewChange, ViewChangeHeader, Vote
-from consensus.bft.safety import MAX_RECORD, Record
+from consensus.bft.safety import MAX_RECORD, VoteRecord
 from consensus.blocks import Certificate, Core, open_certificate
 from consensus.validators import ValidatorSet
 from mesh.protocol.effects import Effect, Persist, RecordKind, Send
@@ -53,7 +53,7 @@ class Statement(NamedTuple):
         return self.voter in (None, me.swarm) and self.key in (None, me.queen_key.public)
 
 
-def said_in(effect: Effect) -> Statement | None:
+def sent_statement(effect: Effect) -> Statement | None:
     """Return the statement that an effect sends, or None if it sends none."""
     if not isinstance(effect, Send):
         return None
@@ -61,11 +61,11 @@ def said_in(effect: Effect) -> Statement | None:
     return None if kind is None else read(kind, unpack_message(effect.message)[1])
 
 
-def kept_in(record: Persist) -> tuple[Record, Statement] | None:
+def persisted_statement(record: Persist) -> tuple[VoteRecord, Statement] | None:
     """Return the vote journal's record and its statement, or None for a record of another kind."""
     if record.kind is not RecordKind.VOTE:
         return None
-    found = cbor.decode_as(record.body, Record, MAX_RECORD)
+    found = cbor.decode_as(record.body, VoteRecord, MAX_RECORD)
     return found, read(MessageType(found.message), found.body)
 
 
@@ -100,7 +100,7 @@ def voters_of(world: World, process: Running, epoch: int) -> ValidatorSet | None
     return world.ledger.epoch(epoch)
 
 
-def wrong_with(world: World, raw: bytes, content: ContentType, voters: ValidatorSet) -> str:
+def certificate_error(world: World, raw: bytes, content: ContentType, voters: ValidatorSet) -> str:
     """Return why the certificate is not from a quorum of `voters`, or "" if it is valid."""
     try:
         keys = [voter.key for voter in voters.validators]
@@ -109,9 +109,9 @@ def wrong_with(world: World, raw: bytes, content: ContentType, voters: Validator
         return error.detail
     weight = sum(voters.validators[place].weight for place in signers)
     if core.epoch != voters.epoch:
-        return f"it is of epoch {core.epoch}, and was to be of {voters.epoch}"
+        return f"expected epoch {voters.epoch}, got {core.epoch}"
     if weight < quorum(voters):
-        return f"its signers weigh {weight} of {voters.total}, and {quorum(voters)} decide"
+        return f"its signers have weight {weight} of {voters.total}, but a quorum requires {quorum(voters)}"
     return ""
 
 

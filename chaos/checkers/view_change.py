@@ -13,10 +13,10 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from chaos.checkers.base import Checker
-from chaos.checkers.statements import Statement, kept_in, promised, read, said_in, voters_of
-from chaos.host import Running
-from chaos.ledger import quorum
-from chaos.world import World
+from chaos.checkers.statements import Statement, persisted_statement, promised, read, sent_statement, voters_of
+from chaos.simulator.host import Running
+from chaos.simulator.reference_chain import quorum
+from chaos.simulator.world import World
 from consensus.bft.messages import NewView, ViewChangeHeader, open_view_change
 from mesh.protocol.effects import Effect, Persist, Send
 from mesh.protocol.governance.replica_driver import ReplicaDriver
@@ -50,7 +50,7 @@ class ViewChangeSafety(Checker):
         self._read: dict[bytes, None] = {}
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
-        said = said_in(effect)
+        said = sent_statement(effect)
         if said is not None and said.kind is MessageType.NEW_VIEW:
             self._shown(world, process, said)
         return iter(())
@@ -82,7 +82,7 @@ class ViewChangeSafety(Checker):
         self._begun.setdefault((epoch, view), []).append(_ViewStart(base, forced))
 
     def persisted(self, world: World, process: Running, record: Persist) -> Iterator[str]:
-        kept = kept_in(record)
+        kept = persisted_statement(record)
         if kept is None or not process.host.honest or not promised(world):
             return
         said = kept[1]
@@ -94,8 +94,8 @@ class ViewChangeSafety(Checker):
         if said.kind not in (MessageType.PRE_PREPARE, MessageType.PREPARE) or said.view == 0:
             return
         begun = self._begun.get((said.epoch, said.view), [])
-        what = f"it votes in view {said.view} of epoch {said.epoch}"
+        what = f"the node voted in view {said.view} of epoch {said.epoch}"
         if not begun:
-            yield f"{what}, which nobody began"
+            yield f"{what}, which has no NEW_VIEW"
         elif not any(start.allows(said.height, said.block) for start in begun):
-            yield f"{what} for another block at height {said.height} than the view is bound to"
+            yield f"{what} for a block at height {said.height} other than the view's forced block"

@@ -15,16 +15,16 @@ from chaos.checkers.one_vote import ballot_in
 from chaos.checkers.statements import (
     STATEMENTS,
     Statement,
+    certificate_error,
     core_in,
-    kept_in,
+    persisted_statement,
     promised,
-    said_in,
+    sent_statement,
     voters_of,
-    wrong_with,
 )
-from chaos.host import Running
-from chaos.world import World
-from consensus.bft.safety import MAX_RECORD, Record
+from chaos.simulator.host import Running
+from chaos.simulator.world import World
+from consensus.bft.safety import MAX_RECORD, VoteRecord
 from consensus.blocks import MAX_BLOCK, Block, block_hash
 from mesh.protocol.effects import Effect, Persist, RecordKind, Send, Subscribe
 from mesh.protocol.governance.replica_driver import ReplicaDriver
@@ -65,25 +65,25 @@ class VoteFirst(Checker):
                 kept.height = max(kept.height, height)
         elif record.kind is RecordKind.BALLOT:
             kept.ballots[record.body] = None
-        vote = kept_in(record)
+        vote = persisted_statement(record)
         if vote is not None:
             kept.votes[vote[0].body] = None
             if vote[1].kind is MessageType.COMMIT and process.host.honest and promised(world):
                 yield from self._lock(world, process, *vote)
 
-    def _lock(self, world: World, process: Running, record: Record, said: Statement) -> Iterator[str]:
+    def _lock(self, world: World, process: Running, record: VoteRecord, said: Statement) -> Iterator[str]:
         """Check that a COMMIT is stored with its block and its prepare certificate."""
-        what = f"its COMMIT at height {said.height} is kept without"
+        what = f"the node's COMMIT at height {said.height} was persisted without"
         if record.block is None or block_hash(record.block) != said.block:
             yield f"{what} its block"
         voters = voters_of(world, process, said.epoch)
         if record.certificate is None or voters is None:
             yield f"{what} a certificate"
             return
-        why = wrong_with(world, record.certificate, ContentType.PREPARE, voters)
+        why = certificate_error(world, record.certificate, ContentType.PREPARE, voters)
         core = core_in(record.certificate)
         if why or (core.view, core.height, core.block_hash) != (said.view, said.height, said.block):
-            yield f"{what} those who prepared it: {why or 'the certificate is of another block'}"
+            yield f"{what} a valid prepare certificate: {why or 'the certificate is for another block'}"
 
     def releasing(self, world: World, process: Running, effect: Effect) -> Iterator[str]:
         if isinstance(effect, Subscribe):
@@ -95,21 +95,21 @@ class VoteFirst(Checker):
             limit = REGISTRY[MessageType.CHAIN_BLOCKS].limit
             news = cbor.decode_as(unpack_message(effect.message)[1], ChainBlocks, limit)
             if news.height > kept.height:
-                yield f"it speaks of block {news.height}, but its durable data ends with {kept.height}"
+                yield f"the node announced block {news.height}, but its last durable block is {kept.height}"
         elif code == MessageType.TX_SUBMIT:
             ballot = ballot_in(effect.message)
             mine = ballot is not None and ballot.voter == process.node.context.me.swarm
             if mine and unpack_message(effect.message)[1] not in kept.ballots:
-                yield "its ballot leaves before it is durable"
+                yield "the node sent a ballot before it was durable"
         else:
-            said = said_in(effect)
+            said = sent_statement(effect)
             if said is not None and said.is_of(process):
                 if said.body not in kept.votes and said.body not in self._public:
-                    yield f"its {said.kind.name} leaves before it is durable"
+                    yield f"the node sent {said.kind.name} before it was durable"
                 if said.kind is MessageType.NEW_VIEW:
                     self._public[said.body] = None
                 if said.height > kept.height + 1:
-                    yield f"it votes on height {said.height}, but its durable data ends with {kept.height}"
+                    yield f"the node voted on height {said.height}, but its last durable block is {kept.height}"
 
     def _finds(self, process: Running) -> None:
         """Record the height, ballots and votes that a starting process read from its disk."""
@@ -117,4 +117,4 @@ class VoteFirst(Checker):
         kept.height = node.context.chain.height
         kept.ballots.update(dict.fromkeys(ballot for _, ballot in node.services.find(Voting).records()))
         for _, raw in node.services.find(ReplicaDriver).records():
-            kept.votes[cbor.decode_as(raw, Record, MAX_RECORD).body] = None
+            kept.votes[cbor.decode_as(raw, VoteRecord, MAX_RECORD).body] = None

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
-from chaos.rules import Rules
+from chaos.simulator.rules import Rules
 from chaos.twins.explored_states import ExploredStates, Input, Letter, Meet, Submit, Tick
 from chaos.twins.judging import Broken
 from chaos.twins.patterns import CUTS, OPEN, PATTERNS, DeliveryPattern, spelled
@@ -142,7 +142,7 @@ class _Exploration:
     def _begin(self) -> None:
         """Submit a transaction at every process."""
         states: State = tuple(map(self._states.begin, range(PROCESSES))), ()
-        wishes = [self._states.content(Submit(self._queens.wish(process))) for process in range(PROCESSES)]
+        wishes = [self._states.content(Submit(self._queens.transaction_of(process))) for process in range(PROCESSES)]
         self._layers = [{self._local_inputs(states, wishes): _Trail(1, None, OPEN)}]
 
     def _step(self, step: Step) -> None:
@@ -181,7 +181,7 @@ class _Exploration:
                     raise _BrokenAt(broken, origin, OPEN) from broken
             states, self._now = following, began + _A_VIEW
         for origin in states.values():
-            what = f"nothing is decided in {_MOST_VIEWS} views with a fully connected network"
+            what = f"no block was decided in {_MOST_VIEWS} views with a fully connected network"
             raise _BrokenAt(Broken("prompt", what), origin, OPEN)
 
     # one state

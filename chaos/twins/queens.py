@@ -11,9 +11,9 @@ from functools import lru_cache
 from types import SimpleNamespace
 from typing import Any
 
-from chaos.federation import TERM, Home, found
-from chaos.planting import plant_again
-from chaos.rules import Rules
+from chaos.canaries.patching import copy_injected_bugs
+from chaos.simulator.federation import TERM, Home, found
+from chaos.simulator.rules import Rules
 from consensus.bft.replica import Replica
 from consensus.bft.replica_state import ReplicaConfig
 from consensus.bft.safety import SafetyRules
@@ -37,7 +37,7 @@ _VERIFIED = 1 << 20  # the size of the signature cache
 
 
 class TwinQueens:
-    """Four queens, of which number `doubled` has a twin. `rules` may plant a bug in every replica."""
+    """Four queens, of which number `doubled` has a twin. `rules` may inject a bug into every replica."""
 
     def __init__(self, doubled: int, rules: Callable[[Rng], Rules] = Rules) -> None:
         self.doubled = doubled
@@ -86,12 +86,12 @@ class TwinQueens:
         return replica, chain
 
     def copy_of(self, chain: Chain) -> Chain:
-        """Copy a chain together with its planted bugs."""
+        """Copy a chain together with its injected bugs."""
         copy = chain.copy(self.verify)
-        plant_again(chain, copy)
+        copy_injected_bugs(chain, copy)
         return copy
 
-    def wish(self, process: int) -> bytes:
+    def transaction_of(self, process: int) -> bytes:
         """Return the transaction that this process submits."""
         action = "set_priority"
         subject = ACTIONS[action].subject
@@ -116,6 +116,6 @@ class TwinQueens:
 
     @staticmethod
     def _stand_in(replica: Replica, chain: Chain) -> Any:
-        """Return a minimal stand-in for a process, for a canary to plant its bug in."""
+        """Return a minimal stand-in for a process, into which a bug can be injected."""
         services = SimpleNamespace(find=lambda kind: SimpleNamespace(replica=replica))
         return SimpleNamespace(node=SimpleNamespace(services=services, context=SimpleNamespace(chain=chain)))

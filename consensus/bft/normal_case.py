@@ -36,8 +36,8 @@ class NormalCase:
         """Handle a PRE_PREPARE. Raises RemoteError if no honest leader would send it."""
         state = self._state
         core = open_core(message.core, state.federation)
-        # A proposal for the next height is only held: rounds overlap, so it does not show that we are behind.
-        here = core.height != state.height + 1 and state.place(sender, core.epoch, core.height)
+        # A proposal for the next height is only buffered: rounds overlap, so it does not mean that we are behind.
+        here = core.height != state.height + 1 and state.check_height(sender, core.epoch, core.height)
         begun = here and (core.view < state.view or (core.view == state.view and state.entered))
         if not begun and core.epoch == state.validators.epoch and core.height >= state.height:
             state.held.add(sender, MessageType.PRE_PREPARE, body)
@@ -46,8 +46,8 @@ class NormalCase:
         leader = state.validators.leader(core.view, core.height)
         check_vote(Phase.PRE_PREPARE, message.core, leader.key, message.signature, state.federation, state.verify)
         if block_hash(message.block) != core.block_hash:
-            raise ProtocolViolation("a PRE_PREPARE whose block does not match its hash")
-        state.book(Phase.PRE_PREPARE, core, leader.swarm, message.signature)
+            raise ProtocolViolation("PRE_PREPARE block does not match its hash")
+        state.record_vote(Phase.PRE_PREPARE, core, leader.swarm, message.signature)
         if state.round.proposal is None and self._acceptable(core, message.block, now, wall_ms):
             self._accept(core, message.block, now)
 
@@ -55,26 +55,26 @@ class NormalCase:
         """Handle a PREPARE or COMMIT. Raises RemoteError if it is forged."""
         state = self._state
         core = open_core(message.core, state.federation)
-        state.place_vote(sender, phase, core)
+        state.check_vote_height(sender, phase, core)
         swarm = SwarmId(message.voter)
         if swarm == state.me or not state.votes.wanted(core, state.view, state.chain.height):
             return
         voter = state.validators.validator(swarm)
         if voter is None:
-            raise BadSignature("a vote from a non-validator")
+            raise BadSignature("vote is not from a validator")
         if state.votes.known(phase, core, swarm):
             return
         check_vote(phase, message.core, voter.key, message.signature, state.federation, state.verify)
-        state.book(phase, core, swarm, message.signature)
+        state.record_vote(phase, core, swarm, message.signature)
         self.count(now)
 
     def on_certificate(self, sender: SwarmId, message: CertificateNews, now: Instant) -> None:
         """Handle a certificate that the leader collected. Raises RemoteError unless a quorum signed it."""
         state = self._state
         if message.phase is Phase.PRE_PREPARE:
-            raise ProtocolViolation("a certificate for a phase that has no certificates")
+            raise ProtocolViolation("certificates are not valid for the PRE_PREPARE phase")
         claimed = open_core(cbor.decode_as(message.certificate, Certificate, MAX_CERTIFICATE).core, state.federation)
-        if not state.place(sender, claimed.epoch, claimed.height):
+        if not state.check_height(sender, claimed.epoch, claimed.height):
             return
         core = state.validators.open(message.certificate, CONTENT[message.phase], state.federation, state.verify)
         if message.phase is Phase.PREPARE:
@@ -88,12 +88,12 @@ class NormalCase:
         if state.entered and state.rules.voted(Phase.COMMIT, state.view, state.height) is None:
             agreed = state.agreed(Phase.PREPARE, state.view)
             if agreed is not None:
-                state.hand_on(Phase.PREPARE, agreed[1])
+                state.broadcast_certificate(Phase.PREPARE, agreed[1])
                 self._prepared(agreed[0], agreed[1])
         for view in state.votes.views(Phase.COMMIT, state.height):
             agreed = state.agreed(Phase.COMMIT, view)
             if agreed is not None:
-                state.hand_on(Phase.COMMIT, agreed[1])
+                state.broadcast_certificate(Phase.COMMIT, agreed[1])
                 self._decide(agreed[0], agreed[1], next(iter(agreed[2])), now)
                 return
 
@@ -109,10 +109,10 @@ class NormalCase:
         state = self._state
         forced = state.forced()
         if forced is not None and core.block_hash != forced:
-            raise ProtocolViolation("a leader proposes a block other than the one that its view is bound to")
+            raise ProtocolViolation("the leader did not propose the block required by the view change")
         judged = state.chain.check_block(block)
         if any(isinstance(decode_tx(tx), RestoreTx) for tx in judged.txs):
-            raise ProtocolViolation("a leader proposes a restore, which is decided without consensus")
+            raise ProtocolViolation("the leader proposed a RESTORE transaction, which cannot be ordered by consensus")
         ahead, behind = judged.time_ms - state.chain.clock(now, wall_ms), wall_ms - judged.time_ms
         if forced is None and max(ahead, behind) > state.config.clock_window_ms:
             skew = ahead if ahead > 0 else -behind
@@ -167,13 +167,15 @@ class NormalCase:
     def _cast(self, phase: Phase, core: Core, signed: Signed) -> None:
         """Persist, send and count this replica's own vote."""
         state = self._state
-        state.say(signed, None if state.all_to_all else state.validators.leader(core.view, core.height).swarm)
-        state.book(phase, core, state.me, cbor.decode_as(signed.body, Vote).signature)
+        state.persist_and_send(
+            signed, None if state.all_to_all else state.validators.leader(core.view, core.height).swarm
+        )
+        state.record_vote(phase, core, state.me, cbor.decode_as(signed.body, Vote).signature)
 
     # proposing
 
     def propose(self, now: Instant, wall_ms: int) -> None:
-        """Propose the next block, if this replica leads and a block is due."""
+        """Propose the next block if this replica is the leader and a block is due."""
         state = self._state
         if not self._may_propose():
             return
@@ -185,8 +187,8 @@ class NormalCase:
         core = state.chain.core(block_hash(block), state.view)
         signed = state.rules.pre_prepare(core, block)
         state.note(NoteKind.PROPOSED, core.view, core.height, core.block_hash.hex())
-        state.say(signed)
-        state.book(Phase.PRE_PREPARE, core, state.me, cbor.decode_as(signed.body, PrePrepare).signature)
+        state.persist_and_send(signed)
+        state.record_vote(Phase.PRE_PREPARE, core, state.me, cbor.decode_as(signed.body, PrePrepare).signature)
         self._accept(core, block, now)
 
     def batch_deadline(self) -> Instant | None:
@@ -206,21 +208,21 @@ class NormalCase:
         return mine and state.rules.voted(Phase.PREPARE, state.view, state.height) is None
 
     def _proposed_before(self) -> bytes | None:
-        """Return the block that this replica proposed in this slot before a restart. It may propose no other."""
+        """Return the block that this replica proposed in this slot before a restart. It must not propose another."""
         state = self._state
         digest = state.rules.voted(Phase.PRE_PREPARE, state.view, state.height)
         return None if digest is None else state.rules.bodies()[digest]
 
     def _forced_block(self) -> bytes:
         opened = self._state.opened
-        assert opened is not None, "a forced block comes with the view that forces it"
-        assert opened.block is not None, "a forced block comes whole"
+        assert opened is not None, "a forced block requires a NEW_VIEW"
+        assert opened.block is not None, "the NEW_VIEW must include the forced block"
         return opened.block
 
     def _draft(self, now: Instant, wall_ms: int) -> bytes | None:
         """Draft the next block if one is due.
 
-        It is due at once if it closes a governance proposal or needs no ballots.
+        A block is due immediately if it closes a governance proposal or needs no ballots.
         """
         state = self._state
         time_ms = state.chain.clock(now, wall_ms)

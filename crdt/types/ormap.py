@@ -1,14 +1,14 @@
 """Observed-remove map: its values are counters, registers, sets or other maps.
 
 A map is a store of stores under one causal context (Almeida et al. 2018, the OR-map). A change of a nested value is a
-delta of that value, wrapped under its key; to remove a key is to reset the value that stands there:
+delta of that value, wrapped under its key; to remove a key is to reset its value:
 
     tags = board.at(b"tags", ORSet)                                        # a view: reads, and makes deltas
     board = board.join(board.update(b"tags", ORSet, lambda tags: tags.add(me, b"urgent")))
     board = board.join(board.remove(b"tags", ORSet))
 
   remove ∥ update      the update wins, and only the update: what the remover had observed is gone, what was written
-                       concurrently stands, in an otherwise fresh value
+                       concurrently remains, in an otherwise fresh value
   remove, then update  the value starts from nothing: no earlier content comes back
   update ∥ update      the nested values merge by their own rules
 
@@ -71,7 +71,7 @@ class ORMap(Causal[DotMap[Field, DotStore]]):
         delta = change(view)
         # A nested state's full context would mark every dot in this map as seen, and so remove its other fields.
         own = sum(dot in delta.context for dot in view.store.dots())
-        assert delta.context.overlap(self.context) == own, "a change returns a delta, not the changed state"
+        assert delta.context.overlap(self.context) == own, "`change` must return a delta, not the full state"
         inner = {Field(key, type_.KIND): delta.store} if delta.store else {}
         return ORMap(DotMap(inner), delta.context)
 
@@ -93,7 +93,7 @@ class ORMap(Causal[DotMap[Field, DotStore]]):
         entries: dict[Field, DotStore] = {}
         for key, kind, inner in rows:
             if kind not in NESTABLE or not inner:
-                raise DecodeError("a field of a map that is empty, or of a type that maps do not hold")
+                raise DecodeError("map field is empty or has a type that cannot be nested")
             entries[Field(key, kind)] = NESTABLE[kind].parse_store(inner)
         return DotMap(entries)
 

@@ -1,6 +1,6 @@
-"""Draws rich renderables as lines for the terminal.
+"""Renders rich objects to terminal lines.
 
-All output of the chat passes `Canvas.draw`. It keeps text and colours, and removes control characters and links.
+All chat output passes through `Canvas.draw`, which keeps text and colours and strips control characters and links.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from rich.text import Text
 from rich.theme import Theme
 
 from frontends.chat.slash import as_typed
-from frontends.text.controls import harmless
+from frontends.text.controls import replace_control_chars
 from frontends.text.task_events import Row
 
 BLANK = Text()
@@ -47,13 +47,16 @@ class Canvas:
         )
 
     def draw(self, parts: Iterable[RenderableType], width: int) -> list[str]:
-        """Return the lines with their colour codes. They have no spaces at the end, which would wrap on a resize."""
+        """Return the lines with their colour codes. Trailing spaces are stripped, since they would wrap on resize."""
         console, options = self._console, self._console.options.update(width=max(MIN_WIDTH, width))
         with console.capture() as captured:
             for part in parts:
                 for segments in console.render_lines(part, options, pad=False):
                     line = Text.assemble(
-                        *((harmless(one.text), one.style.update_link() if one.style else "") for one in segments)
+                        *(
+                            (replace_control_chars(one.text), one.style.update_link() if one.style else "")
+                            for one in segments
+                        )
                     )
                     line.rstrip()
                     console.print(line, soft_wrap=True)
@@ -62,7 +65,7 @@ class Canvas:
 
 @dataclass(frozen=True)
 class Marked:
-    """A mark, and beside it a body that wraps within its own column."""
+    """A renderable with a leading marker and a body that wraps with a hanging indent."""
 
     mark: str
     body: RenderableType
@@ -80,17 +83,17 @@ class Marked:
 def plain(text: str, style: str = "", *, one_line: bool = False) -> Text:
     """Return text that is never read as markup."""
     if one_line:
-        return Text(harmless(" ".join(text.split())), style, no_wrap=True, overflow="ellipsis")
-    return Text("\n".join(map(harmless, text.replace("\r\n", "\n").split("\n"))), style, overflow="fold")
+        return Text(replace_control_chars(" ".join(text.split())), style, no_wrap=True, overflow="ellipsis")
+    return Text("\n".join(map(replace_control_chars, text.replace("\r\n", "\n").split("\n"))), style, overflow="fold")
 
 
 def note(text: str, style: str = "dim") -> Marked:
-    """Return a remark of zenmesh itself."""
+    """Render a note from zenmesh itself."""
     return Marked("  ", plain(text, style))
 
 
 def prompt(text: str, most: int = 30) -> Marked:
-    """Return the user's words, up to `most` lines of them."""
+    """Render the user's message, truncated to `most` lines."""
     lines = as_typed(text).strip("\n").split("\n")
     body = plain("\n".join(lines[:most]), "bold")
     if len(lines) > most:

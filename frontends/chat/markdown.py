@@ -7,7 +7,7 @@ from itertools import dropwhile
 
 from rich.console import Console, ConsoleOptions, RenderResult
 
-from frontends.text.controls import harmless
+from frontends.text.controls import replace_control_chars
 
 MAX_LINES = 200  # of one block; a longer one is shown in parts
 MAX_CHARACTERS = 20_000
@@ -23,7 +23,7 @@ class Markdown:
         from frontends.chat.markdown_parser import PARSER, Document
 
         document = Document("", hyperlinks=False)
-        document.parsed = PARSER.parse("\n".join(map(harmless, self.text.split("\n"))))
+        document.parsed = PARSER.parse("\n".join(map(replace_control_chars, self.text.split("\n"))))
         for token in document.parsed:
             for child in token.children or ():
                 if child.type == "softbreak":
@@ -34,13 +34,13 @@ class Markdown:
 
 
 class Blocks:
-    """Collects lines, and gives out each block once no later line can change it."""
+    """Buffers Markdown lines, and releases each block once no later line can change it."""
 
     def __init__(self) -> None:
         self._lines: list[str] = []
 
     def add(self, line: str) -> str:
-        """Take a line, and return the text that is complete now."""
+        """Add a line, and return any text that it completes."""
         lines = self._lines
         if lines or line.strip():
             lines.append(line)

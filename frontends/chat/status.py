@@ -9,7 +9,7 @@ from rich.console import RenderableType
 from rich.text import Text
 
 from frontends.chat.drawing import BLANK, Marked, plain, prompt
-from frontends.chat.talk import Talk
+from frontends.chat.talk import ChatController
 from frontends.chat.waits import Wait, wait_of
 from frontends.text.costs import usd_text
 from wire.text import counted, shortened
@@ -21,10 +21,11 @@ _BAR = 24  # columns
 _REASON = 1000  # characters: more than the node's longest reason, and less than a screen
 
 
-def above(talk: Talk, unsent: list[str], commands: Sequence[str] = ()) -> Iterator[RenderableType]:
-    """Yield the parts between scrollback and input.
+def above(talk: ChatController, unsent: list[str], commands: Sequence[str] = ()) -> Iterator[RenderableType]:
+    """Yield the parts between the scrollback and the input.
 
-    `unsent` has the user's messages that the node lacks, and `commands` has the commands that have not begun.
+    `unsent` contains the messages that have not reached the node yet, and `commands` the commands that have not
+    started.
     """
     view, follower, turn = talk.view, talk.follower, talk.follower.turn
     words = [text for _, text in follower.sent] + unsent
@@ -42,7 +43,7 @@ def above(talk: Talk, unsent: list[str], commands: Sequence[str] = ()) -> Iterat
     yield from (Marked("  next: ", plain(line, "dim", one_line=True), "dim") for line in commands)
 
 
-def footer(talk: Talk, hint: str) -> Iterator[RenderableType]:
+def footer(talk: ChatController, hint: str) -> Iterator[RenderableType]:
     """Yield the lines below the input. The important facts come first, since a narrow terminal cuts the rest."""
     follower, choices = talk.follower, talk.view.choices
     if hint or choices:
@@ -51,7 +52,7 @@ def footer(talk: Talk, hint: str) -> Iterator[RenderableType]:
         return
     lender, (tokens, usd) = follower.turn and follower.turn["swarm"], follower.spent()
     facts = {
-        "your node does not run" * follower.offline: "red",
+        "your node is not running" * follower.offline: "red",
         "plan mode" * talk.plans: "magenta",
         "check off" * (talk.conversation.options.get("checks") == "never"): "yellow",
         f"{talk.conversation.type} at {lender}" if lender else talk.conversation.type: "dim",
@@ -66,7 +67,7 @@ def footer(talk: Talk, hint: str) -> Iterator[RenderableType]:
     yield Marked("  ", line)
 
 
-def moves(talk: Talk) -> bool:
+def moves(talk: ChatController) -> bool:
     """Return True while the screen shows a spinner and a timer."""
     return not talk.view.choices and wait_of(talk) is not None
 

@@ -1,4 +1,4 @@
-"""The operations on diffs, which the web server answers itself: a browser cannot compare trees of chunks."""
+"""The diff operations. The web server implements them itself, because a browser cannot compare chunk trees."""
 
 from __future__ import annotations
 
@@ -12,42 +12,45 @@ from frontends.web.colours import Line, coloured_files
 from wire.text import clean
 from zenmesh import Client
 from zenmesh.client.session import session_of
-from zenmesh.client.submission import work_of
+from zenmesh.client.submission import apply_id_of
 from zenmesh.codes import without_label
 from zenmesh.errors import UsageError
 from zenmesh.files.borrower import origins
-from zenmesh.files.git.diffing import cut_warning, missing_from
+from zenmesh.files.git.diffing import missing_from, truncation_warning
 from zenmesh.files.git.visible import decoded, files_of, readable, visible_lines
 from zenmesh.files.project.proposal import Proposal
 from zenmesh.files.trees.blobs import Blob
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 
 T = TypeVar("T")
 
 OPERATION = "task/diff"
 OF_REVIEW = "review/diff"
 MAX_DIFF = 1024 * 1024  # bytes
-MAX_FILE = 512 * 1024  # bytes of a file that gets colours and context
+MAX_FILE = 512 * 1024  # size limit in bytes for highlighting a file and showing its context
 MAX_PAGES = 20  # of a running task's events
 MAX_FILES = 10  # in one request
 
-HexPath = Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{2})*\Z")]  # a path need not be text
+HexPath = Annotated[str, msgspec.Meta(pattern=r"^([0-9a-f]{2})*\Z")]  # paths need not be valid UTF-8
 
 
 class GetDiff(msgspec.Struct, forbid_unknown_fields=True):
-    """Show what a task changed in the files that were sent. For reading: invisible characters are spelled out."""
+    """Show a task's changes to the files that were sent.
+
+    The diff is for display: invisible characters are escaped.
+    """
 
     task: str
 
 
 class GetReviewDiff(msgspec.Struct, forbid_unknown_fields=True):
-    """Show the change of a review. For a waiting review, this returns more of the diff than `review/show`."""
+    """Show a review's changes. For a pending review, this returns more of the diff than `review/show`."""
 
     review: str
 
 
 class GetReviewFiles(msgspec.Struct, forbid_unknown_fields=True):
-    """Show changed files of a waiting review in full, with syntax colours. `paths` has rows from `review/diff`."""
+    """Show a pending review's changed files in full, with syntax highlighting. `paths` comes from `review/diff`."""
 
     review: str
     paths: Annotated[list[tuple[HexPath, HexPath]], msgspec.Meta(max_length=MAX_FILES)]
@@ -60,7 +63,10 @@ class GetSize(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Size(TypedDict):
-    """`partial`: there may be more. While a task runs, only the edits that its agent has reported count."""
+    """The size of a task's changes. If `partial` is true, there may be more.
+
+    While a task is running, only the edits that its agent has reported are counted.
+    """
 
     branch: str | None
     files_changed: int
@@ -70,20 +76,20 @@ class Size(TypedDict):
 
 
 class FileVersions(TypedDict):
-    """The lines of a file, each a list of nodes as in `markdown`. An absent, binary or large file has none."""
+    """A file's old and new lines, each a list of nodes as in `markdown`. Empty for missing, binary or large files."""
 
     before: list[Line]
     after: list[Line]
 
 
 class ReviewFiles(TypedDict):
-    """One row for each row of `paths`."""
+    """The requested files, one for each item in `paths`."""
 
     files: list[FileVersions]
 
 
 class Diff(TypedDict):
-    """A patch in git's format. `truncated` says that it was cut at 1 MiB; `warnings` name what it lacks."""
+    """A patch in git format. `truncated` is true if it was cut at 1 MiB. `warnings` describes anything omitted."""
 
     diff: str
     truncated: bool
@@ -91,7 +97,7 @@ class Diff(TypedDict):
 
 
 class ReviewDiff(Diff):
-    """The change of a review. `commits` has the messages of the agent's commits that its branch keeps."""
+    """A review's changes. `commits` lists the messages of the agent's commits that the branch will keep."""
 
     commits: list[str]
     paths: Annotated[list[list[str]], msgspec.Meta(description="the old and new path of each file, in hex")]
@@ -99,30 +105,30 @@ class ReviewDiff(Diff):
 
 def diff(node: Client, body: bytes) -> Diff:
     """Answer `task/diff`. Blocks. Raises ZenmeshError."""
-    request, warnings = _decode(body, GetDiff, f'{OPERATION} takes {{"task": ID}}'), list[str]()
+    request, warnings = _decode(body, GetDiff, f'{OPERATION} expects {{"task": ID}}'), list[str]()
     patch = Client(node, reconnect_s=0, on_warning=warnings.append).task(request.task).diff(limit=MAX_DIFF + 1)
     return _shown(patch, warnings)
 
 
 def review_diff(node: Client, body: bytes) -> ReviewDiff:
     """Answer `review/diff`. Blocks. Raises ZenmeshError."""
-    request, warnings = _decode(body, GetReviewDiff, f'{OF_REVIEW} takes {{"review": ID}}'), list[str]()
+    request, warnings = _decode(body, GetReviewDiff, f'{OF_REVIEW} expects {{"review": ID}}'), list[str]()
     review = node.review(request.review)
     if (proposal := Proposal.of_review(review, session_of(node).chunks(), warnings.append)) is None:
         kept = readable((review["diff"] or "").encode())
         return {"diff": kept, "truncated": review["diff_cut"], "warnings": [], "commits": [], "paths": []}
     if len(patch := proposal.diff(MAX_DIFF + 1)) > MAX_DIFF:
-        warnings.append(cut_warning(missing_from(patch, map(os.fsencode, proposal.paths()))))
+        warnings.append(truncation_warning(missing_from(patch, map(os.fsencode, proposal.paths()))))
     paths = [[file.old_path.hex(), file.path.hex()] for file in files_of(patch)]
     return {**_shown(patch, warnings), "commits": [commit.message for commit in proposal.commits], "paths": paths}
 
 
 def review_files(node: Client, body: bytes) -> ReviewFiles:
     """Answer `review/files`. Blocks. Raises ZenmeshError."""
-    request = _decode(body, GetReviewFiles, 'review/files takes {"review": ID, "paths": [[OLD, NEW]]}')
+    request = _decode(body, GetReviewFiles, 'review/files expects {"review": ID, "paths": [[OLD, NEW]]}')
     review = {**node.review(request.review), "commit_count": 0}
     if (proposal := Proposal.of_review(review, session_of(node).chunks(), lambda _: None)) is None:
-        raise UsageError("this review is decided, and its files are no longer kept")
+        raise UsageError("this review has already been decided, and its files are no longer stored")
     texts, edits = [], proposal.edits
     for old, new in (map(bytes.fromhex, pair) for pair in request.paths):
         texts.append((decoded(old), _lines(edits[old].base if old in edits else None)))
@@ -133,12 +139,12 @@ def review_files(node: Client, body: bytes) -> ReviewFiles:
 
 def size(node: Client, body: bytes) -> Size:
     """Answer `task/size`. Blocks. Raises ZenmeshError."""
-    request = _decode(body, GetSize, 'task/size takes {"task": ID}')
+    request = _decode(body, GetSize, 'task/size expects {"task": ID}')
     task = Client(node, reconnect_s=0, on_warning=lambda _: None).task(request.task)
     sent, runs = task.info.get("sent_files"), task.info["ended_ms"] is None
     patch = task.diff(limit=MAX_DIFF) if sent and task.info["files"] and not runs else b""
     edits = list(_reported_edits(node, task.id)) if runs else [(one.name, *one.counts) for one in files_of(patch)]
-    branch = sent and origins.branch_of(work_of(task.info), bytes.fromhex(sent))
+    branch = sent and origins.branch_of(apply_id_of(task.info), bytes.fromhex(sent))
     return {
         "branch": clean(branch) if branch else None,
         "files_changed": len({path for path, _, _ in edits}),
@@ -159,7 +165,7 @@ def _reported_edits(node: Client, task: str) -> Iterator[tuple[str, int, int]]:
 
 
 def _lines(blob: Blob | None) -> list[str]:
-    with explained():
+    with as_directory_error():
         data = blob.read() if blob is not None and blob.size <= MAX_FILE else b""
     if not data or b"\0" in data:
         return []

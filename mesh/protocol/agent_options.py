@@ -1,9 +1,9 @@
-"""The options that a task gives its coding agent. They travel as one value, which the nodes only pass on.
+"""The options that a task passes to its coding agent. Nodes forward them as a single opaque value.
 
     task/submit ──► Task.options ──► TaskOrder.options ──► RunTask.options ──► Borrower.options, in the adapter
 
 The choices by which a node selects a lender, such as the model, are `mesh.protocol.work.messages.Choices`.
-The adapter imports this module inside its sandbox, which does not show `wire`.
+The adapter imports this module inside its sandbox, where `wire` is not available.
 """
 
 from __future__ import annotations
@@ -19,11 +19,17 @@ Subdirectory = Annotated[str, Meta(max_length=256, pattern=r"^[^\x00-\x1f]*\Z")]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AgentOptions:
-    """Each field is also a field of `task/submit`. Its type has bounds, and no float. Its default means "not set"."""
+    """Options for a coding agent, each of which is also a field of `task/submit`.
 
-    memory_prefix: MemoryPrefix | None = None  # the task may use the shared keys that begin with it
-    start_in: Subdirectory | None = None  # in a chat: where the agent begins, below the top of `files`
-    project_tools: bool = False  # it gets the tools for other projects. That grants nothing: `ask` does, or her yes
+    Field types must be bounded and must not contain floats. A field's default means "not set".
+    """
+
+    memory_prefix: MemoryPrefix | None = None
+    """Allow the task to access the shared keys that start with this prefix."""
+    start_in: Subdirectory | None = None
+    """In a chat: the agent's working directory, relative to the root of `files`."""
+    project_tools: bool = False
+    """Offer the agent the tools for other projects. Using them still requires `ask` or the user's approval."""
 
 
 NO_OPTIONS = AgentOptions()

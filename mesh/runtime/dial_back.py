@@ -1,12 +1,12 @@
 """Tests whether others can connect to this node: the node asks a member or a relay to dial back.
 
-    asker ──ports──► helper         "4150 40001": at most four
-    asker ◄──host─── helper         the address that the asker's connection comes from; empty if it refuses
-    asker ◄──ports── helper         those at which the asker itself answered
+    node ──ports──► helper         "4150 40001": at most four
+    node ◄──host─── helper         the address that the node's connection comes from; empty if it refuses
+    node ◄──ports── helper         the ports on which the helper reached the node
 
-The asker names no host. The helper dials only the address that it observes, only for a peer whose links it may carry,
-and at a limited rate. It says nothing about a port at which another program answers. It hangs up after the Noise
-handshake, so no link is made or replaced.
+The node does not specify a host. The helper dials only the address that it observes, only for a peer that it may
+relay for, and at a limited rate. It does not report a port on which another program is listening. It disconnects
+after the Noise handshake, so no link is created or replaced.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from libp2p.peer.id import ID
 from mesh.protocol.peers.reach import Reach, reach_of
 from mesh.runtime.reader import reset
 from mesh.runtime.tokens import Tokens
-from mesh.runtime.words import begin, hear, say
+from mesh.runtime.words import begin, read_prefixed_text, write_prefixed_text
 from wire.ids import PeerId
 from zenmesh import results
 
@@ -35,11 +35,11 @@ MAX_PORTS = 4
 MAX_HELPERS = 3
 DIAL_S = 3.0
 ANSWER_S = 8.0
-BURST, PER_SECOND = 6, 0.1  # requests of one asker
+BURST, PER_SECOND = 6, 0.1  # rate limit per requester
 
 
 class DialBack:
-    """Asks helpers to dial this node back, and does the same for the peers that `near` accepts."""
+    """Asks helpers to dial this node back, and dials back the peers that `near` accepts."""
 
     def __init__(self, host: Any, near: Callable[[PeerId], bool], stats: Counter[str]) -> None:
         self._host = host
@@ -69,7 +69,7 @@ class DialBack:
         stream = await begin(self._host, peer, DIAL_BACK, " ".join(map(str, ports)))
         try:
             with trio.fail_after(ANSWER_S):
-                seen, reached = await hear(stream), _ports(await hear(stream))
+                seen, reached = await read_prefixed_text(stream), _ports(await read_prefixed_text(stream))
             return seen, [port for port in ports if port in reached]
         finally:
             await reset(stream)
@@ -78,17 +78,17 @@ class DialBack:
         peer = PeerId(str(stream.muxed_conn.peer_id))
         try:
             with trio.fail_after(ANSWER_S):
-                ports = _ports(await hear(stream))
+                ports = _ports(await read_prefixed_text(stream))
             observed = stream.get_remote_address()
             host = observed[0] if observed and self._may_ask(peer) else ""
             reached: list[int] = []
             async with trio.open_nursery() as nursery:
                 for port in ports if host else ():
                     nursery.start_soon(self._dial, peer, host, port, reached)
-            await say(stream, host)
-            await say(stream, " ".join(map(str, sorted(reached))))
+            await write_prefixed_text(stream, host)
+            await write_prefixed_text(stream, " ".join(map(str, sorted(reached))))
             with trio.move_on_after(ANSWER_S), contextlib.suppress(Exception):
-                await stream.read(1)  # wait for the asker to close: a reset would discard the answer
+                await stream.read(1)  # wait for the requester to close: a reset would discard the response
         finally:
             await reset(stream)
 

@@ -26,7 +26,7 @@ _MOST_NOTICES = 256  # read at a time
 
 
 class Scope(StrEnum):
-    """The reach of an address."""
+    """The scope within which an address is reachable."""
 
     LOOPBACK = "loopback"
     LINK_LOCAL = "link-local"
@@ -64,9 +64,9 @@ def scope_of(ip: IPv4Address | IPv6Address) -> Scope:
 
 
 def interface_addresses() -> tuple[InterfaceAddress, ...]:
-    """All addresses of all interfaces that the kernel knows now, in a fixed order.
+    """Return the current addresses of all network interfaces, in a fixed order.
 
-    Empty when the kernel refuses (no network at all, or a sandbox).
+    The result is empty if the kernel refuses, for example in a sandbox or with no network at all.
     """
     try:
         adapters = list(ifaddr.get_adapters())
@@ -93,10 +93,10 @@ def interface_addresses() -> tuple[InterfaceAddress, ...]:
 
 
 class InterfaceWatch:
-    """Notices when a laptop changes networks.
+    """Detects network changes, for example when a laptop switches networks.
 
     Listing the interfaces every second would be a tenth of an idle node's work. Linux reports changes on a netlink
-    socket, so they are listed only after one. Elsewhere, every poll counts as a change.
+    socket, so they are listed only after a change. On other systems, every poll counts as a change.
     """
 
     def __init__(self) -> None:
@@ -153,7 +153,7 @@ def is_gone(local: tuple[Any, ...]) -> bool:
     return False
 
 
-def way_to(host: str) -> str | None:
+def source_address_for(host: str) -> str | None:
     """Return this machine's source address for `host`, or None without a route. No packet is sent."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM) as probe:
@@ -165,7 +165,7 @@ def way_to(host: str) -> str | None:
 
 def routed() -> tuple[str, ...]:
     """Return this machine's source addresses for the default routes."""
-    return tuple(own for own in map(way_to, _DOCUMENTATION) if own is not None)
+    return tuple(own for own in map(source_address_for, _DOCUMENTATION) if own is not None)
 
 
 def dialable(
@@ -197,7 +197,7 @@ def is_wildcard(listening: str) -> bool:
     return ip_address(listening.split("/")[2]).is_unspecified
 
 
-def told(
+def announced_addresses(
     listening: Iterable[str], addresses: Iterable[InterfaceAddress], first: Collection[str] = ()
 ) -> tuple[str, ...]:
     """Expand a node's listen addresses, which may be wildcards, into the multiaddrs to announce."""

@@ -1,8 +1,8 @@
 """Connections through a third member or a relay (`mesh.protocol.peers.relaying` says for whom, and how many).
 
-    asker ──target's peer id──► carrier ──target's peer id──► target
-    asker ◄──────── "" ──────── carrier ◄──────── "" ──────── target     or, instead of "", why not
-    asker ◄═══════ the bytes of an ordinary connection ═════► target
+    source ──target's peer ID──► carrier ──target's peer ID──► target
+    source ◄──────── "" ──────── carrier ◄──────── "" ──────── target     or, instead of "", an error message
+    source ◄═══════ the bytes of an ordinary connection ═════► target
 
 Each text has a one-byte length before it. Each end gives libp2p one half of a socket pair, which libp2p upgrades like
 a TCP connection. Writes on the stream of a link are shielded: one that is cancelled leaves half a frame on the
@@ -25,11 +25,11 @@ from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.peer.id import ID
 from multiaddr import Multiaddr
 
-from mesh.protocol.peers.relaying import MAX_PIPES, RelayedLinks, through
+from mesh.protocol.peers.relaying import MAX_PIPES, RelayedLinks, relayed_address
 from mesh.runtime.hardening.yamux import MAX_DATA
 from mesh.runtime.reader import reset
 from mesh.runtime.tokens import Tokens
-from mesh.runtime.words import begin, hear, say
+from mesh.runtime.words import begin, read_prefixed_text, write_prefixed_text
 from wire.ids import PeerId
 from wire.types import MIB
 
@@ -37,15 +37,16 @@ RELAY = TProtocol("/zenmesh/relay/1")
 ANSWER_S = 5.0
 LINGER_S = 1.0  # time for the last bytes in one direction, after the other direction has closed
 CHUNK = 4 * MAX_DATA  # whole frames: a remainder of a few bytes would need its own frame
-CARRIED_S = 8 * MIB  # bytes that a carrier passes on in a second, for all together
+CARRIED_S = 8 * MIB  # total bytes per second that a member relays
 CARRIED_BURST = 8 * MIB
 
 
 class Relay:
-    """Opens pipes through carriers, accepts pipes to this node, and carries the pipes of others.
+    """Opens and accepts relayed connections, and relays connections for other peers.
 
-    It carries only between peers that are `near`: members with a direct link, or the nodes that a relay has admitted.
-    It uses them as carriers too, unless `carriers` names others. `budgets` limit the bytes it carries.
+    It relays only between peers that are `near`: members with a direct link, or the nodes that a relay has admitted.
+    It also connects through those peers, unless `carriers` specifies others. `budgets` limit the bytes that it
+    relays.
     """
 
     def __init__(
@@ -74,32 +75,32 @@ class Relay:
         """Connect to `target` through `carrier`. Raises ConnectionError if either refuses, and the library's errors
         if the handshake fails."""
         if not self._carries(carrier):
-            raise ConnectionError("there is no direct link to the carrier")
+            raise ConnectionError("there is no direct connection to the relaying peer")
         stream = await self._ask(carrier, target)
         if self._host.get_network().get_connections(ID.from_base58(target)):
             await reset(stream)
-            raise ConnectionError("it was faster to connect here")
+            raise ConnectionError("the peer connected to this node first")
         end, other = _pair()
         self._nursery.start_soon(self._pass, stream, other)
         try:
-            raw = RawConnection(end, True, ConnectionType.RELAYED, [Multiaddr(through(carrier))])
+            raw = RawConnection(end, True, ConnectionType.RELAYED, [Multiaddr(relayed_address(carrier))])
             await self._host.get_network().upgrade_outbound_raw_conn(raw, ID.from_base58(target))
         except BaseException:
             await trio.aclose_forcefully(end.stream)
             raise
 
     async def _ask(self, peer: PeerId, target: PeerId) -> Any:
-        """Open a stream to `peer`, and request a pipe to `target` on it. Raises ConnectionError."""
+        """Open a stream to `peer`, and request a relayed connection to `target` on it. Raises ConnectionError."""
         stream = None
         try:
             stream = await begin(self._host, peer, RELAY, target)
             with trio.fail_after(ANSWER_S):
-                refusal = await hear(stream)
+                refusal = await read_prefixed_text(stream)
         except BaseException as error:
             if stream is not None:
                 await reset(stream)
             if isinstance(error, Exception):
-                raise ConnectionError("it does not answer, or is of an older version") from error
+                raise ConnectionError("it did not respond, or is running an older version") from error
             raise
         if refusal:
             await reset(stream)
@@ -107,11 +108,11 @@ class Relay:
         return stream
 
     async def _serve(self, stream: Any) -> None:
-        """Handle a request for a pipe to this node or to another member."""
+        """Handle a request for a relayed connection to this node or to another member."""
         peer = PeerId(str(stream.muxed_conn.peer_id))
         try:
             with trio.fail_after(ANSWER_S):
-                target = PeerId(await hear(stream))
+                target = PeerId(await read_prefixed_text(stream))
             if target == str(self._host.get_id()):
                 await self._take(peer, stream)
             else:
@@ -121,13 +122,13 @@ class Relay:
 
     async def _take(self, carrier: PeerId, stream: Any) -> None:
         if not self._carries(carrier):
-            await say(stream, "only members carry")
+            await write_prefixed_text(stream, "only members can relay connections")
             return
-        await say(stream, "")
+        await write_prefixed_text(stream, "")
         end, other = _pair()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._pass, stream, other)
-            address = Multiaddr(through(carrier))
+            address = Multiaddr(relayed_address(carrier))
             raw = RawConnection(end, False, ConnectionType.RELAYED, [address])
             await self._host.get_network().upgrade_inbound_raw_conn(raw, address)
 
@@ -135,16 +136,16 @@ class Relay:
         refusal = self._pipes.open(asker, target)
         if refusal:
             self._stats["pipes_refused"] += 1
-            await say(stream, refusal)
+            await write_prefixed_text(stream, refusal)
             return
         try:
             try:
                 onward = await self._ask(target, target)
             except ConnectionError as error:
-                await say(stream, str(error))
+                await write_prefixed_text(stream, str(error))
                 return
             self._stats["pipes_carried"] += 1
-            await say(stream, "")
+            await write_prefixed_text(stream, "")
             await self._pass(stream, onward, self._budgets)
         finally:
             self._pipes.close(asker, target)

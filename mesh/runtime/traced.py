@@ -42,13 +42,13 @@ class TracedNetwork:
         self._note_received(event)
         return event
 
-    def hand_over(self, take: Callable[[NetworkEvent], bool]) -> None:
+    def deliver_directly(self, take: Callable[[NetworkEvent], bool]) -> None:
         def take_and_note(event: NetworkEvent) -> bool:
             if is_taken := take(event):
                 self._note_received(event)
             return is_taken
 
-        self._network.hand_over(take_and_note)
+        self._network.deliver_directly(take_and_note)
 
     def _note_received(self, event: NetworkEvent) -> None:
         if isinstance(event, MessageReceived):
@@ -62,7 +62,7 @@ class TracedNetwork:
 
 
 async def note_alive(reporting: Reporting, swarm: str, peer: PeerId) -> None:
-    """Write whose trace this is, each second. A reader of any part of the file sees when the process did not run."""
+    """Write this node's identity to the trace every second, so that gaps show when the process was not running."""
     fields = {"swarm": swarm, "peer": peer, "started_ms": clock.wall_ms()}
     while True:
         reporting.write_line(clock.now(), "alive", fields)

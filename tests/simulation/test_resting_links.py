@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from chaos.actions import Clog, Cut, Lag, Left, Link, Task
-from chaos.faults import perform
-from chaos.host import Host
-from chaos.scenario import Scenario
-from chaos.world import SECOND, World
+from chaos.faults.dispatch import perform
+from chaos.scenarios.actions import Clog, Cut, Lag, Left, Link, Task
+from chaos.scenarios.scenario import Scenario
+from chaos.simulator.host import Host
+from chaos.simulator.world import SECOND, World
 from mesh.protocol.commands import FailureKind, Propose, Success
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.reachability import QuorumState, common_reach
@@ -83,7 +83,7 @@ def test_links_without_the_feature_never_rest(monkeypatch: pytest.MonkeyPatch) -
     world.stop(old)
     world.run(world.now + SECOND)
     world.start(old)
-    assert within(world, 5, lambda: all(context(host).links.stands(old.peer) for host in others))
+    assert within(world, 5, lambda: all(context(host).links.is_established(old.peer) for host in others))
     assert not within(world, 5, lambda: any(context(host).links.get(old.peer).resting for host in others))
 
 

@@ -1,4 +1,4 @@
-"""Generates the API reference, and the schemas of the commands that print a result, from `zenmesh.results`.
+"""Generate the API reference and the commands' JSON schemas from the request and result types.
 
 python -m tests.support.api_reference
 """
@@ -18,7 +18,7 @@ from frontends.cli.main import FORMER_NAMES
 from frontends.cli.programs.hive import Attached
 from frontends.cli.work.pull_feedback import NothingToFix, PullStanding
 from mesh.api.routes import OPERATIONS
-from mesh.api.schemas import Schema, request_schema, result_schema, schema_of
+from mesh.api.schemas import Schema, components, request_schema, result_schema, schema_of
 from tests.support.command_results import LOCAL_RESULTS, Failed
 from tests.support.settings_table import tables
 from zenmesh import results
@@ -38,13 +38,13 @@ class Opened(results.Proposed):
 
 
 class NewestRules(TypedDict):
-    """The federation has the newest rules already."""
+    """The federation already uses the newest rules."""
 
     protocol_version: int
 
 
 class DecisionsSince(results.Decisions):
-    """The decisions from a height on."""
+    """The decisions at height `since` or later."""
 
     since: int
 
@@ -56,7 +56,7 @@ class DecisionInFile(results.CertifiedDecision):
 
 
 class TakeoverRequest(results.TakeoverPlan):
-    """A takeover plan. `file` holds the block to sign."""
+    """A takeover plan. `file` contains the block to sign."""
 
     file: str
 
@@ -70,7 +70,7 @@ class Change(TypedDict):
 
 
 class Changes(TypedDict):
-    """What the agent changed. In `diff`, a byte that is not UTF-8 is one of U+DC80 to U+DCFF."""
+    """What the agent changed. In `diff`, a byte that is not UTF-8 is mapped to U+DC80 through U+DCFF."""
 
     id: str
     changes: list[Change]
@@ -78,14 +78,14 @@ class Changes(TypedDict):
 
 
 class Undone(TypedDict):
-    """What `--undo` changed, if it was given no id."""
+    """What `--undo` changed, when no task ID was specified."""
 
     id: None
     changes: list[Change]
 
 
 class SentFile(TypedDict):
-    """A file or link that a task would send."""
+    """A file or symlink that a task would send."""
 
     path: str
     bytes: int
@@ -115,7 +115,7 @@ class Branch(TypedDict):
 
 
 class Branched(TypedDict):
-    """The branch that `--branch` made from a task."""
+    """The branch that `--branch` created from a task."""
 
     id: str
     branch: Branch
@@ -139,13 +139,13 @@ class Batch(TypedDict):
 
 
 class Conversations(TypedDict):
-    """Conversations, the one with the newest turn first."""
+    """Conversations, most recently active first."""
 
     conversations: list[results.ConversationInfo]
 
 
 class PlanBranch(Branch):
-    """The branch of one repository."""
+    """The branch that a plan created in one repository."""
 
     directory: str
     pull_request: NotRequired[PullRequest | None]
@@ -242,37 +242,44 @@ def generated() -> dict[Path, str]:
     files[SETTINGS_PAGE] = SETTINGS_PAGE.read_text().partition(MARK)[0] + MARK + "\n".join(tables()) + "\n"
     local = {name: (kind,) for name, kind in (LOCAL_RESULTS | {"error": Failed}).items()}
     commands = COMMANDS | local
-    commands |= {former: commands[name] for former, name in FORMER_NAMES.items()}  # programs may read their schemas
+    commands |= {former: commands[name] for former, name in FORMER_NAMES.items()}  # scripts may still use these
     for command, kinds in commands.items():
         schema = {"$schema": "https://json-schema.org/draft/2020-12/schema", **schema_of(*kinds)}
         path = ROOT / "bootstrap" / "schemas" / f"{command.replace(' ', '-')}.json"
-        title = "A failure of any command with --json." if command == "error" else f"zenmesh {command}"
+        title = "The error that any command prints with --json." if command == "error" else f"zenmesh {command}"
         files[path] = json.dumps(schema | {"title": title}, indent=2) + "\n"
     return files
 
 
+def api_objects() -> list[Schema]:
+    """Return the schema of every object in the API's requests and results."""
+    _, named = components(*OPERATIONS.values(), *(kind for kinds in RESULTS.values() for kind in kinds))
+    return [schema for schema in named.values() if "properties" in schema]
+
+
 def _reference() -> Iterator[str]:
     objects: dict[str, Schema] = {}
+    # An inlined object has the description of the field that contains it, so look up the object's own.
+    own = {one["title"]: one.get("description", "") for one in api_objects()}
     yield "\n## Operations"
     for name in filter(OPERATIONS.__contains__, RESULTS):
         request = request_schema(name)
         yield f"\n### `{name}`\n\n{request['description']}\n\nReturns {_type(result_schema(name), objects)}."
         if request["properties"]:
-            yield "\n| field | type | default |\n|---|---|---|"
+            yield "\n| field | type | default | description |\n|---|---|---|---|"
         for field, rule in request["properties"].items():
             default = "required" if field in request["required"] else f"`{json.dumps(rule.get('default'))}`"
-            yield f"| `{field}` | {_type(rule, objects)} | {default} |"
+            yield f"| `{field}` | {_type(rule, objects)} | {default} | {rule.get('description', '')} |"
     yield "\n## Objects"
     done: set[str] = set()
     while left := [name for name in objects if name not in done]:
         schema = objects[left[0]]
         done.add(left[0])
-        yield f"\n### {left[0]} object\n\n{schema.get('description', '')}"
-        yield "\n| field | type | meaning |\n|---|---|---|"
+        yield f"\n### {left[0]} object\n\n{own[left[0]]}"
+        yield "\n| field | type | description |\n|---|---|---|"
         for field, rule in schema["properties"].items():
             optional = "" if field in schema["required"] else ", optional"
-            meaning = "" if "title" in rule else rule.get("description", "")
-            yield f"| `{field}` | {_type(rule, objects)}{optional} | {meaning} |"
+            yield f"| `{field}` | {_type(rule, objects)}{optional} | {rule.get('description', '')} |"
 
 
 def _type(rule: Schema, objects: dict[str, Schema]) -> str:

@@ -1,4 +1,4 @@
-"""Has the lender of a conversation's next turn start its agent, while the user types."""
+"""Ask a lender to start the agent for a conversation's next turn while the user is typing."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import threading
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from zenmesh.client.session import Session, given
-from zenmesh.client.submission import TaskOptions, several
+from zenmesh.client.session import Session, without_none
+from zenmesh.client.submission import TaskOptions, as_list
 from zenmesh.conversation.settings import restricted
 from zenmesh.errors import ZenmeshError
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def request_standby(client: Client, type_: str, options: TaskOptions, last_turn: TaskInfo | None) -> None:
-    """Return at once. A failure is silent: the turn then starts its agent, and reports what is wrong."""
+    """Request a pre-started agent in the background. Errors are ignored, because the turn itself will report them."""
     session = client._session
     quiet = Session(session.transport, 0, lambda _: None, None, session.restrictions)
     threading.Thread(target=_request, args=(quiet, type_, options, last_turn), daemon=True).start()
@@ -26,10 +26,10 @@ def request_standby(client: Client, type_: str, options: TaskOptions, last_turn:
 def _request(session: Session, type_: str, options: TaskOptions, last_turn: TaskInfo | None) -> None:
     with suppress(ZenmeshError, OSError):
         options = restricted(session, [type_], options, last_turn, keep_limits=True)
-        fields = given(
+        fields = without_none(
             type=type_,
-            swarms=several(options.get("to")),
-            despite_block=several(options.get("despite_block")),
+            swarms=as_list(options.get("to")),
+            despite_block=as_list(options.get("despite_block")),
             budget=options.get("budget"),
             model=options.get("model"),
             effort=options.get("effort"),

@@ -6,7 +6,17 @@ import json
 import re
 from collections.abc import Sequence
 
-from zenmesh.presets.preset import Ability, Dialect, Environment, Json, OwnFiles, Places, Preset, ProjectFiles, Terms
+from zenmesh.presets.preset import (
+    Ability,
+    Dialect,
+    Environment,
+    Json,
+    OwnFiles,
+    Places,
+    PoolSettings,
+    Preset,
+    ProjectFiles,
+)
 
 _PROVIDERS = {  # for each API: opencode's provider name, npm library and URL path
     "chat": ("zenmesh", "@ai-sdk/openai-compatible", "/v1"),
@@ -14,9 +24,9 @@ _PROVIDERS = {  # for each API: opencode's provider name, npm library and URL pa
     "anthropic": ("anthropic", "@ai-sdk/anthropic", "/v1"),
     "gemini": ("google", "@ai-sdk/google", "/v1beta"),
 }
-# These models refuse what the Chat library sends. Bedrock's names have the vendor in front.
+# These models reject requests from the Chat library. Bedrock prefixes model names with the vendor.
 _REASONS_AT_OPENAI = r"(openai\.)?(gpt-([5-9]|\d\d)|o\d|codex)"
-_PERMISSIONS = {  # the one that covers each tool
+_PERMISSIONS = {  # the permission that covers each tool
     "Read": "read",
     "Grep": "grep",
     "Glob": "glob",
@@ -30,7 +40,7 @@ _PERMISSIONS = {  # the one that covers each tool
 }
 
 
-def _choose(terms: Terms) -> Environment:
+def _choose(terms: PoolSettings) -> Environment:
     api = terms.model_api
     if api == "openai" and not (terms.at_vendor or re.match(_REASONS_AT_OPENAI, terms.models[0])):
         api = "chat"
@@ -47,7 +57,7 @@ def _choose(terms: Terms) -> Environment:
         "small_model": f"{name}/$model",
         "enabled_providers": [name],
         "provider": {name: {"npm": library, "options": options, "models": {"$model": model}}},
-        "snapshot": False,  # a second copy of the repository in its home
+        "snapshot": False,  # this would keep a second copy of the repository in its home
         "agent": {"title": {"disable": True}},
     }
     return {"OPENCODE_CONFIG_CONTENT": json.dumps(config)}

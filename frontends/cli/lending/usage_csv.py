@@ -12,7 +12,7 @@ from wire.text import clean
 _NAMES = ("swarm", "type", "model")
 _TOKENS = ("input_tokens", "output_tokens")
 _PARTS = ("cache_read_tokens", "cache_write_tokens", "unpriced_tokens")
-# Many spreadsheets begin a cell at each semicolon, whatever the quotes say.
+# Many spreadsheets start a new cell at each semicolon, even inside quotes.
 _NO_WORD = re.compile(r"(?:^|(?<=[;,]))(?=[^A-Za-z])")
 
 
@@ -22,11 +22,13 @@ def print_csv(result: Result) -> None:
     writer.writerow(["month", "side", *_NAMES, *_TOKENS, *_PARTS, "usd"])
     for side in ("lent", "borrowed"):
         for row in result[side]["rows"]:
-            cost, names = row["cost"], (as_text(row[name] or "") for name in _NAMES)
+            cost, names = row["cost"], (escape_csv_formula(row[name] or "") for name in _NAMES)
             usd = "" if cost["usd"] is None else f"{cost['usd']:.6f}"
             writer.writerow([result["month"], side, *names, *map(row.get, _TOKENS), *map(cost.get, _PARTS), usd])
 
 
-def as_text(name: str) -> str:
-    """Put an apostrophe before all that begins with no letter. A spreadsheet would read a formula or a number."""
+def escape_csv_formula(name: str) -> str:
+    """Prefix an apostrophe to text that does not start with a letter, or a spreadsheet may read a formula or
+    number.
+    """
     return _NO_WORD.sub("'", clean(name))

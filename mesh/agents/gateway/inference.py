@@ -1,4 +1,4 @@
-"""Pass the requests of one run to the model server, within its budget."""
+"""Forward a run's requests to the model server, within the run's budget."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from mesh.agents.gateway.client import failure_of_transport, parsed_proxy, proxy
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.endings import Ending
 from mesh.agents.gateway.error_pages import is_of_proxy, safe_body
-from mesh.agents.gateway.failures import REFUSES_ALL, REPAIR_S, error_in, failure_of, is_too_long, words_of
+from mesh.agents.gateway.failures import REFUSES_ALL, REPAIR_S, error_in, failure_of, is_too_long, sanitize_message
 from mesh.agents.gateway.keys import renewed
 from mesh.agents.gateway.litellm import unwrapped
 from mesh.agents.gateway.messages import Access, UpstreamError
@@ -46,7 +46,7 @@ _Note = Callable[[UpstreamError | Ending], None]
 
 
 class Inference:
-    """Serves the model requests of one run. `on_failed` is called once, when the run cannot go on."""
+    """Serves the model requests of one run. `on_failed` is called once, when the run cannot continue."""
 
     def __init__(
         self,
@@ -106,17 +106,19 @@ class Inference:
 
     def _lacks_price(self, model: str) -> UpstreamError | None:
         """Return an error if a limit in dollars applies and the model has no price."""
-        unknown = f"the lender knows no price for the model {model[:MAX_NAME]!r}"
+        unknown = f"the lender has no price for the model {model[:MAX_NAME]!r}"
         if self._prices.of(model) is not None:
             return None
         self._on_omitted(Omission.PRICE, model)
         if self._budget.account.limits.need_a_price:
             return UpstreamError(
-                reason=f"{unknown}, and has a quota in dollars", remedy=NAME_A_PRICE, retry_after_s=REPAIR_S
+                reason=f"{unknown}, so its dollar quota cannot be enforced",
+                remedy=NAME_A_PRICE,
+                retry_after_s=REPAIR_S,
             )
         if self._budget.limit.need_a_price:
             advice = "use --max-tokens, or ask the lender to run `zenmesh lent update`"
-            return UpstreamError(reason=f"{unknown}, so --max-usd cannot hold; {advice}", of_task=True)
+            return UpstreamError(reason=f"{unknown}, so --max-usd cannot be enforced; {advice}", of_task=True)
         return None
 
     async def _forward(self, upstream: Upstream, reserved: Usage, connection: Connection) -> None:
@@ -183,7 +185,7 @@ class Inference:
         try:
             async for part in answer.aiter_bytes():
                 if answer.num_bytes_downloaded > MAX_ANSWER:
-                    raise httpx.ReadError("the answer does not end")
+                    raise httpx.ReadError("the response ended prematurely")
                 self.waits.heard()
                 await write(meter.feed(part))
             await write(meter.finish())
@@ -198,12 +200,12 @@ class Inference:
     ) -> None:
         proxy = parsed_proxy(address) if (address := proxy_for(self._access.url)) else None
         if proxy is not None and is_of_proxy(answer.status_code, answer.headers.raw):
-            raise httpx.ProxyError(f"the proxy answers with status {answer.status_code}")
+            raise httpx.ProxyError(f"the proxy returned HTTP {answer.status_code}")
         body = safe_body(proxy, answer.headers.get("content-type", ""), await answer.aread())
         error = error_in(body)
         failure = failure_of(answer.status_code, error, answer.headers, upstream.key)
         if failure.of_task and not is_too_long(error) and await self._refuses_everything(upstream):
-            failure = replace(REFUSES_ALL, words=words_of(error.get("message"), upstream.key))
+            failure = replace(REFUSES_ALL, words=sanitize_message(error.get("message"), upstream.key))
         note(failure)
         if answer.status_code in (401, 403):  # such an answer quotes a part of the key
             raise Refused(failure.reason, answer.status_code)

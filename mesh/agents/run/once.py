@@ -155,7 +155,7 @@ class OnceAgent:
         reported = ""
         while True:
             await trio.sleep(TELL_S)
-            if (note := self.context.log.now) != reported:
+            if (note := self.context.log.current_line) != reported:
                 reported = note
                 self.context.report(RunProgress(run=order.run, permille=0, note=note))
 

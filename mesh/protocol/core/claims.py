@@ -1,7 +1,7 @@
-"""Members' unproven claims: the height of their chain, and how much of a log they hold.
+"""Decides when to believe members' unproven claims about their chain height and log lengths.
 
-Less than a third of the weight may be Byzantine, so a claim by a third is true. A claim by fewer counts only for
-`claim_patience`, the time needed to prove it.
+Less than a third of the weight may be Byzantine, so a claim made by a third is true. A claim made by fewer is
+believed only for `claim_patience`, the time needed to prove it.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from wire.ids import SwarmId
 from wire.time import Instant
 
 
-def are_many(context: Context, swarms: Collection[SwarmId]) -> bool:
+def includes_honest_member(context: Context, swarms: Collection[SwarmId]) -> bool:
     """Return True if `swarms` must include an honest one. Our own swarm is honest unless its queen equivocated."""
     voters = context.chain.state.membership.validators(context.chain.epoch)
     return (context.me.swarm in swarms and not _quarantined(context)) or voters.is_weak(swarms)
@@ -33,7 +33,7 @@ def height_of_many(context: Context) -> int:
         if link.height <= context.chain.height:
             break
         said += [] if link.swarm is None else [link.swarm]
-        if are_many(context, said):
+        if includes_honest_member(context, said):
             return link.height
     return context.chain.height
 

@@ -2,8 +2,9 @@
 
 py-libp2p keeps one task and one inbound slot per accepted connection until the process ends; here both end with the
 connection. Unfinished handshakes are bounded, so that nobody uses up the file descriptors that the store needs. One
-source (`place_of`) gets at most three quarters of the slots. Keep-alive and a user timeout end connections to hosts
-that vanished silently. Ports are bound exclusively: the library's SO_REUSEPORT would let two nodes share one.
+source (`source_network_of`) gets at most three quarters of the slots. Keep-alive and a user timeout end connections
+to hosts that vanished silently. Ports are bound exclusively: the library's SO_REUSEPORT would let two nodes share
+one.
 
 Segments are small enough for tunnels. A path with a small MTU that also drops the ICMP errors (an MTU black hole)
 loses every large packet, so a link on it would never come up.
@@ -54,8 +55,8 @@ class _Stream(TrioTCPStream):
         super().__init__(stream)
         self.read_lock, self.write_lock = EagerLock(), EagerLock()
         self.gone = trio.Event()
-        self.local: tuple[Any, ...] = ()  # the address of this machine that it goes out from, as a socket binds it
-        self.allowance = math.inf  # bytes that may still be read; then the stream seems to end
+        self.local: tuple[Any, ...] = ()  # the connection's local address, in the form that `bind` accepts
+        self.allowance = math.inf  # bytes that may still be read before the stream reports EOF
         self.unsent = b""  # the rest of `write_nowait`, which the next `write` sends first
         self._ahead = memoryview(b"")
         with contextlib.suppress(OSError):
@@ -76,7 +77,7 @@ class _Stream(TrioTCPStream):
         return self.take(n)
 
     async def peek(self) -> memoryview:
-        """Wait for bytes, and return them without taking them. If there are none, `read` tells why."""
+        """Wait for bytes and return them without consuming them. If there are none, `read` reports why."""
         if not self._ahead and self.allowance == math.inf:
             with contextlib.suppress(OSError, ValueError, trio.ClosedResourceError):
                 await trio.lowlevel.wait_readable(self.stream.socket)
@@ -84,12 +85,12 @@ class _Stream(TrioTCPStream):
         return self._ahead
 
     def take(self, n: int | None) -> bytes:
-        """Take up to `n` of the bytes that were read ahead."""
+        """Consume up to `n` of the buffered bytes."""
         taken, self._ahead = bytes(self._ahead[:n]), self._ahead[n:]
         return taken
 
     def write_nowait(self, data: bytes) -> None:
-        """Write what the socket takes now, and leave the rest in `unsent`. Call it only while nothing else waits."""
+        """Write what the socket accepts now, leaving the rest in `unsent`. Call this only if no write is pending."""
         with contextlib.suppress(OSError):  # the buffer is full, or `write` meets the error again
             data = data[os.write(self.stream.socket.fileno(), data) :]
         self.unsent = data
@@ -133,7 +134,7 @@ class MeshTCP(TCP):
     def create_listener(self, handler_function: Callable[[Any], Awaitable[None]]) -> Any:
         async def accept(accepted: Any) -> None:
             stream = self._keep(_Stream(accepted.stream))
-            place = place_of(stream.get_remote_address())
+            place = source_network_of(stream.get_remote_address())
             if self._room == 0 or self._places[place] >= self._room_of_one_place:
                 self._offences["connections_refused"] += 1
                 await trio.aclose_forcefully(accepted.stream)
@@ -148,7 +149,7 @@ class MeshTCP(TCP):
             finally:
                 self._room += 1
                 self._places[place] -= 1
-                self._places += Counter()  # forgets places without connections
+                self._places += Counter()  # drops sources without connections
 
         return super().create_listener(accept)
 
@@ -186,7 +187,7 @@ def _prepare(sock: Any) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, SEGMENT)
 
 
-def place_of(address: tuple[str, int] | None) -> str:
+def source_network_of(address: tuple[str, int] | None) -> str:
     """Return a connection's origin: an IPv4 address, or an IPv6 /64 network, since one machine may own all of it."""
     host = "" if address is None else address[0].partition("%")[0]
     with contextlib.suppress(ValueError):

@@ -25,14 +25,14 @@ from mesh.protocol.peers.relay_admission import Places
 from mesh.protocol.peers.relay_credentials import MAX_REQUEST, AdmissionReply, AdmissionRequest
 from mesh.protocol.peers.relay_io import REFUSED
 from mesh.runtime.dial_back import DialBack
-from mesh.runtime.hardening.yamux import hurry
+from mesh.runtime.hardening.yamux import prioritize_stream
 from mesh.runtime.host import make_host, running
-from mesh.runtime.interfaces import interface_addresses, routed, told
+from mesh.runtime.interfaces import announced_addresses, interface_addresses, routed
 from mesh.runtime.relay import Relay
 from mesh.runtime.relay_client import ADMISSION, MEMBER_ADMISSION, read_message, write_message
 from mesh.runtime.relay_server.listener import MAX_WAITING, STRANGER_BYTES, RelayListener
 from mesh.runtime.tokens import Tokens
-from mesh.runtime.words import hear, say
+from mesh.runtime.words import read_prefixed_text, write_prefixed_text
 from wire.errors import StoreError
 from wire.ids import PeerId
 from wire.types import GIB, MIB
@@ -63,15 +63,15 @@ _LOGGER = logging.getLogger("zenmesh.network")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RelayConfig:
-    """A relay's listen addresses, token and limits, and its memory of federations."""
+    """A relay's listen addresses, token, limits and stored federations."""
 
     listen: tuple[str, ...]
     token: str = field(repr=False)
     max_nodes: int = 256
     max_links: int = 1024
     bytes_per_second: int = 100 * MIB
-    bytes_per_day: int = 100 * GIB  # beyond it, links go on at the pace that this allows
-    federations: tuple[bytes, ...] = ()  # the ids of those to follow; if there is none, the first that is shown
+    bytes_per_day: int = 100 * GIB  # beyond this, connections are throttled to the same average rate
+    federations: tuple[bytes, ...] = ()  # IDs of the federations to follow; if empty, the first one presented
     known: tuple[LightClient, ...] = ()  # what `save` was given in earlier runs
     save: Callable[[LightClient], None] = lambda federation: None  # may raise StoreError
 
@@ -91,7 +91,7 @@ async def open_relay(config: RelayConfig, seed: bytes) -> AsyncIterator[RelaySer
 
 
 class RelayServer:
-    """Admits nodes, and carries links between them."""
+    """Admits nodes and relays connections between them."""
 
     def __init__(
         self, config: RelayConfig, host: Any, listener: RelayListener, stats: Counter[str], nursery: trio.Nursery
@@ -103,7 +103,7 @@ class RelayServer:
         self._listener = listener
         self._nursery = nursery
         self._places = Places(config.token, config.max_nodes, stats, config.known, config.federations)
-        self._streams: dict[PeerId, Any] = {}  # on which the nodes with a place ask to keep it
+        self._streams: dict[PeerId, Any] = {}  # the admission stream of each admitted node
         now = trio.current_time()
         self._day = Tokens(burst=config.bytes_per_day, rate=config.bytes_per_day / DAY_S, at=now)
         second = Tokens(burst=config.bytes_per_second, rate=config.bytes_per_second, at=now)
@@ -117,7 +117,7 @@ class RelayServer:
 
     def addresses(self) -> tuple[str, ...]:
         """Return the relay's addresses, as multiaddrs without /p2p/."""
-        return told(map(str, self._host.get_transport_addrs()), interface_addresses(), routed())
+        return announced_addresses(map(str, self._host.get_transport_addrs()), interface_addresses(), routed())
 
     def gauges(self) -> dict[str, int]:
         """Return the current values for the metrics."""
@@ -130,9 +130,9 @@ class RelayServer:
         }
 
     async def _serve(self, stream: Any) -> None:
-        """Serve one node as long as it has a place. Then its connection ends, with all that it carried."""
+        """Serve one node while it has a slot. Then close its connection, and with it all its relayed links."""
         peer = PeerId(str(stream.muxed_conn.peer_id))
-        hurry(stream)
+        prioritize_stream(stream)
         try:
             with contextlib.suppress(Exception):  # the library raises many different errors at the end of a stream
                 reply = await self._judge(peer, stream, await _request(stream, STRANGER_BYTES))
@@ -152,7 +152,7 @@ class RelayServer:
             await self._hang_up(peer, lambda muxed: muxed is stream.muxed_conn)
 
     async def _judge(self, peer: PeerId, stream: Any, request: AdmissionRequest) -> AdmissionReply:
-        """Decide on a request, and carry out the verdict."""
+        """Decide an admission request and apply the result."""
         verdict = self._places.ask(peer, request, int(time.time() * 1000))
         if verdict.learnt is not None:
             self._save(verdict.learnt)
@@ -171,7 +171,7 @@ class RelayServer:
         return verdict.reply
 
     def _close(self, peer: PeerId) -> None:
-        """Close the connection on which `peer` had its place, if there is one. Nobody waits for that."""
+        """Close the admitted connection of `peer`, if any, in the background."""
         if stream := self._streams.pop(peer, None):
             self._nursery.start_soon(self._hang_up, peer, lambda muxed: muxed is stream.muxed_conn)
 
@@ -180,13 +180,16 @@ class RelayServer:
             f"{federation.genesis.name} ({federation.genesis.federation_id.hex()})",
             len(federation.members()),
         )
-        _LOGGER.info("the federation %s is in epoch %d; members: %d", name, federation.epoch, count)
-        if reason := federation.standing.beyond_us:
-            _LOGGER.warning("the relay cannot follow the federation %s any further: %s", name, reason)
+        _LOGGER.info("federation %s is in epoch %d with %d member(s)", name, federation.epoch, count)
+        if reason := federation.standing.unsupported_rules_reason:
+            _LOGGER.warning("the relay can no longer follow federation %s: %s", name, reason)
         try:
             self._config.save(federation)
         except StoreError as error:
-            _LOGGER.warning("after a restart, the relay will know older members until a member connects: %s", error)
+            _LOGGER.warning(
+                "failed to save the membership, so after a restart it will be outdated until a member connects: %s",
+                error,
+            )
 
     async def _hang_up(self, peer: PeerId, chosen: Callable[[Any], bool]) -> None:
         for connection in self._host.get_network().get_connections(ID.from_base58(peer)):
@@ -198,14 +201,14 @@ class RelayServer:
 async def _request(stream: Any, limit: int) -> AdmissionRequest:
     with trio.fail_after(SILENCE_S):
         if stream.get_protocol() == ADMISSION:
-            return AdmissionRequest(await hear(stream))
+            return AdmissionRequest(await read_prefixed_text(stream))
         return await read_message(stream, AdmissionRequest, limit)
 
 
 async def _answer(stream: Any, reply: AdmissionReply) -> None:
-    """Send a reply. An old node gets a reason that it knows: after any other, it would try again at once."""
+    """Send a reply. An old node gets a reason that it recognises, or it would retry immediately."""
     if stream.get_protocol() == ADMISSION:
         is_full = recognise("relay", reply.refusal) == Code.RELAY_FULL
-        await say(stream, REFUSED if reply.refusal and not is_full else reply.refusal)
+        await write_prefixed_text(stream, REFUSED if reply.refusal and not is_full else reply.refusal)
     else:
         await write_message(stream, reply)

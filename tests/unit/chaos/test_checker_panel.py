@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from chaos.checkers import ALL, Broken, Checker, Panel, Violation
-from chaos.host import Host
-from chaos.process import Process
-from chaos.trace import Kind, Record
-from chaos.world import World
+from chaos.simulator.host import Host
+from chaos.simulator.process import Process
+from chaos.simulator.trace import Kind, TraceRecord
+from chaos.simulator.world import World
 from crdt.replica import Row
 from mesh.protocol.commands import MemoryGet, Operation
 from mesh.protocol.effects import Effect, Halt, Persist, RecordKind
@@ -110,7 +110,7 @@ def test_each_event_reaches_the_checker_and_its_first_violation_ends_the_run(pan
     assert panelled.listening.asked[-1] == (what, *about)  # the panel stops at the first finding
     assert broken.value.violation == Violation("listening", 1_500_000, host, "it is broken")
     kept = panelled.world.trace.records[-1]
-    assert kept == Record(1_500_000, host, Kind.VIOLATION, ("listening", "it is broken"))
+    assert kept == TraceRecord(1_500_000, host, Kind.VIOLATION, ("listening", "it is broken"))
 
 
 @pytest.mark.parametrize("what", CALLS)

@@ -1,4 +1,4 @@
-"""The borrower's side: choose and send the files of a task, and write its results to a directory."""
+"""The borrower's side: select and send a task's files, and download its results to a directory."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from zenmesh.files.borrower.comparison import Comparison, begin_comparison
 from zenmesh.files.borrower.last_walk import Candidates
 from zenmesh.files.borrower.spellings import respelled
 from zenmesh.files.borrower.stat_cache import pack_walk
-from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.borrower.switching import current_branch
 from zenmesh.files.borrower.withheld import has_secret
 from zenmesh.files.git import git
 from zenmesh.files.git.encrypted import KEYS
 from zenmesh.files.git.rules import Refusal, Rules, matcher, outermost
 from zenmesh.files.trees.disk import Found, opened, walk
-from zenmesh.files.trees.errors import DirectoryError, Report, Tell, explained, some
+from zenmesh.files.trees.errors import DirectoryError, Report, Tell, as_directory_error, some
 from zenmesh.files.trees.memo import is_remembering, remembering
 from zenmesh.files.trees.node import NodeChunks
 from zenmesh.files.trees.packer import Packer
@@ -31,21 +31,28 @@ from zenmesh.files.trees.paths import IGNORE_FILE, STAGING, in_git_among, parent
 from zenmesh.files.trees.store import Chunks, deleted, size_of
 from zenmesh.files.trees.unpacking import check_out, unpack
 
-_ADVICE = f"To keep files here, use --repo, --exclude or {IGNORE_FILE}"
-_STAYS = Coded(Code.LEFT_OUT, "is left out, because it was ignored or not sent earlier. `--include PATTERN` sends it")
-_ENCRYPTED = Coded(
-    Code.LEFT_OUT, "is encrypted in git, so it is left out. `--include PATTERN` sends it in plain text"
+_ADVICE = f"To avoid sending files, use --repo, --exclude or {IGNORE_FILE}"
+_STAYS = Coded(
+    Code.LEFT_OUT, "is not sent, because it was previously ignored or not sent. Use `--include PATTERN` to send it"
 )
-_KEYS = Coded(Code.LEFT_OUT, "has the keys of encrypted files, so it is left out. `--include PATTERN` sends it")
+_ENCRYPTED = Coded(
+    Code.LEFT_OUT, "is not sent, because it is encrypted in git. Use `--include PATTERN` to send it in plain text"
+)
+_KEYS = Coded(
+    Code.LEFT_OUT, "is not sent, because it contains the keys for encrypted files. Use `--include PATTERN` to send it"
+)
 _SECRET = Coded(
     Code.LEFT_OUT,
-    "looks like a private key or an .env file, so it is left out. `git add` or `--include PATTERN` sends it",
+    "is not sent, because it looks like a private key or an .env file. Use `git add` or `--include PATTERN` to send"
+    " it",
 )
 _HIDDEN = Coded(
-    Code.LEFT_OUT, "has edits that you hide from git, so it is left out. `--include PATTERN` sends it with them"
+    Code.LEFT_OUT,
+    "is not sent, because it has edits that are hidden from git. Use `--include PATTERN` to send it with those edits",
 )
 _MISSPELLED = Coded(
-    Code.LEFT_OUT, "has another case or Unicode form on the disk than in git: left out, until you rename it"
+    Code.LEFT_OUT,
+    "is not sent, because its name differs in case or Unicode form between the disk and git. Rename it to send it",
 )
 
 Filter = Callable[[Found], bool]
@@ -54,31 +61,31 @@ Filter = Callable[[Found], bool]
 def send_directory(
     directory: Path, store: Chunks, tell: Tell, exclude: Sequence[str] = (), include: Sequence[str] = ()
 ) -> bytes:
-    """Store all of `directory` but what `exclude` and any `.zenmeshignore` match. Raises DirectoryError.
+    """Store `directory`, except for files matched by `exclude` or any `.zenmeshignore`. Raises DirectoryError.
 
     A file that git encrypts is stored only if `include` matches it.
     """
-    with explained(directory):
-        survey = Survey(Path(os.path.realpath(directory)), repo=False, exclude=exclude)
+    with as_directory_error(directory):
+        survey = DirectoryScan(Path(os.path.realpath(directory)), repo=False, exclude=exclude)
     return send(survey, survey.rules.joined(Rules(tuple(exclude), tuple(include))), store, tell)
 
 
 def send_repository(
     directory: Path, store: Chunks, tell: Tell, exclude: Sequence[str] = (), include: Sequence[str] = ()
 ) -> bytes:
-    """Store the files below `directory` that git does not ignore, and those that `include` matches.
+    """Store the files in `directory` that git does not ignore, plus those that `include` matches.
 
     Raises DirectoryError.
     """
-    with explained(directory), remembering():
+    with as_directory_error(directory), remembering():
         git.top_of(directory)  # called first, so that an error shows the path as the user gave it
-        survey = Survey(Path(os.path.realpath(directory)), repo=True)
+        survey = DirectoryScan(Path(os.path.realpath(directory)), repo=True)
     return send(survey, survey.rules.joined(Rules(tuple(exclude), tuple(include))), store, tell)
 
 
-def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
+def send(survey: DirectoryScan, rules: Rules, store: Chunks, tell: Tell) -> bytes:
     """Store the files that `rules` allow to be sent, and record the rules with the root. Raises DirectoryError."""
-    with explained(survey.place):  # only within one operation can `add_git` find the comparison
+    with as_directory_error(survey.place):  # `add_git` can reuse the comparison only within one operation
         comparison = begin_comparison(survey.place) if survey.checkout and is_remembering() else None
     root, rules = pack_allowed(survey, rules, store, tell, comparison)
     note(root, survey, rules)
@@ -86,11 +93,11 @@ def send(survey: Survey, rules: Rules, store: Chunks, tell: Tell) -> bytes:
 
 
 def pack_allowed(
-    survey: Survey, rules: Rules, store: Chunks, tell: Tell, comparison: Comparison | None = None
+    survey: DirectoryScan, rules: Rules, store: Chunks, tell: Tell, comparison: Comparison | None = None
 ) -> tuple[bytes, Rules]:
-    """As `send`, without a record. Return the root, and the completed rules."""
+    """Like `send`, but without recording the rules. Return the root hash and the completed rules."""
     place, checkout, staging = survey.place, survey.checkout, STAGING.encode()
-    with Report(tell) as report, explained(place), opened(place) as top:
+    with Report(tell) as report, as_directory_error(place), opened(place) as top:
         rules = survey.completed(rules)
         _check_not_excluded(place, rules)
         choice = _WholeDirectory(survey, rules, report) if checkout is None else _Repository(survey, rules, report)
@@ -117,8 +124,8 @@ def pack_allowed(
     return root, rules
 
 
-def note(root: bytes, survey: Survey, rules: Rules, kept: Collection[bytes] = ()) -> None:
-    """Remember the directory and rules of `root`. An earlier note keeps its rules, which can only be stricter."""
+def note(root: bytes, survey: DirectoryScan, rules: Rules, kept: Collection[bytes] = ()) -> None:
+    """Record the directory and rules for `root`. An existing note keeps its rules, which can only be stricter."""
     origin = origins.recall(root) or origins.Origin(str(survey.place), list(rules.exclude), rules=rules)
     origin.branch = None if survey.checkout is None else current_branch(survey.place)
     origin.kept = sorted(map(os.fsdecode, kept))
@@ -138,7 +145,7 @@ def download(root: bytes, store: Chunks, directory: Path, tell: Tell) -> None:
 
 
 class _Repository:
-    def __init__(self, survey: Survey, rules: Rules, report: Report) -> None:
+    def __init__(self, survey: DirectoryScan, rules: Rules, report: Report) -> None:
         known = survey.known
         for path, why in known.foreign.items():
             report(path, why)
@@ -150,7 +157,7 @@ class _Repository:
         refused = rules.refused(paths, survey.git)
         refused |= {
             other: refused[path] for path, other in on_disk.items() if path in refused
-        }  # a rule may name either
+        }  # a rule may use either spelling
         tracked = {path: other for path, other in on_disk.items() if path in known.tracked and other not in refused}
         for path in sorted(_with_own_rule(survey).intersection(tracked) if tracked else ()):
             refused[tracked.pop(path)] = Refusal.EXCLUDED
@@ -168,7 +175,7 @@ class _Repository:
         self._directories = {path.rpartition(b"/")[0] for path in self._paths}
         self._directories.update([parent for path in self._directories for parent in parents(path)])
 
-    def candidates(self, survey: Survey, comparison: Comparison) -> Candidates:
+    def candidates(self, survey: DirectoryScan, comparison: Comparison) -> Candidates:
         files, directories = self._paths, self._directories - {b""}
         return Candidates(
             survey=survey, comparison=comparison, files=files, directories=directories, takes=self.takes
@@ -186,12 +193,13 @@ class _Repository:
             names = some([f"{shown(path)} as {shown(other)}" for path, other in sorted(self._respelled)])
             yield Serious(
                 Code.OTHER_FILES,
-                f"sending {names}: the disk has another case or Unicode form than git, and so will a branch",
+                f"sending {names}: the name on disk differs from git's in case or Unicode form, and a branch would"
+                " use the name on disk",
             )
 
 
 class _WholeDirectory:
-    def __init__(self, survey: Survey, rules: Rules, report: Report) -> None:
+    def __init__(self, survey: DirectoryScan, rules: Rules, report: Report) -> None:
         self._excluded = rules.exclusion()
         self._held = set(rules.refused(list(map(os.fsencode, rules.held))))
         self._ignored, self._tracked = set[bytes](), set[bytes]()
@@ -219,16 +227,19 @@ class _WholeDirectory:
 
     def warnings(self) -> Iterator[str]:
         if self._sent_ignored:
-            yield Serious(Code.POSSIBLE_SECRET, f"sending what git ignores: {_named(self._sent_ignored)}. {_ADVICE}")
+            yield Serious(
+                Code.POSSIBLE_SECRET, f"sending files that git ignores: {_named(self._sent_ignored)}. {_ADVICE}"
+            )
         if self._sent_git:
             yield Serious(
                 Code.POSSIBLE_SECRET,
-                f"sending {_named(self._sent_git)}, with the history and any tokens in its config. {_ADVICE}",
+                f"sending {_named(self._sent_git)}, including the git history and any tokens in its config."
+                f" {_ADVICE}",
             )
         if self._secrets:
             yield Serious(
                 Code.POSSIBLE_SECRET,
-                f"sending what looks like a private key or an .env file: {_named(self._secrets)}. {_ADVICE}",
+                f"sending files that look like private keys or .env files: {_named(self._secrets)}. {_ADVICE}",
             )
 
 
@@ -239,13 +250,13 @@ def _check_not_excluded(place: Path, rules: Rules) -> None:
             raise DirectoryError(f"{source} excludes all of {shown(os.fsencode(file.above))}, so nothing is sent")
 
 
-def _with_own_rule(survey: Survey) -> set[bytes]:
+def _with_own_rule(survey: DirectoryScan) -> set[bytes]:
     """Return the tracked files that are ignored or unwatched. If renamed, a branch would drop or leak them."""
     return {*survey.known.unwatched, *map(os.fsencode, survey.git.tracked if survey.git else ())}
 
 
 def _first_difference(path: bytes, other: bytes) -> tuple[bytes, bytes]:
-    """Return two spellings of a path up to the first name in which they differ."""
+    """Truncate two spellings of a path after the first component in which they differ."""
     parts, others = path.split(b"/"), other.split(b"/")
     depth = next(depth for depth in range(len(parts)) if parts[depth] != others[depth]) + 1
     return b"/".join(parts[:depth]), b"/".join(others[:depth])

@@ -1,6 +1,6 @@
-"""Measures what a result changes, and builds the sets of changes on which the borrower runs its check.
+"""Measure the size of a result, and build the change sets on which the borrower runs its check.
 
-These sets are the tree that the result proposes, without the agent's commits.
+These change sets contain the tree that the result proposes, without the agent's commits.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from zenmesh.files.git.base_tree import BaseTree
 from zenmesh.files.git.diffing import lines_of, renames_in
 from zenmesh.files.git.unreadable import unreadable
 from zenmesh.files.trees.blobs import Edit, Edits
-from zenmesh.files.trees.errors import explained
+from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.files.trees.memo import remembering
 from zenmesh.files.trees.packer import Packer
 from zenmesh.files.trees.store import Chunks
@@ -24,9 +24,9 @@ from zenmesh.files.trees.store import Chunks
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """The size of a result. `changes` has the root hash of the packed changes.
+    """The size of a result. `changes` contains the root hash of the packed changes.
 
-    If tests changed, a second hash names the same changes without the edits to tests.
+    If tests were changed, a second hash identifies the same changes without the edits to tests.
     """
 
     files: int
@@ -41,7 +41,7 @@ class Measured:
 
 def measure(sent: bytes, start: bytes | None, result: bytes | None, check: str, store: Chunks) -> Measured:
     """Compare `result` with the changes `start` that its task began with. Raises DirectoryError."""
-    with explained(), remembering():
+    with as_directory_error(), remembering():
         tree = BaseTree(sent, store)
         before, after = _proposed(sent, start, store) if start else {}, _proposed(sent, result or start, store)
         edits = {}

@@ -1,6 +1,6 @@
 """Requests from an agent to its borrower's node: once-only effects, and calls on its task socket.
 
-The lender only relays. It repeats each question until the answer comes; while the borrower is away, the agent waits.
+The lender only relays them, and resends each until it is answered. While the borrower is offline, the agent waits.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from wire.ids import PeerId
 from wire.time import MILLISECOND, Instant, seconds
 from wire.types import KIB, MessageType
 
-AGAIN = seconds(2)  # the pause before a question is repeated; as much is added for each 64 KiB of its size
-MAX_OPEN_CALLS = 64  # of one run
+AGAIN = seconds(2)  # the delay before a request is resent, plus the same again for each 64 KiB of its size
+MAX_OPEN_CALLS = 64  # per run
 
 
 class _Question(NamedTuple):
@@ -38,7 +38,7 @@ class _Question(NamedTuple):
 
 
 class Questions:
-    """The open questions of all runs."""
+    """Tracks all runs' unanswered requests to their borrowers."""
 
     def __init__(self, context: Context, direct: Direct, grants: HeldGrants) -> None:
         self._context = context
@@ -47,14 +47,14 @@ class Questions:
         self._open: dict[str, dict[int, _Question]] = {}  # by run and number
 
     def ask_effect(self, run: Run, notice: EffectAsked, now: Instant, out: Outbox) -> None:
-        """Ask whether the agent may perform an effect. Raises Unsendable if the answer could not travel."""
+        """Ask whether the agent may perform an effect. Raises Unsendable if the answer could not be sent."""
         name, key, number = run.order.run, notice.key, self._number()
         sendable(MessageType.EFFECT_ANSWER, EffectAnswer(name, key, number, False, Before.UNCONFIRMED.value, number))
         request = EffectRequest(name, key, number, polls=notice.polls, timeout_ms=notice.timeout_ms)
         self._ask(run, _Question(MessageType.EFFECT, request, agent=run.loan.agent.name, asked=now), now, out)
 
     def call(self, run: Run, notice: RunCall, now: Instant, out: Outbox) -> None:
-        """Pass a call on, or refuse it at once."""
+        """Forward a call to the borrower, or refuse it immediately."""
         call = TaskCall(run.order.run, self._number(), notice.operation, notice.body)
         if why := self._refusal(run, call):
             failure = FailureKind.REJECTED.name.lower()
@@ -63,7 +63,7 @@ class Questions:
             self._ask(run, _Question(MessageType.TASK_CALL, call, notice.call), now, out)
 
     def on_effect_answer(self, peer: PeerId, answer: EffectAnswer, now: Instant, out: Outbox) -> None:
-        """Hand the answer to the agent, once. Ignore an answer about another key: the agent would keep waiting."""
+        """Pass the answer to the agent, once. Ignore an answer about another key: the agent would keep waiting."""
         name = run_name(peer, answer.run)
         question = self._open.get(name, {}).get(answer.number)
         if question is None or not isinstance(request := question.body, EffectRequest) or request.key != answer.key:
@@ -80,7 +80,7 @@ class Questions:
         out.add(Instruct(order=AnswerEffect(run=name, key=answer.key, granted=answer.granted, before=before)))
 
     def on_call_answer(self, peer: PeerId, answer: CallAnswer, now: Instant, out: Outbox) -> None:
-        """Hand the answer to the agent, once."""
+        """Pass the answer to the agent, once."""
         name = run_name(peer, answer.run)
         question = self._open.get(name, {}).get(answer.number)
         if question is not None and question.kind is MessageType.TASK_CALL:
@@ -113,9 +113,9 @@ class Questions:
 
     def _refusal(self, run: Run, call: TaskCall) -> str:
         if not run.order.calls:
-            return "the borrower allows this task no calls"
+            return "the borrower does not allow this task to make calls"
         if len(self._open.get(run.name, ())) >= MAX_OPEN_CALLS:
-            return f"a task may wait for {MAX_OPEN_CALLS} calls at once"
+            return f"a task can have at most {MAX_OPEN_CALLS} concurrent calls"
         try:
             sendable(MessageType.TASK_CALL, call)
         except Unsendable as error:

@@ -1,9 +1,11 @@
-"""Delivers the borrower's remarks and answers to a coding agent, and limits its wait for answers.
+"""Delivers the borrower's steering messages and answers to a coding agent, and limits its wait for answers.
 
-Nothing here is on disk. The borrower repeats all remarks of a task, and the agent takes each id once.
+Nothing here is persisted. The borrower resends all of a task's steering messages, and the agent deduplicates them by
+ID.
 
-An agent asks only while a client is attached, which the borrower must confirm regularly. A run's time limit pauses
-while a question waits. Each lease allows `MAX_WAITING_S` of waiting in total; after that its agent decides alone.
+An agent asks questions only while a client is attached, which the borrower must confirm regularly. A run's time limit
+is paused while a question is open. Each lease allows `MAX_WAITING_S` of waiting in total; after that, its agent
+decides on its own.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
 
-from mesh.protocol.agent_io import TellRun, Words
+from mesh.protocol.agent_io import SteeringMessage, TellRun
 from mesh.protocol.core.context import Context
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
@@ -32,7 +34,7 @@ class _Dialogue:
     fetching: bool = False
     attached_until: Instant = 0
     attended: bool = False  # whether a client can answer, as last sent to the agent
-    ends: Instant = 0  # the run's time limit, without the wait that is going on
+    ends: Instant = 0  # the run's time limit, excluding the current wait
     question: str = ""
     asked: Instant | None = None  # when the clock was paused for a question
 
@@ -42,7 +44,7 @@ class _Dialogue:
 
 
 class Steering:
-    """The dialogues of all runs of coding agents."""
+    """Tracks the dialogue between each running coding agent and its borrower."""
 
     def __init__(self, context: Context, files: Files) -> None:
         self._context = context
@@ -57,15 +59,15 @@ class Steering:
             until = now + run.order.attached_s * SECOND
             self._dialogues[run.name] = _Dialogue(run, remarks, len(remarks), attached_until=until)
 
-    def start(self, run: Run, duration_s: int, now: Instant) -> tuple[tuple[Words, ...], bool]:
-        """Return the remarks that the agent starts with, and whether a client can answer its questions."""
+    def start(self, run: Run, duration_s: int, now: Instant) -> tuple[tuple[SteeringMessage, ...], bool]:
+        """Return the steering messages that the agent starts with, and whether a client can answer its questions."""
         if (dialogue := self._dialogues.get(run.name)) is None:
             return (), False
         dialogue.ends, dialogue.attended = now + duration_s * SECOND, self._plan_look(dialogue, now)
         return tuple(remark.words for remark in list(dialogue.remarks.values())[: dialogue.told]), dialogue.attended
 
     def close(self, run: Run, now: Instant) -> list[Remark]:
-        """End the dialogue of a run. Return all that its borrower has said to it."""
+        """End a run's dialogue, and return all steering messages that its borrower sent."""
         if (dialogue := self._dialogues.pop(run.name, None)) is None:
             return []
         self._context.timers.cancel(("attended", run.name))
@@ -73,7 +75,7 @@ class Steering:
         return list(dialogue.remarks.values())
 
     def on_steer(self, peer: PeerId, steer: TaskSteer, now: Instant, out: Outbox) -> None:
-        """Pass new remarks on to the agent. An answer does not wait for the attachments of earlier remarks."""
+        """Forward new steering messages to the agent. An answer does not wait for earlier messages' attachments."""
         if (dialogue := self._dialogues.get(run_name(peer, steer.run))) is None:
             return
         for remark in steer.remarks:
@@ -100,9 +102,9 @@ class Steering:
             self._look(dialogue, now, out)
 
     def _tell_words(self, dialogue: _Dialogue, fetched: int, error: str, now: Instant, out: Outbox) -> None:
-        """Give the agent the remarks in order. After an error, the next TASK_STEER tries again.
+        """Deliver the steering messages to the agent in order. After an error, the next TASK_STEER retries.
 
-        An answer is also sent as a plain remark with its id. The agent skips that if its question was still open.
+        An answer is also sent as a plain message with its ID. The agent skips that if its question was still open.
         """
         run, dialogue.fetching = dialogue.run, False
         if error or self._dialogues.get(run.name) is not dialogue:
@@ -110,7 +112,7 @@ class Steering:
         for remark in list(dialogue.remarks.values())[dialogue.told :]:
             if fetched < len(remark.attachments):
                 dialogue.fetching, then = True, partial(self._tell_words, dialogue, fetched + 1)
-                borrower = self._context.heir_of(run.borrower)
+                borrower = self._context.successor_of(run.borrower)
                 self._files.fetch(remark.attachments[fetched], borrower, then, now, out, MAX_ATTACHMENT)
                 return
             dialogue.told, fetched = dialogue.told + 1, 0

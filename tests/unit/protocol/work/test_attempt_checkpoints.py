@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from chaos.coding import Lines, host_of
-from chaos.workers import Run
+from chaos.workloads.coding import Lines, host_of
+from chaos.workloads.workers import Run
 from mesh.protocol.agent_io import HISTORY_SHARE, Lack, Mode, Pool, PoolsChanged, Project, RunEnded, RunUsage, Service
 from mesh.protocol.features import Feature
 from mesh.protocol.work.borrower.conversations.rewinding import RewindConversation
@@ -228,7 +228,7 @@ def test_a_run_that_moved_here_is_recovered_and_does_not_start_from_its_old_copy
     sim.restart("gamma")
     sim.world.run(SECOND // 10)
     lease = sim.node("alpha").services.find(TaskStore).get(task["id"]).on
-    sim.world.run_until(lambda: sim.node("gamma").context.links.stands(sim["alpha"].peer))
+    sim.world.run_until(lambda: sim.node("gamma").context.links.is_established(sim["alpha"].peer))
     forge(sim, "alpha", "gamma", MessageType.LEASE_RENEW, LeaseRenew(lease, name_of(moved)))
     assert ended(sim, task)["attempt"] == 2
     assert agents.runs[-2] is moved

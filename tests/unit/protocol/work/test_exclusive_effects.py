@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from chaos.workers import Payment
+from chaos.workloads.workers import Payment
 from mesh.protocol.agent_io import Mode
 from mesh.protocol.effects import Send
 from mesh.protocol.features import Feature

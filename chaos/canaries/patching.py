@@ -1,0 +1,35 @@
+"""Inject a bug by replacing one method of one object. The class and all other objects are unchanged.
+
+    def never_due(pacemaker: Pacemaker, now: Instant) -> bool: ...
+    plant(pacemaker.due, never_due)
+
+A bug calls the original method through the class: `Pacemaker.due(pacemaker, now)`. The type checker compares the bug
+with the method's signature, so an outdated bug is an error and does not silently do nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from types import MethodType
+from typing import Any, Concatenate, ParamSpec, TypeVar
+
+Arguments = ParamSpec("Arguments")
+Result = TypeVar("Result")
+
+
+class _Planted(partial[Any]):
+    """A replacement method, bound to its object. It can be pickled with the object."""
+
+
+def plant(method: Callable[Arguments, Result], bug: Callable[Concatenate[Any, Arguments], Result]) -> None:
+    """Replace the bound `method` with `bug` on its object. `bug` gets the object as its first argument."""
+    assert isinstance(method, MethodType), "only one bug can be injected into a method"
+    setattr(method.__self__, method.__name__, _Planted(bug, method.__self__))
+
+
+def copy_injected_bugs(original: object, copy: object) -> None:
+    """Inject the bugs of `original` into `copy`."""
+    for name, value in vars(original).items():
+        if isinstance(value, _Planted):
+            plant(getattr(copy, name), value.func)
