@@ -309,10 +309,7 @@ NAMES = {
         "complaint_of": "frontends.text.complaints.failure_report",
         "is_foreseen": "frontends.text.complaints.is_expected_error",
         "unforeseen": "frontends.text.complaints.internal_error_message",
-        **{
-            name: f"frontends.text.complaints.{name}"
-            for name in ("DEBUG", "KINDS")
-        },
+        **{name: f"frontends.text.complaints.{name}" for name in ("DEBUG", "KINDS")},
     },
     "frontends.cli.governance.deciding": {"Asked": "SubmittedProposal", "tell_decision": "print_decision"},
     "frontends.cli.work.conversations": {"ago": "frontends.text.times.ago"},
@@ -810,6 +807,9 @@ ATTRIBUTES: dict[str, dict[str, Callable[[Any], object]]] = {
     "mesh.protocol.work.lender.lending": {"Lending.loans": attrgetter("lease_rows")},
     "mesh.protocol.work.lender.metering": {"Metering.book": attrgetter("record_usage")},
     "mesh.protocol.work.lender.project.reviews": {"Reviews.instead": attrgetter("refusal_or_stored_result")},
+    "mesh.protocol.work.lender.questions": {
+        "Questions.effect_done": lambda asks: lambda run, *rest: asks.grants.finish(run.name, *rest)
+    },
     "mesh.protocol.work.lender.roster": {"Roster.loans": attrgetter("leases")},
     "mesh.protocol.work.migration.departures": {"Departures.immobile": attrgetter("why_immobile")},
     "mesh.protocol.work.plans.plans": {"Plans.on_release": attrgetter("_budgets.assign")},

@@ -1,18 +1,24 @@
-"""Write an agent as one function. This module speaks the `lines` contract for it.
+"""Write an agent as a Python function.
 
-    from zenmesh.agent import Task, agent
+```python
+from zenmesh.agent import Task, agent
 
-    @agent(version="1")
-    def count(task: Task) -> int:
-        return len(task.input.split())
+@agent(version="1")
+def count(task: Task) -> int:
+    return len(task.input.split())
 
-    count.run()
+count.run()
+```
 
-The function's value is the task's result, and an exception fails the task. `progress`, `save`, `check`, `sleep` and
-`once` raise `Interrupted` when the task is cancelled or the agent must move. After a move the function is called
-again, and finds what it saved in `task.saved`.
+The return value is the task's result, and an exception fails the task. If the task is cancelled or the agent has to
+move to another node, `progress`, `save`, `check`, `sleep` and `once` raise `Interrupted`. After a move, the function
+is called again and can resume from `task.saved`.
 
-It needs the standard library alone. The node makes it importable for every agent.
+The function can be `async`. All tasks of a process then share one event loop, asyncio or trio, and a cancellation or
+a move cancels the current `await`.
+
+This module implements the JSON-lines contract, so the pool needs `mode = "lines"`. It requires only the standard
+library, and the node makes it importable for every agent.
 """
 
 from __future__ import annotations
@@ -20,22 +26,31 @@ from __future__ import annotations
 import inspect
 import json
 import os
-import queue
 import sys
 import threading
 import traceback
-from collections.abc import Callable, Sequence
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 __all__ = ["Agent", "Failed", "Interrupted", "Task", "UnknownOutcome", "agent"]
 
 _SAVED = "zenmesh-saved.json"  # in the task's state directory
-_MAX_KEY = 256  # characters of an effect's key
+_MAX_KEY = 256  # characters in the key of a once-only action
+_MAX_TIMEOUT_S = 24 * 3600
+_POLL_S = 1.0  # the interval between requests while an earlier attempt may still be running an action
+_NEEDS_AWAIT = "task.once cannot await its action or happened: use `await task.once_async(...)`"
+_WATCHDOG_S = 1.0  # after an action's timeout, the process exits by itself if the node has not killed it
 
 
 class Failed(Exception):
-    """Fail the task with this message. `retry_after_s` asks the borrower to wait before it tries again."""
+    """Raise this to fail the task with a message and no traceback.
+
+    `retry_after_s` asks the borrower to wait that many seconds before a retry.
+    """
 
     def __init__(self, message: str, *, retry_after_s: float = 0) -> None:
         super().__init__(message)
@@ -43,32 +58,48 @@ class Failed(Exception):
 
 
 class UnknownOutcome(Failed):
-    """An earlier attempt began a once-only action, and did not say that it finished."""
+    """An earlier attempt started a once-only action, and it is not safe to repeat or to skip it."""
 
 
 class Interrupted(BaseException):
-    """The task was cancelled, or the agent must exit. Let it propagate: it is a `BaseException`."""
+    """The task was cancelled, or the agent must exit.
+
+    Let it propagate. It derives from `BaseException`, so `except Exception` does not catch it.
+    """
 
 
 class Task:
-    """One task, as the agent's function sees it."""
+    """The task that is passed to an agent's function."""
 
     def __init__(self, node: _Node, message: dict[str, Any], *, resumed: bool) -> None:
         self.id: str = message["id"]
-        self.key: str = message["key"]  # the same in every attempt
+        """The task ID."""
+        self.key: str = message["key"]
+        """The borrower's `--key`, with a suffix if another borrower of this pool has used the same key."""
         self.input: Any = message["input"]
-        self.dir = Path(message["dir"])  # the files that the borrower sent
-        self.out = Path(message["out"])  # files for the borrower
-        self.state = Path(message["state"])  # moves with the task, and stays for the next turn of a conversation
-        self.resumed = resumed  # another process or attempt began this task
+        """The input, decoded from JSON. Text input is a `str`."""
+        self.dir = Path(message["dir"])
+        """The directory with the files that the borrower sent."""
+        self.out = Path(message["out"])
+        """The directory for files to return to the borrower."""
+        self.state = Path(message["state"])
+        """A directory that moves with the task, and is kept for the next turn of a conversation."""
+        self.resumed = resumed
+        """Whether another process or an earlier attempt started this task."""
         self._node = node
-        self._interrupted = threading.Event()
-        self._answers: queue.SimpleQueue[dict[str, Any] | None] = queue.SimpleQueue()
-        self._asking = threading.Lock()
+        self._idempotency_key: str = message.get("idempotency_key", "")
+        self._changes = node.changes  # guards the fields below
+        self._interrupted = False
+        self._ended = False
+        self._is_unwinding = False  # `Interrupted` was raised, or the function's `await` was cancelled
+        self._on_interrupt: Callable[[], object] | None = None  # cancels an async function; any thread may call it
+        self._calls: set[str] = set()  # the keys of the `once` calls in progress
+        self._answers: dict[str, dict[str, Any] | None] = {}  # by key; None until the node has answered
+        self._granted: set[str] = set()  # the keys of the actions that only this task may run now
 
     @property
     def after(self) -> list[dict[str, Any]]:
-        """The tasks that this one ran after, each with `task`, `name`, `swarm`, `answer`, `diff` and `cut`."""
+        """The tasks that this one depends on, each with `task`, `name`, `swarm`, `answer`, `diff` and `cut`."""
         try:
             return list(json.loads(Path(os.environ["ZENMESH_AFTER"]).read_bytes()))
         except (KeyError, FileNotFoundError):
@@ -76,77 +107,351 @@ class Task:
 
     @property
     def saved(self) -> Any:
-        """The last value given to `save`, in this task or an earlier turn of its conversation; else None."""
+        """The last value passed to `save` in this task or an earlier turn of its conversation, or `None`."""
         try:
             return json.loads((self.state / _SAVED).read_bytes())
         except FileNotFoundError:
             return None
 
     def save(self, value: object) -> None:
-        """Replace the saved value atomically, then call `check`. The value must be JSON."""
+        """Atomically replace the saved value, then call `check`. The value must be JSON-serializable."""
         partial = self.state / f"{_SAVED}.{threading.get_ident()}"
         partial.write_text(json.dumps(value))
         partial.replace(self.state / _SAVED)
         self.check()
 
     def progress(self, done: float, note: str = "") -> None:
-        """Report how much is done, from 0 to 1, then call `check`."""
-        self._node.say("progress", task=self.id, value=done, note=note)
+        """Report progress as a fraction from 0 to 1, then call `check`."""
+        self._node.send("progress", task=self.id, value=done, note=note)
         self.check()
 
     def say(self, text: str, *, kind: str = "text") -> None:
-        """Show the borrower a line now. `kind` is "text", "thought" or "tool"."""
-        self._node.say("output", task=self.id, kind=kind, text=text)
+        """Send a line of live output to the borrower. `kind` is `"text"`, `"thought"` or `"tool"`."""
+        self._node.send("output", task=self.id, kind=kind, text=text)
 
     def event(self, kind: str, **fields: object) -> None:
-        """Show the borrower a tool call, a diff or a to-do list. The manual's page "Events" has kinds and fields."""
-        self._node.say("event", task=self.id, kind=kind, value=fields)
+        """Send a typed event, such as a tool call, a diff or a to-do list. See "Events" in the manual."""
+        self._node.send("event", task=self.id, kind=kind, value=fields)
 
     def check(self) -> None:
-        """Raise `Interrupted` if the task must stop. Call this, or a method that does, every few seconds."""
-        if self._interrupted.is_set():
+        """Raise `Interrupted` if the task must stop. Call this, or a method that calls it, every few seconds."""
+        if self._interrupted:
+            self._is_unwinding = True
             raise Interrupted
 
     def sleep(self, seconds: float) -> None:
-        """Wait, but raise `Interrupted` as soon as the task must stop."""
-        self._interrupted.wait(seconds)
+        """Sleep, but raise `Interrupted` as soon as the task must stop. In async code, use `sleep_async`."""
+        self._changes.wait(lambda: self._interrupted, seconds)
         self.check()
 
-    def once(self, key: str, action: Callable[[], object], *, happened: Callable[[], bool] | None = None) -> bool:
-        """Call `action` unless an attempt at this task has done so. Return True if it was called now.
+    async def sleep_async(self, seconds: float) -> None:
+        """Like `sleep`, but without blocking the event loop."""
+        await self._changes.wait_async(lambda: self._interrupted, seconds)
+        self.check()
 
-        If an earlier attempt died during the action, `happened` must tell whether it took effect. Without
-        `happened`, this raises `UnknownOutcome`.
+    def idempotency_key(self, key: str) -> str:
+        """Return an idempotency key for the action `key`, to pass to an external service.
+
+        It consists of 32 hexadecimal digits. It is the same in every attempt and at every lender, and for a task
+        that is submitted again with the same `--key`. It differs between actions, tasks and borrowers.
         """
-        if len(key) > _MAX_KEY:
-            raise ValueError(f"the key of a once-only action has at most {_MAX_KEY} characters")
-        if inspect.iscoroutinefunction(action):
-            raise TypeError("a once-only action must be a plain function, not an async one")
-        with self._asking:
+        import hashlib
+
+        if not self._idempotency_key:
+            raise Failed("the lender's node is too old to provide idempotency keys: upgrade it")
+        return hashlib.sha256(f"{self._idempotency_key}:{key}".encode()).hexdigest()[:32]
+
+    def once(
+        self,
+        key: str,
+        action: Callable[[], object],
+        *,
+        happened: Callable[[], bool] | None = None,
+        timeout: float | None = None,
+    ) -> bool:
+        """Run `action` at most once across all attempts at this task.
+
+        If an earlier attempt started the action and may still be running it, for example during a network
+        partition, this call waits. A request that has already reached an external service can still complete after
+        its sender has stopped, so also pass `idempotency_key` to the service if it accepts one.
+
+        Args:
+            key: The name of the action within the task, 1 to 256 characters.
+            action: The function to run. Its return value is ignored.
+            happened: Returns whether the action has taken effect. It is called, possibly many times, if an earlier
+                attempt started the action but did not report that it finished. `False` leads to a new call of
+                `action` only after that attempt is known to have stopped.
+            timeout: The most seconds that `happened` and `action` may take together, up to one day. After that, the
+                agent is killed and the task is retried. This lets a retry proceed while the first lender is
+                unreachable. Without it, the retry waits up to five minutes for that lender.
+
+        Returns:
+            `True` if this call ran `action`, `False` if it had already happened.
+
+        Raises:
+            UnknownOutcome: An earlier attempt started the action, and either there is no `happened`, or that
+                attempt could not be confirmed to have stopped.
+            TypeError: `action` or `happened` returned an awaitable. Use `once_async` for those.
+        """
+        if inspect.iscoroutinefunction(action) or inspect.iscoroutinefunction(happened):
+            raise TypeError(_NEEDS_AWAIT)
+
+        async def wait(is_ready: Callable[[], object], seconds: float | None = None) -> None:
+            self._changes.wait(is_ready, seconds)
+
+        try:
+            self._once(key, action, happened, timeout, wait, _refuse_awaitable).send(None)
+        except StopIteration as stop:
+            return bool(stop.value)
+        raise AssertionError("the blocking form never suspends")
+
+    async def once_async(
+        self,
+        key: str,
+        action: Callable[[], object],
+        *,
+        happened: Callable[[], bool | Awaitable[bool]] | None = None,
+        timeout: float | None = None,  # noqa: ASYNC109  the node enforces it, also if this process hangs
+    ) -> bool:
+        """Like `once`, but without blocking the event loop. `action` and `happened` may return awaitables.
+
+        If the task is cancelled or moves while `action` is running, the cancellation is delayed until it returns.
+        """
+        return await self._once(key, action, happened, timeout, self._changes.wait_async, _resolve)
+
+    async def _once(
+        self,
+        key: str,
+        action: Callable[[], object],
+        happened: Callable[[], object] | None,
+        limit: float | None,
+        wait: Callable[..., Awaitable[None]],
+        resolve: Callable[[object], Awaitable[object]],
+    ) -> bool:
+        """Implement both forms of `once`. Only `wait` and `resolve` can suspend."""
+        if not 0 < len(key) <= _MAX_KEY:
+            raise ValueError(f"the key of a once-only action must have 1 to {_MAX_KEY} characters")
+        if limit is not None and not 0 < limit <= _MAX_TIMEOUT_S:
+            raise ValueError(f"timeout must be greater than 0 and at most {_MAX_TIMEOUT_S} seconds")
+        await wait(lambda: self._claim(key))
+        try:
+            while True:
+                self._request(key, limit)
+                await wait(lambda: self._answers[key] or self._interrupted or self._ended)
+                before = self._take_answer(key)
+                if before == "done":
+                    return False
+                with _watchdog(limit if key in self._granted else None):
+                    if before and happened is not None and await resolve(happened()):
+                        self._report("done", key)
+                        return False
+                    if not before or (before == "unknown" and happened is not None):
+                        await resolve(action())
+                        self._report("done", key)
+                        return True
+                if before != "running":
+                    raise UnknownOutcome(_explain_unknown(key, before))
+                await wait(lambda: self._interrupted, _POLL_S)
+        finally:
+            self._unclaim(key)
+
+    def _claim(self, key: str) -> bool:
+        """Start a `once` call, unless another one with this key is in progress."""
+        is_free = key not in self._calls
+        self._calls.add(key)
+        return is_free
+
+    def _unclaim(self, key: str) -> None:
+        with self._changes:
+            self._calls.remove(key)
+            if self._answers.get(key):
+                del self._answers[key]
+            if key in self._granted:
+                self._report("release", key)
+
+    def _request(self, key: str, timeout: float | None) -> None:
+        """Ask for the grant, unless the request of an abandoned call is still open."""
+        with self._changes:
             self.check()
-            self._node.say("effect", key=key)
-            answer = self._answers.get()
-        if answer is None:
-            raise Interrupted
-        due = bool(answer["granted"])
-        if not due:
-            if answer.get("before") == "done":
-                return False
-            if happened is None:
-                raise UnknownOutcome(f"an earlier attempt began {key!r}, and its outcome is unknown")
-            due = not happened()
-        if due:
-            action()
-        self._node.say("done", key=key)
-        return due
+            if key not in self._answers and not self._ended:
+                self._node.send("effect", key=key, poll=True, timeout_s=None if timeout is None else float(timeout))
+            self._answers.setdefault(key, None)
+
+    def _take_answer(self, key: str) -> str:
+        """Return the state of the earlier grant, or "" if there was none."""
+        with self._changes:
+            if (answer := self._answers.pop(key)) is None:
+                self.check()
+                raise Interrupted  # the task has ended, and this call is left over from it
+        return "" if answer["granted"] else answer.get("before", "unconfirmed")
+
+    def _report(self, op: str, key: str) -> None:
+        with self._changes:
+            self._node.send(op, key=key)
+            self._granted.discard(key)
+            self._cancel_soon()
+
+    def _on_answer(self, answer: dict[str, Any]) -> None:
+        key = answer["key"]
+        with self._changes:
+            if answer["granted"] or answer.get("before") == "unknown":
+                self._granted.add(key)
+            if key in self._calls and not (self._interrupted or self._ended):
+                self._answers[key] = answer
+                return
+            if key not in self._calls:
+                self._answers.pop(key, None)
+            if key in self._granted:
+                self._report("release", key)
 
     def _interrupt(self) -> None:
-        self._interrupted.set()
-        self._answers.put(None)
+        with self._changes:
+            self._interrupted = True
+            self._cancel_soon()
+
+    def _cancel_soon(self) -> None:
+        if self._interrupted and self._on_interrupt is not None:
+            self._on_interrupt()
+
+    def _cancel(self, cancel: Callable[[], object]) -> None:
+        """Cancel an async function, unless that would cut short a once-only action or its `finally` blocks."""
+        with self._changes:
+            if not (self._granted or self._is_unwinding or self._ended):
+                self._is_unwinding = True
+                cancel()
+
+    def _end(self) -> None:
+        """Refuse further grants. The outcome must wait for `_granted` to empty, because it releases them all."""
+        with self._changes:
+            self._ended = True
+
+
+async def _resolve(value: object) -> object:
+    """Await `value` until the result is no longer awaitable."""
+    while inspect.isawaitable(value):
+        value = await value
+    return value
+
+
+async def _refuse_awaitable(value: object) -> object:
+    if not inspect.isawaitable(value):
+        return value
+    if stop := getattr(value, "close", None) or getattr(value, "cancel", None):
+        stop()
+    raise TypeError(_NEEDS_AWAIT)
+
+
+def _running_trio() -> Any:
+    """Return the trio module if the caller is a trio task, otherwise None."""
+    if (trio := sys.modules.get("trio")) is not None:
+        with suppress(RuntimeError):
+            trio.lowlevel.current_task()
+            return trio
+    return None
+
+
+def _thread_safe(callback: Callable[[], object]) -> Callable[[], None]:
+    """Return a function that any thread can call to run `callback` in the current event loop."""
+    if trio := _running_trio():
+        schedule = trio.lowlevel.current_trio_token().run_sync_soon
+    else:
+        import asyncio
+
+        schedule = asyncio.get_running_loop().call_soon_threadsafe
+
+    def call() -> None:
+        with suppress(RuntimeError):  # the loop has closed
+            schedule(callback)
+
+    return call
+
+
+async def _wait_for_event(event: Any, seconds: float | None) -> None:
+    if trio := _running_trio():
+        with trio.move_on_after(float("inf") if seconds is None else seconds):
+            await event.wait()
+        return
+    import asyncio
+
+    timer = None if seconds is None else asyncio.get_running_loop().call_later(seconds, event.set)
+    try:
+        await event.wait()
+    finally:
+        if timer is not None:
+            timer.cancel()
+
+
+def _explain_unknown(key: str, before: str) -> str:
+    if before == "unknown":
+        return f"an earlier attempt started {key!r}, and its outcome is unknown: pass happened= to check it"
+    return (
+        f"an earlier attempt started {key!r}, and may still be running it: its lender is unreachable, "
+        "or the borrower's node is too old to confirm that it stopped"
+    )
+
+
+@contextmanager
+def _watchdog(timeout: float | None) -> Iterator[None]:
+    """Exit the process if the block outlasts `timeout`. This covers a node that hangs, or is too old to do it."""
+    if timeout is None:
+        yield
+        return
+    timer = threading.Timer(timeout + _WATCHDOG_S, os._exit, (1,))
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+
+
+class _Changes:
+    """A lock for state that threads share. Leaving `with changes:` wakes everything that waits for that state."""
+
+    def __init__(self) -> None:
+        self._condition = threading.Condition()
+        self._wakers: list[Callable[[], None]] = []
+
+    def __enter__(self) -> None:
+        self._condition.acquire()
+
+    def __exit__(self, *error: object) -> None:
+        self._condition.notify_all()
+        while self._wakers:
+            self._wakers.pop()()
+        self._condition.release()
+
+    def wait(self, is_ready: Callable[[], object], timeout: float | None = None) -> None:
+        """Block until `is_ready`, which is called with the lock held, returns true or the timeout expires."""
+        with self._condition:
+            self._condition.wait_for(is_ready, timeout)
+
+    async def wait_async(self, is_ready: Callable[[], object], seconds: float | None = None) -> None:
+        """Like `wait`, but without blocking the event loop."""
+        if trio := _running_trio():
+            new_event, clock = trio.Event, trio.current_time
+        else:
+            import asyncio
+
+            new_event, clock = asyncio.Event, asyncio.get_running_loop().time
+        deadline = None if seconds is None else clock() + seconds
+        while True:
+            wake = _thread_safe((event := new_event()).set)
+            with self._condition:
+                if is_ready():
+                    return
+                self._wakers.append(wake)
+            try:
+                await _wait_for_event(event, None if deadline is None else max(0, deadline - clock()))
+            finally:
+                with self._condition, suppress(ValueError):
+                    self._wakers.remove(wake)
+            if deadline is not None and clock() >= deadline:
+                return
 
 
 class _Node:
-    """The channel to the node. It takes over standard input and output, so that nothing else can write to it."""
+    """The connection to the node. It takes over standard input and output, so that `print` cannot corrupt it."""
 
     def __init__(self) -> None:
         sys.stdout.flush()
@@ -156,10 +461,11 @@ class _Node:
             os.dup2(nothing.fileno(), 0)
         os.dup2(2, 1)
         self._writing = threading.Lock()
-        self.tasks: queue.SimpleQueue[Task | None] = queue.SimpleQueue()
+        self.changes = _Changes()
+        self.tasks: deque[Task | None] = deque()  # None: there will be no more
         self.draining = False
 
-    def say(self, op: str, **members: object) -> None:
+    def send(self, op: str, **members: object) -> None:
         text = json.dumps({"op": op, **members}, allow_nan=False, ensure_ascii=False)
         line = text.encode(errors="strict" if op == "result" else "replace")
         with self._writing:
@@ -176,9 +482,10 @@ class _Node:
                     resumed = message["resume"]
                 elif op == "task":
                     task, resumed = Task(self, message, resumed=resumed or message.get("resume", False)), False
-                    self.tasks.put(task)
+                    with self.changes:
+                        self.tasks.append(task)
                 elif op == "effect" and task is not None:
-                    task._answers.put(message)
+                    task._on_answer(message)
                 elif op == "cancel" and task is not None and message["task"] == task.id:
                     task._interrupt()
                 elif op == "drain":
@@ -187,51 +494,189 @@ class _Node:
             self.draining = True
             if task is not None:
                 task._interrupt()
-            self.tasks.put(None)
+            with self.changes:
+                self.tasks.append(None)
 
 
 class Agent:
-    """A function that does tasks. `run` serves the node with it."""
+    """A function that performs tasks. Create one with the `agent` decorator, and start it with `run`."""
 
-    def __init__(self, work: Callable[[Task], object], ready: dict[str, object]) -> None:
+    def __init__(self, work: Callable[[Task], object], ready: dict[str, object], loop: str = "asyncio") -> None:
         self.work = work
+        """The decorated function."""
         self._ready = ready
+        self._loop = loop
+        self._executor: Any = None  # asyncio's default thread pool, if `run` owns the loop
 
     def run(self) -> None:
-        """Take one task after another, until the node stops or the agent moves."""
+        """Perform tasks one at a time, until the node stops or the agent moves.
+
+        If the function is async, the event loop starts with the first task and keeps running between tasks.
+        """
+        if self._loop == "trio":
+            import trio  # before the agent reports that it is ready
+        node = self._connect()
+        while True:
+            node.changes.wait(lambda: node.tasks)
+            if (task := node.tasks.popleft()) is None:
+                return
+            with _reporting_errors(node, task):
+                try:
+                    value = self.work(task)
+                    if inspect.isawaitable(value):
+                        break
+                except BaseException:
+                    _finish(task)
+                    raise
+                _finish(task)
+                node.send("result", task=task.id, value=value)
+        if self._loop == "trio":
+            trio.run(self._serve, node, (task, value))
+            return
+        import asyncio
+
+        async def serve() -> None:
+            await self._replace_executor()
+            await self._serve(node, (task, value))
+
+        if asyncio.isfuture(value):  # it already belongs to a loop
+            value.get_loop().run_until_complete(serve())
+        else:
+            asyncio.run(serve())
+
+    async def run_async(self) -> None:
+        """Like `run`, but in the caller's asyncio or trio event loop.
+
+        Use this to open connections before the first task, and to close them after the last.
+        """
+        await self._serve(self._connect(), None)
+
+    def _connect(self) -> _Node:
         if os.isatty(0):
-            sys.exit('this is a zenmesh agent: a node starts it, from a pool with mode = "lines"')
+            sys.exit('this program is a zenmesh agent: add it to a pool with mode = "lines", and the node starts it')
         node = _Node()
-        node.say("ready", **self._ready)
+        node.send("ready", **self._ready)
         threading.Thread(target=node.listen, daemon=True).start()
-        for task in iter(node.tasks.get, None):
-            try:
-                node.say("result", task=task.id, value=self._result(task))
-            except Interrupted:
-                if not node.draining:
-                    node.say("error", task=task.id, message="cancelled")
-            except Failed as error:
-                node.say("error", task=task.id, message=str(error), retry_after_s=error.retry_after_s)
-            except Exception as error:
-                traceback.print_exc()
-                node.say("error", task=task.id, message=f"{type(error).__name__}: {error}")
+        return node
 
-    def _result(self, task: Task) -> object:
-        value = self.work(task)
-        if inspect.iscoroutine(value):
-            import asyncio
+    async def _serve(self, node: _Node, started: tuple[Task, object] | None) -> None:
+        """Perform tasks in the running loop. `started` is a task and the awaitable that its function returned."""
+        if started is not None:
+            await self._perform(node, started[0], lambda task: started[1])
+        while True:
+            await node.changes.wait_async(lambda: node.tasks)
+            if (task := node.tasks.popleft()) is None:
+                return
+            await self._perform(node, task, self.work)
 
-            return asyncio.run(value)
-        return value
+    async def _perform(self, node: _Node, task: Task, work: Callable[[Task], object]) -> None:
+        get_result = await _run_cancellable(task, work)
+        task._end()
+        await node.changes.wait_async(lambda: not task._granted)
+        if task._interrupted and self._executor is not None:
+            await self._replace_executor()
+        with _reporting_errors(node, task):
+            node.send("result", task=task.id, value=get_result())
+
+    async def _replace_executor(self) -> None:
+        """Wait for the threads of a cancelled `asyncio.to_thread`, which could write into the next task's files."""
+        import asyncio
+        from concurrent.futures import ThreadPoolExecutor
+
+        old, self._executor = self._executor, ThreadPoolExecutor(thread_name_prefix="asyncio")
+        asyncio.get_running_loop().set_default_executor(self._executor)
+        if old is not None:
+            await asyncio.to_thread(old.shutdown)
+
+
+def _finish(task: Task) -> None:
+    task._end()
+    task._changes.wait(lambda: not task._granted)
+
+
+async def _run_cancellable(task: Task, work: Callable[[Task], object]) -> Callable[[], object]:
+    """Run `work` until it ends or the task is interrupted. Return a function that returns or raises its outcome."""
+    outcome: Callable[[], object] = partial(_raise, Interrupted())
+
+    async def run(cancel: Callable[[], object], cancelled: type[BaseException]) -> None:
+        nonlocal outcome
+        with task._changes:
+            task._on_interrupt = _thread_safe(partial(task._cancel, cancel))
+            task._cancel_soon()
+        try:
+            value = await _resolve(work(task))
+            outcome = lambda: value  # noqa: E731
+        except (cancelled, SystemExit, KeyboardInterrupt):
+            raise
+        except BaseException as error:
+            if not any(isinstance(one, cancelled) for one in _leaves(error)):
+                outcome = partial(_raise, error)
+            elif not task._interrupted:
+                raise
+
+    if trio := _running_trio():
+        with trio.CancelScope() as scope:
+            await run(scope.cancel, trio.Cancelled)
+        return outcome
+    import asyncio
+
+    child: asyncio.Task[None] = asyncio.ensure_future(run(lambda: child.cancel(), asyncio.CancelledError))
+    try:
+        await asyncio.wait([child])
+    finally:
+        if child.cancel():  # the caller of `run_async` was cancelled
+            await asyncio.wait([child])
+    if child.cancelled() and not task._interrupted:
+        return partial(_raise, Failed("the agent's function was cancelled by its own code"))
+    return outcome
+
+
+def _raise(error: BaseException) -> None:
+    raise error
+
+
+def _leaves(error: BaseException) -> list[BaseException]:
+    """Return the exceptions in an exception group, or else the exception itself."""
+    if not any(kind.__name__ == "BaseExceptionGroup" for kind in type(error).__mro__):  # or its backport
+        return [error]
+    return [leaf for inner in error.exceptions for leaf in _leaves(inner)]  # type: ignore[attr-defined]
+
+
+@contextmanager
+def _reporting_errors(node: _Node, task: Task) -> Iterator[None]:
+    """Report an exception as the task's error. Task groups and nurseries wrap exceptions in groups."""
+    try:
+        yield
+    except BaseException as error:
+        first = (leaves := _leaves(error))[0]
+        if not all(isinstance(one, (Exception, Interrupted)) for one in leaves):
+            raise
+        if any(isinstance(one, Interrupted) for one in leaves):
+            if not node.draining:
+                node.send("error", task=task.id, message="cancelled")
+        elif isinstance(first, Failed):
+            node.send("error", task=task.id, message=str(first), retry_after_s=first.retry_after_s)
+        else:
+            traceback.print_exc()
+            node.send("error", task=task.id, message=f"{type(first).__name__}: {first}")
 
 
 def agent(
-    *, version: str = "1", programs: Sequence[str] = (), variables: Sequence[str] = ()
+    *,
+    version: str = "1",
+    programs: Sequence[str] = (),
+    variables: Sequence[str] = (),
+    loop: Literal["asyncio", "trio"] = "asyncio",
 ) -> Callable[[Callable[[Task], object]], Agent]:
     """Turn a function, plain or async, into an `Agent`.
 
-    A task moves only to an agent of the same `version`, on a machine that has these `programs` and environment
-    `variables`.
+    Args:
+        version: The version of the saved state. A running task moves only to an agent with the same version.
+        programs: Programs that the destination of a move must have.
+        variables: Environment variables that the destination of a move must have.
+        loop: The event loop in which `Agent.run` runs an async function.
     """
+    if loop not in ("asyncio", "trio"):
+        raise ValueError(f'loop must be "asyncio" or "trio", not {loop!r}')
     dependencies = {"programs": list(programs), "variables": list(variables)}
-    return lambda work: Agent(work, {"version": version, "state": True, "dependencies": dependencies})
+    return lambda work: Agent(work, {"version": version, "state": True, "dependencies": dependencies}, loop)

@@ -71,7 +71,7 @@ def thresholds() -> str:
         voters = ValidatorSet(epoch=0, validators=(one,) * size, rule=rule)
         faults = [voters.crashes_tolerated, voters.liars_tolerated]
         rows.append([str(size), str(rule.needed(size)), *map(str, faults)])
-    return aligned(["members", "a decision takes", "may be down", "may lie"], rows)
+    return aligned(["members", "votes required", "may be down", "may lie"], rows)
 
 
 CONSENSUS_TABLES: dict[str, Callable[[], str]] = {

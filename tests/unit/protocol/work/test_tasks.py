@@ -132,7 +132,7 @@ def test_a_task_restarts_only_if_its_agent_was_lost(
     assert (done["state"], done["result"], len(agents.runs)) == ("DONE", {"by": lender}, runs)
 
 
-@pytest.mark.parametrize(("reported", "outcome"), [(True, "done"), (False, "unknown")])
+@pytest.mark.parametrize(("reported", "outcome"), [(True, "done"), (False, "running")])
 def test_an_effect_is_granted_once_over_all_attempts(reported: bool, outcome: str) -> None:
     """The lender dies after the grant: before or after it has reported the effect as done."""
     sim, agents = sim_of({"beta": (pool(),), "gamma": (pool(),)})
@@ -291,7 +291,10 @@ def test_a_task_that_begins_again_says_why() -> None:
     task = submit(sim)
     sim.world.run_until(lambda: len(agents.runs) == 2)
     row = show(sim, task)
-    assert (row["state"], row["reason"]) == ("RUNNING", f"retrying after the attempt by indexer-1 of {agents.runs[0].host} ended: it broke")
+    assert (row["state"], row["reason"]) == (
+        "RUNNING",
+        f"retrying after the attempt by indexer-1 of {agents.runs[0].host} ended: it broke",
+    )
 
 
 def test_a_task_waits_for_a_restarting_lender() -> None:
