@@ -76,6 +76,6 @@ def test_a_limit_in_a_sentence_is_that_of_the_code(page: str, said: str) -> None
     assert said in " ".join((CHAPTERS / f"{page}.md").read_text().split())
 
 
-def test_times_in_natural_language_are_parsed() -> None:
+def test_intervals_spelled_out_in_the_docs_match_the_code() -> None:
     assert (REPLICA.repeat, NODE.submit_retry) == (SECOND // 2, SECOND), "consensus.md: half a second, every second"
     assert NODE.gossip_interval == SECOND // 2, "transport.md: at most two batches per second"

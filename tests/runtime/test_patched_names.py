@@ -27,19 +27,19 @@ SOURCES = [*(ROOT / "mesh/runtime/hardening").glob("*.py"), ROOT / "mesh/runtime
 )
 def test_the_hardening_refuses_a_libp2p_that_lacks_a_name(monkeypatch, owner, name):
     monkeypatch.delattr(pkgutil.resolve_name(owner), name)
-    with pytest.raises(UsageError, match=f"libp2p lacks .*{owner}.{name}, .* Install zenmesh again"):
+    with pytest.raises(UsageError, match=f"libp2p is missing .*{owner}.{name}, .* Reinstall zenmesh"):
         importlib.reload(hardening)
 
 
 def test_the_web_server_refuses_a_hypercorn_that_lacks_a_name(monkeypatch):
     monkeypatch.delattr(TCPServer, "_read_data")
-    with pytest.raises(UsageError, match=r"hypercorn lacks .*_read_data"):
+    with pytest.raises(UsageError, match=r"hypercorn is missing .*_read_data"):
         Connections(None, None)
 
 
 def test_missing_modules_classes_and_attributes_of_instances_are_named():
     names = {"json.gone": "a", "json:Gone": "a", "json:JSONDecoder": "decode strict lenient"}
-    with pytest.raises(UsageError, match=r"lacks json\.gone, json:Gone, json:JSONDecoder\.lenient, which"):
+    with pytest.raises(UsageError, match=r"missing json\.gone, json:Gone, json:JSONDecoder\.lenient, which"):
         require_names("json", names)
 
 

@@ -131,7 +131,12 @@ def test_the_replay_command_names_every_parameter(name: str) -> None:
 
 @pytest.mark.parametrize(
     ("name", "swarms", "said"),
-    [("party", 3, "happy-path"), ("partition", 1, "from 2"), ("byzantine", 2, "from 3"), ("random", 2_001, "2000")],
+    [
+        ("party", 3, "happy-path"),
+        ("partition", 1, "between 2"),
+        ("byzantine", 2, "between 3"),
+        ("random", 2_001, "2000"),
+    ],
 )
 def test_an_invalid_scenario_is_refused(name: str, swarms: int, said: str) -> None:
     with pytest.raises(UsageError, match=said):

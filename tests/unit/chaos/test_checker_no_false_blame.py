@@ -91,7 +91,7 @@ RULES = {
             bad=(Linked(disturbed=SECOND, hello=hello), Releases("s1", closed("s2", reason, Excuse.SILENCE))),
             said=(f"the node disconnected honest peer s2: {reason}",),
         )
-        for reason, hello in (("no response to 6 probes", True), ("no HELLO in time", False))
+        for reason, hello in (("no response to 6 probes", True), ("timed out waiting for HELLO", False))
     },
     "or after it forgot who is a member": Rule(
         good=(Is("s1", rotten=True), Releases("s1", closed("s2"))),

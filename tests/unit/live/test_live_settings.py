@@ -90,7 +90,7 @@ def test_a_check_fails_by_its_exit_code_and_says_why(tmp_path: Path, program: st
 
 def test_a_check_that_cannot_be_run_fails(tmp_path: Path) -> None:
     ((_, what),) = run_check(["./missing"], tmp_path, LiveCluster(["s1"], None, tmp_path, print))
-    assert what.startswith("./missing cannot be run")
+    assert what.startswith("failed to run ./missing")
 
 
 def test_the_guide_shows_the_files_of_the_example() -> None:

@@ -43,7 +43,7 @@ def test_any_flip_of_a_sealed_file_is_noticed(content: bytes, data: st.DataObjec
 @given(st.binary(max_size=60), st.data())
 def test_any_truncation_of_a_sealed_file_is_noticed(content: bytes, data: st.DataObject) -> None:
     raw = b"".join(seal("name", content))
-    with pytest.raises(ValueError, match=r"checksum|too few"):
+    with pytest.raises(ValueError, match=r"checksum|too short"):
         unseal("name", raw[: data.draw(st.integers(0, len(raw) - 1))])
 
 

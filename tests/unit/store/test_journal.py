@@ -135,7 +135,7 @@ def test_searching_a_body_full_of_magic_is_cheap() -> None:
 
 
 def test_a_record_has_a_size_limit() -> None:
-    with pytest.raises(AssertionError, match="at most"):
+    with pytest.raises(AssertionError, match="exceeds the limit"):
         encode_records(SALT, 0, [Record(1, bytes(MAX_BODY + 1))])
 
 

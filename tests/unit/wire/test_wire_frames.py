@@ -201,7 +201,7 @@ def test_a_bad_body_is_refused(body: bytes) -> None:
 def test_the_frame_limit_applies_to_the_decompressed_size() -> None:
     body = packed(CONTENT)
     assert decode_frame(body, len(CONTENT)) == [bytes(2000)]
-    with charged(Offence.OVERSIZE, DecodeError, match="declares 2004 bytes where 2003 are allowed"):
+    with charged(Offence.OVERSIZE, DecodeError, match="2004 bytes, expected 0 to 2003"):
         decode_frame(body, len(CONTENT) - 1)
 
 

@@ -228,7 +228,7 @@ def test_a_task_of_a_forbidden_type_names_the_policy_and_runs_once_that_is_lifte
     sim, _ = governed
     set_policy(sim, allowed_types=["secret"])
     message = refused(sim, "alpha", TaskSubmit(type="indexer")).message
-    assert "indexer is forbidden: the federation's policy lets this swarm borrow only secret" in message
+    assert "indexer is not allowed: the federation's policy lets this swarm borrow only secret" in message
     assert ask(sim, "alpha", GetAgents())["allowed_types"] == ["secret"]
     assert {row["type"]: row["allowed"] for row in beta(sim, "alpha")["pools"]} == {"indexer": False, "secret": True}
     set_policy(sim)

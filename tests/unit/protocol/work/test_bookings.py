@@ -341,4 +341,4 @@ def test_the_chat_says_when_an_agent_is_free() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     ask(sim, "gamma", RequestAgents(type="indexer", duration_s=HOUR_S))
     task = submit(sim, wait_s=1)
-    assert wait_of_turn(task, None).text.endswith(f"the next is free by {time_text(task['expected_ms'])}")
+    assert wait_of_turn(task, None).text.endswith(f"free by {time_text(task['expected_ms'])} at the latest")

@@ -415,7 +415,7 @@ def test_a_task_is_warned_if_it_starts_without_a_change(world):
     sim, agents = world
     first = request(sim)
     second = request(sim, after=(first["id"],), before_acceptance=True)
-    warning = f"the agent started without the change of task {first['id'][:8]}, which is not accepted"
+    warning = f"the agent started without the change of task {first['id'][:8]}, which has not been accepted"
     assert (built_on(agents), waiting(sim)[1]["warnings"]) == ([], [warning])
     assert warning in second["warnings"][0]
 

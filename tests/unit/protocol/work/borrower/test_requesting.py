@@ -211,9 +211,9 @@ def test_later_turns_get_the_part_of_a_request_back_when_it_ends(end):
 def test_the_agent_and_the_user_learn_that_a_second_request_was_not_sent():
     turn = Turn(request_changes=("api",))
     tools = ProjectTools(lambda operation, fields: turn.request(fields["text"]))
-    assert "is made" in tools.request_change("api", WORDS)
+    assert "has been submitted" in tools.request_change("api", WORDS)
     told = tools.request_change("api", "Add the field tax.")
-    assert ("NOT sent" in told, "is made" in told) == (True, False)
+    assert ("NOT sent" in told, "has been submitted" in told) == (True, False)
     events = ask(turn.sim, "alpha", TaskEvents(task=turn.task["id"], typed=True))["events"]
     (notice,) = (event["text"] for event in events if event["kind"] == "notice")
     assert all(part in notice for part in ("not sent", turn.requests()[0]["id"][:8], "> Add the field tax."))

@@ -55,7 +55,7 @@ def test_the_gateway_learns_what_all_runs_of_a_borrower_have_spent() -> None:
 
 
 @pytest.mark.parametrize(
-    ("use", "amount", "named"), [(pay, 2.5, "$2.50"), (spend, 500, "500 tokens of models without a price")]
+    ("use", "amount", "named"), [(pay, 2.5, "$2.50"), (spend, 500, "500 tokens on models without a price")]
 )
 def test_a_quota_in_dollars_has_one_in_tokens_for_models_without_a_price(use, amount, named) -> None:
     sim, agents = lenders(beta=replace(METERED, tokens_per_day=0, usd_per_day=2.5, unpriced_quota=500))
