@@ -64,7 +64,11 @@ async def test_an_address_that_the_machine_has_lost_is_not_reported(monkeypatch:
     ("code", "kind", "advice"),
     [
         (errno.EADDRINUSE, Busy, "stop the process that is using it, or specify another address with --listen"),
-        (errno.EADDRNOTAVAIL, Busy, "wait until this machine has that address, or specify another address with --listen"),
+        (
+            errno.EADDRNOTAVAIL,
+            Busy,
+            "wait until this machine has that address, or specify another address with --listen",
+        ),
         (errno.EACCES, ConfigError, "permission to use ports below 1024, or specify another address with --listen"),
         (errno.EINVAL, ConfigError, "; specify another address with --listen"),
     ],

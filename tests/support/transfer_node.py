@@ -55,7 +55,7 @@ class TransferMachine:
         context: Any = SimpleNamespace(
             me=SimpleNamespace(peer=peer),
             name_of_peer=str,
-            links=SimpleNamespace(get=_link, stands=self.links.__contains__),
+            links=SimpleNamespace(get=_link, is_established=self.links.__contains__),
             timers=self.timers,
             counters=self.counters,
             swarm_of=lambda peer: None,

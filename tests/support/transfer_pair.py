@@ -60,7 +60,7 @@ class Machine:
         context: Any = SimpleNamespace(
             me=SimpleNamespace(peer=self.peer),
             name_of_peer=str,
-            links=SimpleNamespace(get=_link, stands=lambda peer: self._nodes.linked(self.peer, peer)),
+            links=SimpleNamespace(get=_link, is_established=lambda peer: self._nodes.linked(self.peer, peer)),
             timers=self.timers,
             counters=self.counters,
             swarm_of=lambda peer: None,

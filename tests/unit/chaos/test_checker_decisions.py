@@ -161,8 +161,10 @@ TALLIED = {
     "a ballot weighs what its voter does": Rule(
         good=(Holds("s1", HEAVY, proof(HEAVY), still_open()),),
         bad=(Holds("s1", HEAVY, proof(HEAVY), outcome(Status.APPROVED, 100, 1)),),
-        said=(f"{NAME} is APPROVED at block 8 (100 for, 1 against, 0 abstaining, out of 4), "
-            "but according to its ballots it should be open",),
+        said=(
+            f"{NAME} is APPROVED at block 8 (100 for, 1 against, 0 abstaining, out of 4), "
+            "but according to its ballots it should be open",
+        ),
     ),
     "a tally is right to the last weight": Rule(
         good=(Is("s1", byzantine=True), Holds("s1", YES, proof(YES), outcome(Status.APPROVED, 4))),

@@ -143,7 +143,9 @@ AHEAD, OLD = 2 * succession.CLOCKS_APART_MS, -succession.FAILOVER_FOR_MS
         pytest.param(
             lambda t: t.failover(t.accused(), made_ms=t.harness.wall_ms + AHEAD), "in the future", id="early"
         ),
-        pytest.param(lambda t: t.failover(t.accused(), made_ms=t.harness.wall_ms + OLD), "statement is too old", id="late"),
+        pytest.param(
+            lambda t: t.failover(t.accused(), made_ms=t.harness.wall_ms + OLD), "statement is too old", id="late"
+        ),
     ],
 )
 def test_a_failover_is_refused(fed: Queens, make: Any, why: str) -> None:

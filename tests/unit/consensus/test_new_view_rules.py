@@ -197,7 +197,9 @@ REFUSED = [
         id="another federation's changes",
     ),
     pytest.param(
-        lambda c: c.new_view(2, [*changes(c, 2), c.change(2, "eve")]), "not from a validator", id="a stranger's change"
+        lambda c: c.new_view(2, [*changes(c, 2), c.change(2, "eve")]),
+        "not from a validator",
+        id="a stranger's change",
     ),
     pytest.param(lambda c: bound(c, certificate=None), "missing the prepared block", id="bound, without certificate"),
     pytest.param(lambda c: bound(c, block=None), "missing the prepared block", id="bound, without block"),

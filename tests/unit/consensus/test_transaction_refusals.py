@@ -159,7 +159,9 @@ PROMOTIONS = [
         lambda r: promote_tx(r.federation, swarm("gamma"), 3, ZERO, queen("gamma")), "not have yet", id="one to come"
     ),
     pytest.param(
-        lambda r: promote_tx(r.federation, swarm("gamma"), 2, ZERO, queen("gamma")), "not on this chain", id="another chain's"
+        lambda r: promote_tx(r.federation, swarm("gamma"), 2, ZERO, queen("gamma")),
+        "not on this chain",
+        id="another chain's",
     ),
     pytest.param(
         lambda r: encode_tx(

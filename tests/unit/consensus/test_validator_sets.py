@@ -237,7 +237,9 @@ def certified(core: Core) -> Make:
 @pytest.mark.parametrize(
     ("make", "why"),
     [
-        pytest.param(certified(Core(FEDERATION, 4, 0, 9, bytes(32))), "from epoch 4, expected 5", id="an earlier epoch"),
+        pytest.param(
+            certified(Core(FEDERATION, 4, 0, 9, bytes(32))), "from epoch 4, expected 5", id="an earlier epoch"
+        ),
         pytest.param(certified(Core(FEDERATION, 6, 0, 9, bytes(32))), "from epoch 6, expected 5", id="a later epoch"),
         pytest.param(
             certified(Core(bytes(32), EPOCH, 0, 9, bytes(32))), "another federation", id="another federation's"

@@ -35,8 +35,14 @@ def wrapped(cause: BaseException) -> BaseException:
             "failed to resolve the host name (Name or service not known)",
         ),
         (wrapped(ValueError("peer id mismatch")), "another peer answers there"),
-        (wrapped(SecurityUpgradeFailure("failed to negotiate the secure protocol")), "no node answers there"),
-        (wrapped(SecurityUpgradeFailure("multiselect protocol ID mismatch")), "no node answers there"),
+        (
+            wrapped(SecurityUpgradeFailure("failed to negotiate the secure protocol")),
+            "handshake failed: no node responded at that address",
+        ),
+        (
+            wrapped(SecurityUpgradeFailure("multiselect protocol ID mismatch")),
+            "handshake failed: no node responded at that address",
+        ),
         (ValueError("no such transport"), "no such transport"),
         (ValueError(), "ValueError"),
     ],

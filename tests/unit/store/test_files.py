@@ -155,7 +155,7 @@ def test_a_slow_disk_is_told_once_a_minute(tmp_path: Path, caplog: pytest.LogCap
     with (tmp_path / "file").open("wb") as file:
         for _ in range(4):
             disk.sync(file.fileno())
-    assert [record.getMessage()[:29] for record in caplog.records] == [
+    assert [record.getMessage()[:24] for record in caplog.records] == [
         "a disk write took 2.5 s,",
         "a disk write took 3.0 s,",
     ]

@@ -75,7 +75,9 @@ def test_entries_in_order_pass() -> None:
 
 def test_a_link_that_leads_out_is_refused_by_name() -> None:
     page = Page((entry(b"a/up", Kind.LINK, b"../../etc"),))
-    with pytest.raises(DecodeError, match=r"the symlink a/up points to \.\./\.\./etc, which is outside the directory"):
+    with pytest.raises(
+        DecodeError, match=r"the symlink a/up points to \.\./\.\./etc, which is outside the directory"
+    ):
         read_page(cbor.encode_struct(page))
 
 

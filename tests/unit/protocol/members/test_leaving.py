@@ -24,8 +24,7 @@ LEFT = (
     " `zenmesh join --switch -`"
 )
 EXPELLED = (
-    "the members have expelled this swarm: a member can propose readmitting it"
-    " with `zenmesh federation reinstate`"
+    "the members have expelled this swarm: a member can propose readmitting it with `zenmesh federation reinstate`"
 )
 
 

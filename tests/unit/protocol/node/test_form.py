@@ -130,7 +130,10 @@ def test_admitting_a_fourth_member_is_refused_while_one_of_three_is_away() -> No
     sim.world.crash(sim["gamma"])
     sim.world.run(10 * SECOND)
     outcome = refused(sim.world.ask(sim["alpha"], fourth))
-    assert "cannot create the proposal: with one more member, a decision would require 3 of 3 voting weight" in outcome.message
+    assert (
+        "cannot create the proposal: with one more member, a decision would require 3 of 3 voting weight"
+        in outcome.message
+    )
     sim.world.start(sim["gamma"])
     sim.settle()
     context, gamma = sim.node("alpha").context, sim.node("gamma").context.me.swarm

@@ -264,7 +264,10 @@ def test_drafts_count_toward_the_cost_and_the_budget_of_their_conversation_after
     restart(sim, "alpha")
     assert shown(sim, turn)["cost"]["usd"] == 1
     assert "reached its limit of $1.00" in refused(sim, "alpha", TaskSubmit(continues=turn["id"])).message
-    assert "reached its limit of $1.00" in refused(sim, "alpha", TaskSubmit(type="indexer", settings_of=turn["id"])).message
+    assert (
+        "reached its limit of $1.00"
+        in refused(sim, "alpha", TaskSubmit(type="indexer", settings_of=turn["id"])).message
+    )
     assert [run.order.max_micro_usd for run in agents.runs[1:]] == [500_000, 250_000]
 
 

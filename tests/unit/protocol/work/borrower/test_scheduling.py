@@ -49,7 +49,10 @@ def test_retry_after_outlives_a_restart_and_holds_up_no_other_task() -> None:
     sim, agents = sim_of({"beta": (pool(),)})
     agents.ends = lambda run: {"error": "later", "retry_after_s": 20} if len(agents.runs) == 1 else {}
     task = submit(sim, retries=1, priority="critical", wait_s=1)
-    assert task["reason"] == "it is backing off before the next attempt; retrying after the attempt by indexer-1 of beta ended: later"
+    assert (
+        task["reason"]
+        == "it is backing off before the next attempt; retrying after the attempt by indexer-1 of beta ended: later"
+    )
     restart(sim)
     assert submit(sim, wait_s=5)["state"] == "DONE"
     assert 20_000 <= pauses_ms(wait(sim, task))[0] < 21_000

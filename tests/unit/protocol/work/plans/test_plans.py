@@ -179,7 +179,7 @@ def test_a_step_is_kept_only_if_all_its_inputs_are_the_same(coders, change, name
     ("first", "last", "said"),
     [
         ("", "", ["is not checked: none of its steps has a check"]),
-        ("lint", "test", ["is not checked as a whole: its last step 'b' does not run the check of 'a'"]),
+        ("lint", "test", ["is not fully checked: its last step 'b' does not run the check of 'a'"]),
         ("lint", "lint && test", []),
     ],
 )
