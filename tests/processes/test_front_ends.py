@@ -163,7 +163,7 @@ def test_a_new_task_of_the_page_and_a_step_of_a_plan_stay_within_the_restriction
     with ends.browser() as call:
         call("task/submit", type="small", data=base64.b64encode(b"Hello").decode())
     assert (ends.task().info["swarm"], ends.task().info["limits"]) == ("alice", LIMITS)
-    assert "allows only alice, and not bob" in ends.plan('swarm = "bob"')
+    assert "allows only alice, not bob" in ends.plan('swarm = "bob"')
 
 
 def test_a_named_check_and_a_later_exclude_hold_and_a_rewind_shows_no_outcome_of_another_check(ends):
@@ -175,7 +175,7 @@ def test_a_named_check_and_a_later_exclude_hold_and_a_rewind_shows_no_outcome_of
     chat.rewind()
     assert chat.task.info["check"]["status"] == "not_run"
     write(Path(f"{ends.bob.directory}.user"), {".config/zenmesh/settings.toml": 'exclude = "cart"'})
-    with pytest.raises(Rejected, match="would send cart again"):
+    with pytest.raises(Rejected, match="would resend cart"):
         chat.task.say("More")
 
 

@@ -51,7 +51,7 @@ def test_the_bill_has_all_that_the_model_has_served(tmp_path):
         bob.wait_until(lambda _: bob.cli("task", "show", slow).json["state"] == "RUNNING", "its start")
         assert f"task cancel {slow[:8]}" in typed(bob, "lent", "block", "alice").err
         assert "did you mean bob?" in typed(alice, "lent", "block", "bobb", check=False).err
-        assert "loses ask" in typed(alice, "lent", "block", "bob").out
+        assert "no longer borrow ask" in typed(alice, "lent", "block", "bob").out
         bob.wait_until(lambda _: not bob.call("agents")["offers"], "the end of the offer")
 
         tokens, usd = Counter(), 0.0

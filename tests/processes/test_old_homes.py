@@ -204,7 +204,7 @@ def test_root_keys_replace_a_creator_that_is_lost(four: list[Home], tmp_path: Pa
     proof, genesis = (str(tmp_path / name) for name in ("decision.json", "genesis"))
     beta.cli("decisions", "--id", decision, "--output", proof)
     beta.cli("federation", "genesis", "--out", genesis)
-    assert "decision.json holds." in zenmesh("verify", proof, "--genesis", genesis).out
+    assert "decision.json is valid." in zenmesh("verify", proof, "--genesis", genesis).out
     for home in others:
         home.kill()
     start(beta).wait_until(lambda status: status["addresses"], "its address")

@@ -69,7 +69,7 @@ def test_a_third_node_cannot_stand_between_the_two(tmp_path: Path) -> None:
                 terminal.press("y" + ENTER)
                 assert f"`zenmesh federation admit bob --code {code}`" in alice.cli_text("status")
                 assert "add --code" in alice.cli("federation", "admit", "bob", check=False).out
-                assert "bob may join" in alice.cli_text("federation", "admit", "bob", "--code", code)
+                assert "bob can now join" in alice.cli_text("federation", "admit", "bob", "--code", code)
                 terminal.shows("OPERATIONAL: in sync with 1 of 1")
                 peers = {row["peer_id"] for row in alice.status()["members"]}
                 assert peers == {alice.status()["peer_id"], bob.status()["peer_id"]}

@@ -85,7 +85,7 @@ def test_a_change_is_sent_back_and_then_accepted(lent, tmp_path):
     assert git(repo, "diff", "--name-only", "main^", accepted["branch"]) == "orders.py\ntests/test_orders.py\n"
     assert git(repo, "status", "--porcelain") == ""
     said = typed(bob, "task", "wait", first["id"], "--review").err
-    assert "alice has sent the change back\n  | echo '# tested'" in said
+    assert "alice sent the change back for more work\n  | echo '# tested'" in said
     assert f"alice accepted the change as branch {accepted['branch']}\n  | Thanks" in said
     assert "\x1b" not in said
     assert "no longer stored" in typed(alice, "review", "show", second["id"], "--patch", check=False).err

@@ -53,7 +53,7 @@ def test_history_goes_out_and_a_branch_comes_back_over_two_turns(cli, tmp_path):
     second = cli("task", "submit", "--continue", first["id"], "--text", script, "--branch", "fix")
     assert second.out.split() == first["result"].split()
     assert f"branch fix has 2 commits:\n  {first['branch']['commits'][0]['id'][:8]}  one\n" in second.err
-    assert "the branch fix exists" in cli(*submit, "--text", "true").err
+    assert "branch fix already exists" in cli(*submit, "--text", "true").err
     assert "1 commit:" in cli("task", "apply", first["id"], "--branch", "other").out
     assert sh(repo, "git fsck --strict; git status -s; git show fix:a") == "a\n1\n2\n"
 

@@ -120,7 +120,7 @@ def test_a_plan_waits_for_a_change_that_is_sent_back_and_then_accepted(scene: Sc
     bob.open("plans")
     bob.page.get_by_role("link", name="field", exact=True).click()
     expect(bob.step("api").locator(".badge")).to_have_text("in review")
-    expect(bob.step("client")).to_contain_text("waits for alice")
+    expect(bob.step("client")).to_contain_text("waiting for alice")
 
     alice.open("memory")
     alice.page.locator("#banner").get_by_role("link").click()
@@ -147,7 +147,7 @@ def test_a_plan_waits_for_a_change_that_is_sent_back_and_then_accepted(scene: Sc
     assert alice.node.reviews()[0]["diff_cut"]
     expect(alice.page.locator(".diff").last).to_contain_text("+# the end")
     alice.decide("Accept", branch="main")
-    expect(alice.page.locator("dialog")).to_contain_text("the branch main exists")
+    expect(alice.page.locator("dialog")).to_contain_text("branch main already exists")
     alice.page.keyboard.press("Escape")
     alice.decide("Accept", branch="currency")
     expect(alice.page.locator(".notice.good")).to_contain_text("currency")

@@ -199,7 +199,7 @@ def test_an_archive_brings_no_grant_back(tmp_path: Path) -> None:
 def test_wrong_credentials_are_named(server: Server, tmp_path: Path) -> None:
     Grants(server.cli.home).add("expired", Scope.READ, timedelta(seconds=-5), tmp_path / "expired")
     (tmp_path / "text").write_text("hello")
-    for name, message in (("expired", "expired on"), ("text", "not a credentials file"), ("gone", "cannot be read")):
+    for name, message in (("expired", "expired on"), ("text", "not a credentials file"), ("gone", "cannot read")):
         with (
             pytest.raises(UsageError, match=message),
             zenmesh.connect(server.site.api, credentials=tmp_path / name) as node,

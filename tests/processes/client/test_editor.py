@@ -132,7 +132,7 @@ async def test_a_session_is_cancelled_listed_and_loaded_and_outlives_its_editor(
     async with editor(screen := Screen(), bob.directory) as agent:
         (listed,) = (await agent.list_sessions(cwd=str(shop))).sessions
         assert (listed.session_id, listed.title[:8]) == (session, "Mend it.")
-        with pytest.raises(acp.RequestError, match=r"is about `.*my shop`"):
+        with pytest.raises(acp.RequestError, match=r"belongs to `.*my shop`"):
             await agent.load_session(cwd=str(tmp_path), session_id=session)
         loaded = await agent.load_session(cwd=str(shop), session_id=session)
         assert loaded.config_options[0].current_value == "small@alice"

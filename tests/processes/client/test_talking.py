@@ -126,14 +126,14 @@ def test_no_new_turn_sends_a_file_that_was_ruled_out(alpha: Home, repo: Path) ->
     assert "do not read it" in task.say("do not read it").result(60)
     assert f"task {task.id[:8]} contains app.py, which your ignore rules now exclude" in warnings[-1]
     for begin in (lambda: task.say("go on"), lambda: task.answer(approve=True)):
-        with pytest.raises(zenmesh.Rejected, match=r"would send app\.py again"):
+        with pytest.raises(zenmesh.Rejected, match=r"would resend app\.py"):
             begin()
 
     async def say_on_the_page() -> httpx.Response:
         async with httpx.AsyncClient(transport=httpx.ASGITransport(App(node, Mock(), ["page"]))) as page:
             return await page.post("http://page/v1/task/say", json={"task": task.id, "text": "go on"})
 
-    assert "would send app.py again" in trio.run(say_on_the_page).json()["error"]["message"]
+    assert "would resend app.py" in trio.run(say_on_the_page).json()["error"]["message"]
     assert node.conversation(task.id)["last_turn"]["id"] == task.id
     assert node.submit(text="go on", continues=task.id).wait(60)["state"] == "DONE"
     assert "app.py" not in [os.fsdecode(one.path) for one in sent_to(node, task.say("go on"))]
@@ -213,7 +213,7 @@ def test_a_question_is_answered_from_another_terminal(cli: Machine, node: zenmes
     until(task, "Which colour?")
     assert "1. Red" in cli("task", "show", task.id).out
     assert "ANSWER` to answer" in cli("task", "answer", task.id).err
-    assert "its fields: colour" in cli("task", "answer", task.id, "--field", "size=1").err
+    assert "available fields: colour" in cli("task", "answer", task.id, "--field", "size=1").err
     assert "colour: Red" in cli.json("task", "answer", task.id, "1", "--wait")["result"]
     assert "no open question or plan" in cli("task", "answer", task.id, "2").err
 
@@ -233,7 +233,7 @@ def test_choices_hold_and_attachments_stay_out_of_the_changes(
     cli: Machine, node: zenmesh.Client, repo: Path, tmp_path: Path
 ) -> None:
     assert re.search(r"coder \(acp\) +beta +any +low high", cli("agents").out)
-    assert "has no effort 'max', but low, high" in cli("task", "submit", "--type", "coder", "--effort", "max").err
+    assert "effort 'max' (available: low, high)" in cli("task", "submit", "--type", "coder", "--effort", "max").err
     (notes := tmp_path / "notes.md").write_text("the blue door")
     options = ("--repo", str(repo), "--model", "large", "--effort", "high", "--attach", str(notes), "--wait")
     first = cli.json("task", "submit", "--type", "coder", "--text", "read", *options)
@@ -242,7 +242,7 @@ def test_choices_hold_and_attachments_stay_out_of_the_changes(
     assert "model: large, effort: high" in second.result(60)
     assert second.changes() == []
     os.truncate(notes, 21 << 20)
-    for path, why in ((notes, "more than 20 MiB"), (tmp_path, "not a regular file"), (repo / "none", "No such file")):
+    for path, why in ((notes, "limit of 20 MiB"), (tmp_path, "not a regular file"), (repo / "none", "No such file")):
         assert why in cli("task", "say", first["id"], "look", "--attach", str(path)).err
 
 

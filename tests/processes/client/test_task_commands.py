@@ -133,7 +133,7 @@ def test_keys_are_listed_in_pages(cli: Machine) -> None:
         (["submit", "--type", "cat", "--exclude", "a"], "require a repository or a directory"),
         (["submit", "--type", "cat", "--to", "beta", "--to", "nobody"], "nobody"),
         (["map", "--type", "cat", __file__], "line 1 of"),
-        (["list", "--state", "lost"], "there are queued"),
+        (["list", "--state", "lost"], "expected one of queued"),
         (["list", "--credentials", "file"], "https:// URL"),
         (["rm"], "which tasks"),
     ],
