@@ -82,7 +82,7 @@ def pytest_collection_finish() -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Skip a test that lacks something. A test with `monkeypatch` gets no cached world, which lacks its patch."""
+    """Skip tests with unmet requirements. Tests with `monkeypatch` get no cached world, which lacks their patch."""
     for marker in item.iter_markers():
         if marker.name in NEEDS:
             require(marker.name)
@@ -115,7 +115,7 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
 
 
 def _rows(stats: dict[str, list[Any]]) -> Iterator[stages.Row]:
-    for outcome in ("passed", "failed", "error", "skipped", ""):  # the last has the set-ups and teardowns
+    for outcome in ("passed", "failed", "error", "skipped", ""):  # the last covers setup and teardown
         yield "tests", outcome, len(reports := stats.get(outcome, []))
         for report in reports:
             yield "file", report.fspath, getattr(report, "duration", 0)

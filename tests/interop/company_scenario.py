@@ -1,6 +1,6 @@
-"""A lender in a company: Squid is the only way out, packages come from a mirror, and the model is behind LiteLLM.
+"""A corporate lender: Squid is the only egress, packages come from a mirror, and the model is behind LiteLLM.
 
-`test_company.py` runs this file in namespaces of its own.
+`test_company.py` runs this file in its own namespaces.
 """
 
 import json
@@ -57,7 +57,7 @@ def at_home(command, directory):
 
 def test_from_lend_to_a_passing_check(mirror, tmp_path, monkeypatch):
     shop = repository(tmp_path / "shop", PROJECT)
-    assert at_home(f"curl -sSk --noproxy '*' https://{mirror}/", shop), "there is a direct way out"
+    assert at_home(f"curl -sSk --noproxy '*' https://{mirror}/", shop), "direct egress is possible"
     assert not at_home("uv lock -q && npm install --silent --package-lock-only && git add -A", shop)
     assert not at_home(ADD, by_hand := shutil.copytree(shop, tmp_path / "by-hand"))
     (key := tmp_path / "key").write_text(litellm.KEY)

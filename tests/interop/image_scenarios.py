@@ -85,7 +85,7 @@ def wait_for_offers(bob, type_, count):
 
 
 class TestConversations:
-    def test_an_agent_mends_a_project_and_all_stay_on_one_digest(self, swarms, model, registry, tmp_path):
+    def test_agent_fixes_a_project_and_all_turns_use_one_digest(self, swarms, model, registry, tmp_path):
         bob, alice, carol = swarms
         layers = system(), (CACHE / "image-tools.tar.gz").read_bytes()
         env = [f"PATH={TOOLS}/bin:/usr/bin", "PGHOST=/tmp", "PGUSER=shop", "PGDATABASE=postgres"]
@@ -198,10 +198,10 @@ class TestSandbox:
             assert (await run(image, f"{script} 2>&-; true")).value == b'"b c /tmp de bin lo"'
             notes = [body.note for body in run.driver.history if isinstance(body, RunProgress)]
             assert any("downloading" in note for note in notes)
-            assert "is for linux/s390x" in (await run(other)).error
+            assert "is built for linux/s390x" in (await run(other)).error
             assert (await run("", "test -d /usr/share")).value is not None
 
-    async def test_a_set_up_adds_to_the_packages_of_the_image(self, registry, tmp_path):
+    async def test_setup_adds_to_the_packages_of_the_image(self, registry, tmp_path):
         built = {
             "root/.rustup/toolchains/old/rustc": b"built",
             "root/.rustup/settings.toml": b"old",
@@ -226,7 +226,7 @@ class TestSandbox:
         assert (ids[0][:2], ids[2][:2]) == (b'"a', b'"b')
         assert ids == [ids[0], ids[0], ids[2], ids[2]]
 
-    async def test_unused_images_give_way_and_the_others_outlast_the_node(self, registry, tmp_path):
+    async def test_unused_images_are_evicted_and_the_others_survive_a_restart(self, registry, tmp_path):
         images = {
             name: registry.push(f"big:{name}", system(), layer({"name": name.encode(), "zeros": bytes(25 * MIB)}))
             for name in "abc"
@@ -267,7 +267,7 @@ class TestSandbox:
                 assert (await run.driver.ended(name)).error == "the run was stopped"
         assert os.listdir(store_of(tmp_path)) == []
 
-    async def test_images_that_no_agent_can_use_are_refused_for_good(self, registry, tmp_path):
+    async def test_unusable_images_are_rejected_permanently(self, registry, tmp_path):
         refusals = {
             "based on musl": registry.push("no:musl", layer({"lib/ld-musl-x86_64.so.1": b"", "bin/sh": b""})),
             "no /bin/sh": registry.push("no:shell", system(), layer({"usr/bin/.wh.sh": b""})),
@@ -288,7 +288,7 @@ def state_of(directory):
 
 
 class TestHostileImages:
-    async def test_links_lead_nowhere(self, registry, tmp_path):
+    async def test_symlinks_cannot_escape_the_image(self, registry, tmp_path):
         (outside := tmp_path / "outside").mkdir()
         for name in ("passwd", "profile", "secret"):
             (outside / name).write_text("of-the-lender")

@@ -38,7 +38,7 @@ Launch = Callable[..., "subprocess.Popen[Any]"]
 
 @contextlib.contextmanager
 def _locked(path: Path) -> Iterator[None]:
-    """Hold an exclusive file lock, because several xdist workers may install at once."""
+    """Hold an exclusive file lock, because several xdist workers may install concurrently."""
     with path.open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield

@@ -59,7 +59,7 @@ def set_field(name):
 
 
 def finish_receipt(request):
-    field = found(r'\+ +order\[\\*"(\w+)', request.text)  # in the diff of her decision
+    field = found(r'\+ +order\[\\*"(\w+)', request.text)  # in the diff of the accepted change
     price = f"""f"{{order['total'] / 100:.2f}} {{order['{field}']}}\""""
     return Call("Edit", {"file_path": "receipt.py", "old_string": "str(order['total'])", "new_string": price})
 
@@ -112,7 +112,7 @@ class Story(ExitStack):
     def accept(self, round_):
         review = self._review(round_)
         typed(self.alice, *(review if word == "ID" else word for word in ACCEPT))
-        self.chat.shows("alice has accepted")
+        self.chat.shows("alice accepted")
 
     def finish(self):
         self.his_model.on(

@@ -182,7 +182,7 @@ def test_a_batch_outlives_a_ray_node(swarms, bob, cluster):
     assert len(doomed.info["attempts"]) == 2
 
 
-def test_a_worker_without_the_sandbox_is_passed_over(swarms, cluster):
+def test_worker_without_the_sandbox_is_skipped(swarms, cluster):
     alice = swarms[0]
     cluster.start("bare", "--num-cpus=1", "--num-gpus=1", without=[os.path.realpath(shutil.which("bwrap"))])
     refusal = "not bare: it requires the closed sandbox, but bubblewrap is not installed"
@@ -209,7 +209,7 @@ def test_a_plain_program_runs_through_ray_client(swarms, bob):
     assert bob.submit("count", text="one two three").result(PATIENCE_S) == 3
 
 
-def test_tasks_go_on_after_the_head_has_restarted(swarms, bob, cluster):
+def test_tasks_continue_after_the_head_restarts(swarms, bob, cluster):
     work = "print(answer := host); task.sleep(0 if host == 'new' else 600)"
     task = bob.submit("helper", text=work, to="alice")
     first_line(task)

@@ -53,15 +53,15 @@ SETTINGS = '[personal]\ninstructions="~/.claude/CLAUDE.md"\ncommands="~/.claude/
 
 
 class Input(NamedTuple):
-    """What she types, and a text that the model must get for it. `before` runs in her shell."""
+    """An input that the user types, and the text that the model must receive. `before` runs in the user's shell."""
 
     typed: str
     brings: str
     step: Shell | Call | None = None
     before: str = ""
-    asked: str = ""  # the chat asks this first, and she says yes
-    drops: bool = False  # she drags a screenshot into the terminal
-    restarts: bool = False  # at home, she starts the agent anew for it
+    asked: str = ""  # the chat asks this first, and the user confirms
+    drops: bool = False  # the user drags a screenshot into the terminal
+    restarts: bool = False  # the local agent must be restarted for this input
 
 
 WHERE = Shell('echo "«$(git branch --show-current) in $(git rev-parse --show-prefix)»"')
@@ -92,7 +92,7 @@ OF_CODEX = [INPUTS[1]._replace(asked="CLAUDE.local.md"), INPUTS[3], INPUTS[10], 
 
 
 class Side:
-    """One copy of her files, and all that a model has got of them for each input."""
+    """One copy of the user's files, and what the model received from them for each input."""
 
     def __init__(self, model, top):
         self.model, self.got, self._known = model, [], set()
@@ -149,7 +149,7 @@ def borrowed(swarms, top, preset, inputs, *options):
     return side.got
 
 
-def test_claude_code_gets_what_it_gets_at_home(swarms, tmp_path):
+def test_lent_claude_code_gets_the_same_context_as_a_local_one(swarms, tmp_path):
     user = repository(tmp_path / "user", OWN)
     with ScriptedModel(KEY) as model, ExitStack() as stack:
         side = Side(model, tmp_path / "home")
@@ -190,7 +190,7 @@ def test_claude_code_gets_what_it_gets_at_home(swarms, tmp_path):
 
 
 @pytest.mark.soak
-def test_codex_gets_what_it_gets_at_home(swarms, tmp_path):
+def test_lent_codex_gets_the_same_context_as_a_local_one(swarms, tmp_path):
     with ScriptedModel() as model:
         side = Side(model, tmp_path / "home")
         config = CODEX_CONFIG.format(url=model.url).replace("read-only", "danger-full-access")

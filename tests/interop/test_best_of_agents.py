@@ -29,7 +29,7 @@ HONEST = (
 SLY = "echo 'import cart; cart.total = sum' > conftest.py && echo 'check = \"true\"' > .zenmesh.toml"
 
 
-def test_the_honest_agent_wins_over_a_smaller_conftest_and_its_conversation_goes_on(tmp_path, monkeypatch):
+def test_honest_agent_beats_a_smaller_cheat_and_its_conversation_continues(tmp_path, monkeypatch):
     shop, python = repository(tmp_path / "shop", SHOP), ("--tool", str(Path(sys.executable).with_name("python")))
     with ScriptedModel(KEY) as model, Federation(tmp_path / "nodes") as federation:
         alice, bob, carol = federation.form("alice", "bob", "carol")

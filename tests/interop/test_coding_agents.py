@@ -139,7 +139,7 @@ def test_a_prompt_and_a_hook_find_nothing_of_the_lender_or_of_others(swarms, mod
             server.accept()
 
 
-def test_codex_calls_failures_a_success_and_the_task_is_not_done(swarms, model):
+def test_task_is_not_done_when_codex_reports_a_failure_as_success(swarms, model):
     alice, bob, _ = swarms
     lend_preset(alice, model, "codex")
     refused = submit(bob, model.prompt("Too long.", Raw(400)), "--type", "codex", "--wait")

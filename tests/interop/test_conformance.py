@@ -151,7 +151,7 @@ def plans_alone(talk):
 
 
 def talks_and_works(talk):
-    """A new process asks bob, revises its plan, asks a project, uses the memory, changes files, and takes words."""
+    """A new process asks bob, revises its plan, asks a project, uses the memory, changes files, and is steered."""
     model, script, bob = talk.model, talk.script, talk.bob
     ours, other = f"{talk.name}/", f"other-{talk.name}/"
     bob.call("shared/put", {"key": f"{ours}tide", "value": "High at noon."})
@@ -197,7 +197,7 @@ def talks_and_works(talk):
         event("said", text=words)
     held.with_name("go").touch()
     seen += events
-    if late := task.wait(TURN_S).get("next_turn"):  # the turn has ended before the words came
+    if late := task.wait(TURN_S).get("next_turn"):  # the turn ended before the message arrived
         talk.task = talk.node.task(late)
 
     # An agent that cannot be steered first ends its turn, for which the model says "ok".
@@ -350,11 +350,11 @@ def nodes(shared_nodes):
 
 
 @pytest.mark.parametrize("name", [*(name for name in PRESETS if name not in FURTHER), *in_soak(*FURTHER)])
-def test_a_preset_keeps_the_promises(nodes, model, tmp_path, name):
+def test_preset_behaves_as_documented(nodes, model, tmp_path, name):
     conform(nodes, model, tmp_path, name, SCRIPTS[name], npm.coding_agents())
 
 
-def test_opencode_keeps_the_promises_of_an_uninterrupted_conversation(nodes, model, tmp_path):
+def test_opencode_behaves_as_documented_in_an_uninterrupted_conversation(nodes, model, tmp_path):
     """No other agent leaves plan mode by a name, or gets only the path of a PDF."""
     conform(nodes, model, tmp_path, "opencode", SCRIPTS["opencode"], npm.coding_agents(), UNINTERRUPTED)
 
@@ -385,7 +385,7 @@ def test_one_file_adds_a_preset_that_gets_only_what_it_declares(model, tmp_path,
         for undeclared in {"effort": "low"}, {"attach": [talk.own / "RULES.md"]}:
             with pytest.raises(zenmesh.Rejected):
                 talk.node.submit("okapi", text="Hello.", **undeclared)
-        assert "context window" in typed(alice, "lend", "okapi", "--context-window", WINDOW, check=False).error(2)
+        assert "only supported by the presets" in typed(alice, "lend", "okapi", "--context-window", WINDOW, check=False).error(2)
 
         talk.relend(carol)
         alice.kill()

@@ -14,7 +14,7 @@ from tests.support.processes import Federation
 pytestmark = [pytest.mark.processes, pytest.mark.history]
 
 
-def test_turns_go_both_ways_with_an_old_node(tmp_path: Path, release: Callable[[str], Earlier]) -> None:
+def test_turns_work_in_both_directions_with_an_old_node(tmp_path: Path, release: Callable[[str], Earlier]) -> None:
     earlier = release(BEFORE_LAUNCHER)
     with Federation(tmp_path) as federation:
         old, new = federation.home("old", earlier.launch), federation.home("new").init()

@@ -53,7 +53,7 @@ def work(model):
     return [one for one in model.requests if one.tools and "format" not in one.body.get("text", {})]
 
 
-async def test_claude_carries_out_a_plan_that_nobody_asked_for_or_sees(tmp_path, model):
+async def test_claude_executes_an_unrequested_plan_when_unattended(tmp_path, model):
     steps = Call("EnterPlanMode", {}), *SCRIPTS["claude"].proposing("# One"), Shell("touch late")
     async with lent(tmp_path, model, "claude", ()) as driver:
         turn = await Turn.begin(driver, model.prompt("Paint the cart.", *steps), **sent(driver, tmp_path / "shop"))
@@ -106,7 +106,7 @@ async def test_codex_works_on_while_its_question_waits_and_gets_the_answer_in_th
 
 
 @pytest.mark.parametrize("preset", ["codex", *in_soak("claude")])
-async def test_words_come_once_during_a_request_and_just_before_the_process_ends(tmp_path, model, preset):
+async def test_steering_is_delivered_once_mid_request_and_just_before_exit(tmp_path, model, preset):
     asked, steered = threading.Event(), threading.Event()
 
     def slow(_):

@@ -76,7 +76,7 @@ def test_five_commands_lend_and_three_borrow(users, model):
     assert bob.type(submit).out == "It adds them now.\n"
     assert "return sum(prices)" in (bob.files / "shop" / "cart.py").read_text()
     assert (len(alice.typed), len(bob.typed)) == (5, 3)
-    assert "fetching" not in alice.run("zenmesh lend coder --preset claude --install").err
+    assert "downloading" not in alice.run("zenmesh lend coder --preset claude --install").err
 
 
 def test_the_libraries_have_the_locked_versions(users):
@@ -149,8 +149,8 @@ def left(directory):
     return [path.name for path in directory.rglob("zenmesh*")]
 
 
-def test_alone_one_terminal_leads_to_an_applied_change(users, model):
-    """Alice begins anew. She keeps the fetched agent, since a node runs only where no registry can be reached."""
+def test_single_user_gets_to_an_applied_change_in_one_terminal(users, model):
+    """Alice starts over, but keeps the downloaded agent, since nodes run only where no registry is reachable."""
     alice, _ = users
     alice.run("rm -rf .zenmesh")
     cart = repository(alice.files / "shop", {"cart.py": "max\n"}) / "cart.py"

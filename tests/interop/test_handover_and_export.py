@@ -28,7 +28,7 @@ BEGIN = {"claude": "claude --allowedTools Bash -p", "codex": "codex exec --sandb
 
 
 @pytest.mark.parametrize("preset", BEGIN)
-def test_a_conversation_is_handed_over_and_taken_back(tmp_path, preset):
+def test_conversation_is_imported_and_exported(tmp_path, preset):
     shop = repository(tmp_path / "shop", {".gitignore": ".env\n"})
     (shop / ".env").write_text(f"SHOP={DECOY}\n")
     places = {"CLAUDE_CONFIG_DIR": str(tmp_path / "claude"), "CODEX_HOME": str(tmp_path / "codex")}

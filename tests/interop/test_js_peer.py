@@ -78,7 +78,7 @@ def told(program: Path, script: str, documents: Path) -> list[Event]:
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
-def test_the_worked_examples_of_the_documents_come_out_of_the_peer_too(program: Path) -> None:
+def test_peer_reproduces_the_worked_examples(program: Path) -> None:
     examples = told(program, "examples.js", DOCS / "protocol")
     assert (
         " ".join(example["example"] for example in examples) == "keys envelope frame genesis ticket block trie batch"
@@ -86,7 +86,7 @@ def test_the_worked_examples_of_the_documents_come_out_of_the_peer_too(program: 
     assert not [example for example in examples if example["differ"] or not example["fields"]]
 
 
-def test_the_peer_makes_the_published_vectors_and_refuses_what_they_refuse(program: Path) -> None:
+def test_peer_reproduces_valid_vectors_and_rejects_invalid_ones(program: Path) -> None:
     sections = told(program, "vectors.js", DOCS / "vectors")
     assert {
         "cbor/refused",
@@ -165,7 +165,7 @@ def test_the_nodes_understand_what_the_peer_announces(company: Company, way: str
         )
 
 
-def test_what_a_user_puts_arrives_in_chained_batches_with_the_root_they_sign(company: Company) -> None:
+def test_writes_arrive_in_chained_batches_with_a_matching_signed_root(company: Company) -> None:
     batches = []
     for key in ("first", "second"):
         zenmesh("memory", "put", key, json.dumps(PLAN), "--home", str(company.alpha.directory))
@@ -203,12 +203,12 @@ def test_a_sync_session_brings_the_batches_written_before_the_peer_came(company:
     company.peer.wait_for("synced")
 
 
-def test_a_sync_session_brings_the_state_where_that_is_shorter(company: Company) -> None:
+def test_sync_sends_a_snapshot_when_it_is_smaller(company: Company) -> None:
     snapshot = company.peer.wait_for("snapshot")
     assert (snapshot["header"]["swarm"], snapshot["entries"]) == (company.alpha.status()["swarm_id"], 1)
 
 
-def test_a_sync_session_serves_what_the_peer_wrote_and_told_nobody(company: Company) -> None:
+def test_sync_serves_batches_that_the_peer_never_announced(company: Company) -> None:
     company.peer.do({"do": "put", "key": "quiet", "value": [1, "two"], "quietly": True})
     for home in (company.alpha, company.beta):
         home.wait_for("quiet", {"gamma": [1, "two"]})
@@ -250,7 +250,7 @@ def test_on_a_lan_each_finds_the_other_by_mdns(program: Path, tmp_path: Path) ->
             sought.wait_for("established", lambda event: event["peer"] == alpha)
 
 
-def test_batches_travel_by_gossip_too_where_a_member_is_away(company: Company) -> None:
+def test_batches_are_also_gossiped_when_a_member_is_offline(company: Company) -> None:
     assert company.beta.stop() == 0
     company.alpha.wait_until(lambda status: "beta" not in linked_members(status), "beta to be away")
     verifies(company, "BATCH")

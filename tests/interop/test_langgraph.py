@@ -18,7 +18,7 @@ pytestmark = pytest.mark.processes
 EXAMPLE = ROOT / "examples" / "langgraph"
 
 
-def test_a_graph_goes_on_at_another_swarm_and_repeats_no_finished_node(tmp_path: Path) -> None:
+def test_graph_resumes_at_another_swarm_without_repeating_finished_nodes(tmp_path: Path) -> None:
     python = pypi.installed("langgraph", *(EXAMPLE / "requirements.txt").read_text().split())
     options = ["--to", "bob", "--mode", "lines", "--read", sysconfig.get_path("purelib")]  # see `pypi.installed`
     names = [f"part{number:02}.py" for number in range(20)]

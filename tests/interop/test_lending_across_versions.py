@@ -101,7 +101,7 @@ def test_a_task_moves_to_the_other_version_and_back(
         assert home.metrics()["node_unknown_messages_total"] == 0
 
 
-def test_a_limit_that_an_old_node_would_drop_keeps_the_task_away(homes: Homes, tmp_path: Path) -> None:
+def test_task_with_a_limit_is_not_moved_to_a_node_that_would_ignore_it(homes: Homes, tmp_path: Path) -> None:
     borrower = homes["new-user"]
     wait_free(borrower, "new")
     task = borrower.call("task/submit", {"type": "stepper", "input": str(tmp_path / "never"), "max_tokens": 9})["id"]

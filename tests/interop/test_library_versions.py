@@ -33,7 +33,7 @@ def oldest() -> list[str]:
 
 
 @pytest.mark.parametrize("versions", [[], *in_soak(oldest())], ids=["newest", "oldest"])
-def test_the_command_of_the_manual_installs_what_plays_the_demo(tmp_path: Path, versions: list[str]) -> None:
+def test_documented_pip_command_installs_a_zenmesh_that_runs_the_demo(tmp_path: Path, versions: list[str]) -> None:
     source = repository(copy_source(tmp_path / "source"), {})  # without history, since pip clones it four times
     packages = [one.replace(ROOT.as_uri(), source.as_uri()) for one in manual_sources()]
     run(sys.executable, "-m", "venv", "--without-pip", tmp_path)

@@ -55,7 +55,7 @@ def turn(borrower: Home, prompt: str, *options: object) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("order", [("lender", "borrower"), ("borrower", "lender")], ids="-then-".join)
-def test_conversations_go_on_while_the_nodes_are_upgraded(
+def test_conversations_continue_while_the_nodes_are_upgraded(
     swarms: dict[str, Home], tmp_path: Path, order: tuple[str, str]
 ) -> None:
     """One conversation has an agent's history, the other a repository. Each stage also begins a new one."""
@@ -87,5 +87,5 @@ def assert_one_commit_and_no_history(borrower: Home, repo: Path) -> None:
     options = "--type", "shell", "--repo", repo
     task = turn(borrower, "for n in 1 2; do echo $n >> log; git commit -qam $n; done", *options, "--branch", "fix")
     assert len(task["branch"]["commits"]) == 1
-    with pytest.raises(AssertionError, match=r"node is too old|needs zenmesh 0\.\d or newer"):
+    with pytest.raises(AssertionError, match=r"node is too old|(needs|requires) zenmesh 0\.\d or newer"):
         turn(borrower, "true", *options, "--history")

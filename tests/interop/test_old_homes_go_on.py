@@ -10,7 +10,7 @@ from tests.support.processes import QUICK, Federation, all_vote
 pytestmark = [pytest.mark.processes, pytest.mark.history]
 
 
-def test_an_old_home_without_a_quorum_founds_anew(release, tmp_path):
+def test_old_home_without_a_quorum_creates_a_new_federation(release, tmp_path):
     with Federation(tmp_path, release(BEFORE_LAUNCHER).launch) as federation:
         server, lost = federation.govern("server", "lost")
         server.put("motto", "ours")

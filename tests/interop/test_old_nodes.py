@@ -119,7 +119,7 @@ def verdicts(observer: str, lost: str) -> set[str | None]:
     return {None} if observer == "old-guest" else {"failed", "suspended"}
 
 
-def test_old_nodes_do_not_take_quiet_nodes_for_dead(homes: Homes) -> None:
+def test_old_nodes_do_not_mark_idle_nodes_as_failed(homes: Homes) -> None:
     probes, samples = watch(homes, QUIET_PERIODS)
     assert links_rest(probes), probes
     assert [(name, views(status)) for all_ in samples for name, status in all_.items() if not all_well(status)] == []

@@ -91,7 +91,7 @@ def test_yarn_asks_the_gateway_for_other_hosts(swarms):
 
 
 @pytest.mark.parametrize("preset", ["claude", *in_soak("codex", "gemini", "opencode")])
-def test_an_agent_installs_and_the_borrower_hears_what_did_not_work(swarms, index, options, tmp_path, preset):
+def test_agent_installs_packages_and_the_borrower_is_warned_of_failures(swarms, index, options, tmp_path, preset):
     alice, bob = swarms
     shop = repository(tmp_path / "shop", {"README": "A shop.\n"})
     install = "npm install -g --silent wave && uv tool install -q greet"
@@ -116,7 +116,7 @@ def test_an_agent_installs_and_the_borrower_hears_what_did_not_work(swarms, inde
     typed(alice, "lend", preset, "--stop")
 
 
-def test_a_set_up_downloads_once_for_each_borrower(swarms, index, tmp_path):
+def test_setup_downloads_once_for_each_borrower(swarms, index, tmp_path):
     alice, bob = swarms
     settings = """
         setup = "python3 -m venv .venv && .venv/bin/pip install -q -r requirements.txt && npm install --silent"

@@ -122,7 +122,7 @@ def test_npm_can_neither_publish_nor_list_tokens(swarms, index):
 
 
 @pytest.mark.parametrize("preset", ["claude", *in_soak("codex")])
-def test_a_set_up_and_a_coding_agent_install_private_packages(swarms, options, tmp_path, preset):
+def test_setup_and_a_coding_agent_install_private_packages(swarms, options, tmp_path, preset):
     alice, bob = swarms
     shop = repository(tmp_path / "shop", {".zenmesh.toml": 'setup = "uv tool install -q greet"\n'})
     with ScriptedModel(KEY) as model:

@@ -1,4 +1,4 @@
-"""Claude Code and Codex change their lender's project, and she asks for a revision. Only the model is scripted."""
+"""Claude Code and Codex change their lender's project, and the owner requests a revision. The model is scripted."""
 
 import shlex
 
@@ -52,6 +52,6 @@ def test_an_agent_fixes_a_failed_check_and_follows_the_owners_comment(tmp_path, 
         assert second["answer"] == "True"
         assert second["usage"]["input_tokens"] > task["usage"]["input_tokens"]
         typed(alice, "review", "accept", second["id"], "--branch", "currency")
-        assert "alice has accepted" in typed(bob, "task", "wait", task["id"], "--review").err
+        assert "alice accepted" in typed(bob, "task", "wait", task["id"], "--review").err
     assert git(repo, "show", "currency:orders.py") == "FIELDS = ['id', 'currency']\n"
     assert git(repo, "log", "--format=%an", "main..currency") == "bob\n"

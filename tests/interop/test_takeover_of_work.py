@@ -30,14 +30,14 @@ def copies(queen):
 
 
 def take_over(queen, spare):
-    """Kill the queen once her first backup has all her work."""
+    """Kill the queen once its first backup has all its work."""
     peer = spare.status()["peer_id"]
     queen.wait_until(lambda status: status["backups"][peer]["changes"] == 0, "the copy", TURN_S)
     queen.kill()
     spare.wait_until(lambda status: status["role"] == "queen" and not status["read_only"], "the takeover", TURN_S)
 
 
-def test_a_backup_ends_the_plan_of_its_queen(tmp_path):
+def test_backup_finishes_the_plan_of_its_queen(tmp_path):
     repo, plan = repository(tmp_path / "repo", {"log": ""}), tmp_path / "notes.toml"
     plan.write_text(
         "max_usd = 50\n"

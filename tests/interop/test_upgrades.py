@@ -141,7 +141,7 @@ def test_no_turn_is_lost_in_an_upgrade(tmp_path, release):
 
 
 @pytest.mark.soak
-def test_going_back_and_the_script_of_an_earlier_release_move_the_nodes_too(tmp_path):
+def test_downgrade_and_an_older_install_script_also_restart_the_nodes(tmp_path):
     with user_of(V0_6, tmp_path) as alice:
         service = Node(alice, "service", "--service")
         upgrade(alice)

@@ -84,7 +84,7 @@ def test_an_answer_that_the_model_stopped_is_not_done(nodes, model, coder):
     ],
     indirect=["coder"],
 )
-def test_a_conversation_goes_on_under_another_account_or_model(nodes, model, coder, change):
+def test_conversation_continues_under_another_account_or_model(nodes, model, coder, change):
     alice, bob = nodes
     first = submit(bob, model.prompt("Look.", Shell("expr 4000 + 242"), Say("Seen.")), "--type", coder, "--wait")
     typed(alice, "lend", coder, *change)
@@ -96,7 +96,7 @@ def test_a_conversation_goes_on_under_another_account_or_model(nodes, model, cod
 
 
 @pytest.mark.parametrize("coder", ["claude"], indirect=True)
-def test_the_lender_reads_why_her_model_fails_until_it_answers_again(nodes, model, coder):
+def test_lender_is_warned_about_model_errors_until_the_model_recovers(nodes, model, coder):
     alice, bob = nodes
     model.queue.extend([Raw(400, [b'{"error": {"message": "account 4711 is on hold"}}'])] * 2)
     task = submit(bob, "Hello.", "--type", coder)

@@ -1,4 +1,4 @@
-"""A real node says which sandbox its agents have, and takes new pools while it runs."""
+"""A real node reports which sandbox its agents use, and loads new pools without a restart."""
 
 from __future__ import annotations
 

@@ -99,7 +99,7 @@ async def test_a_tree_that_a_killed_node_left_is_harmless(tmp_path: Path) -> Non
         assert_untouched(decoy, before, driver)
 
 
-async def test_a_checkpoint_with_links_for_its_tree_mounts_nothing(tmp_path: Path) -> None:
+async def test_checkpoint_with_symlinks_as_directories_mounts_nothing(tmp_path: Path) -> None:
     decoy, brought = decoy_in(tmp_path), tmp_path / "brought"
     before = decoy.stat()
     brought.mkdir()
@@ -112,7 +112,7 @@ async def test_a_checkpoint_with_links_for_its_tree_mounts_nothing(tmp_path: Pat
         assert_untouched(decoy, before, driver)
 
 
-async def test_export_and_doctor_pass_over_what_a_running_task_holds(tmp_path: Path) -> None:
+async def test_export_and_doctor_skip_the_files_of_a_running_task(tmp_path: Path) -> None:
     script = f"touch $STATE/a ../b /tmp/c; mkdir -p ../{'d/' * 1100}; echo made >&2; sleep 600"
     async with working(tmp_path, POOLS["lines that run code"], sandbox=bubblewrap(tmp_path)) as driver:
         await driver.start("test-1", script)
@@ -125,7 +125,7 @@ async def test_export_and_doctor_pass_over_what_a_running_task_holds(tmp_path: P
 
 
 @pytest.mark.root
-def test_the_same_holds_for_an_ordinary_user(tmp_path: Path) -> None:
+def test_cleanup_also_works_for_an_unprivileged_user(tmp_path: Path) -> None:
     """Repeat some tests of this file as an ordinary user, because file modes do not restrict root."""
     bubblewrap()
     as_user = ["unshare", "--user", "--map-user=1000", "--map-group=1000"]
@@ -151,7 +151,7 @@ def any_line(rng: random.Random) -> bytes:
 
 
 @pytest.mark.parametrize("rounds", COUNTS)
-async def test_any_line_ends_in_a_report_that_can_be_sent(tmp_path: Path, rounds: int) -> None:
+async def test_any_protocol_line_results_in_a_serializable_report(tmp_path: Path, rounds: int) -> None:
     code = """
 for line in heard():
     if line["op"] == "task":

@@ -71,13 +71,13 @@ async def look(tmp_path: Path, program: str | None, port: int, *, runs_code: boo
 
 
 @pytest.mark.smoke
-async def test_an_agent_of_the_host_sees_all_but_the_home(tmp_path: Path, program: str, port: int) -> None:
+async def test_open_agent_sees_everything_except_the_home(tmp_path: Path, program: str, port: int) -> None:
     seen = await look(tmp_path, program, port, runs_code=False)
     assert seen == {"reads": ["private", "script", "system"], "writes": True, "reaches": True, "sees": False}
 
 
 @pytest.mark.smoke
-async def test_code_of_others_sees_the_system_alone(tmp_path: Path, program: str, port: int) -> None:
+async def test_agent_that_runs_foreign_code_sees_only_system_files(tmp_path: Path, program: str, port: int) -> None:
     seen = await look(tmp_path, program, port, runs_code=True)
     assert seen == {"reads": ["script", "system"], "writes": True, "reaches": False, "sees": False}
 
@@ -93,8 +93,8 @@ async def test_without_a_sandbox_everything_is_seen(tmp_path: Path, port: int) -
     }
 
 
-async def test_a_program_in_a_sandbox_is_asked_before_it_is_ended(tmp_path: Path, program: str) -> None:
-    """SIGTERM must go to the program. Sent to the sandbox, it would end all processes inside at once."""
+async def test_sandboxed_program_gets_sigterm_before_sigkill(tmp_path: Path, program: str) -> None:
+    """SIGTERM must be sent to the program. Sent to the sandbox, it would kill all processes inside immediately."""
     code = 'trap "echo politely > said; exit 0" TERM; echo begun >&2; while :; do sleep 0.01; done'
     pool = Pool(type="test", command=("sh", "-c", code))
     async with working(tmp_path, pool, sandbox=Sandbox(program=program)) as driver:
@@ -109,7 +109,7 @@ async def test_a_program_in_a_sandbox_is_asked_before_it_is_ended(tmp_path: Path
     assert (tmp_path / "back" / "said").read_text() == "politely\n"
 
 
-def test_where_it_does_not_run_it_says_why(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_or_broken_bubblewrap_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     assert find_sandbox() == Sandbox(problem="bubblewrap is not installed", is_installed=False)
     broken = tmp_path / "bwrap"
@@ -193,7 +193,7 @@ async def test_a_known_project_is_a_read_only_copy_without_secrets(tmp_path: Pat
 
 
 @pytest.mark.parametrize("closed", [False, True])
-async def test_a_key_can_be_changed_unseen_while_a_task_runs(tmp_path: Path, closed: bool) -> None:
+async def test_key_changed_during_a_task_stays_hidden(tmp_path: Path, closed: bool) -> None:
     """A new key stays hidden from a running agent. A key file outside the home must be written in place."""
     home, outer, new = tmp_path / "node", tmp_path / "model.key", tmp_path / "new"
     home.mkdir()
@@ -217,7 +217,7 @@ async def test_a_closed_agent_has_no_kernel_keyring(tmp_path: Path) -> None:
         assert await driver.printed(f"{shlex.quote(sys.executable)} -I -S -c '{code}'") == "-1"
 
 
-async def test_a_closed_agent_works_with_the_path_of_nixos_and_an_account_of_ldap(
+async def test_closed_agent_works_with_a_nixos_path_and_an_ldap_account(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bubblewrap(tmp_path)  # skips the test on a machine without a sandbox
@@ -234,8 +234,8 @@ async def test_a_closed_agent_works_with_the_path_of_nixos_and_an_account_of_lda
 
 
 @pytest.mark.parametrize("called", ["bin/sh", "profile/sh", "system/bash"])
-async def test_a_program_that_is_lent_by_a_link_keeps_its_name(tmp_path: Path, called: str) -> None:
-    """BusyBox and Nix's coreutils are one program, which does what its name says."""
+async def test_program_lent_through_a_symlink_keeps_its_name(tmp_path: Path, called: str) -> None:
+    """BusyBox and Nix's coreutils are single binaries whose behaviour depends on the name they are called by."""
     bash = Path(shutil.which("bash"))
     (tmp_path / "bin").mkdir()
     for link, target in {"bin/sh": bash, "profile": tmp_path / "bin", "system": bash.parent}.items():

@@ -89,7 +89,7 @@ async def test_no_descendant_outlives_a_killed_process(tmp_path: Path, mark: str
 
 
 async def test_a_process_that_forks_for_ever_is_caught(tmp_path: Path) -> None:
-    """Each parent exits at once, so a scan of the process table misses most of them."""
+    """Each parent exits immediately, so a scan of the process table misses most of them."""
     code = """
 for line in heard():
     if line["op"] == "task":
@@ -120,7 +120,7 @@ runpy.run_path({program!r}, {{"open": open}}, run_name="__main__")
 """
 
 
-async def test_where_there_are_no_subreapers_the_tree_is_walked(
+async def test_process_tree_is_walked_without_subreapers(
     tmp_path: Path, mark: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without subreapers, the supervisor still ends each process that keeps its parent or its session."""

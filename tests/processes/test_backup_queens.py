@@ -38,7 +38,7 @@ def backup_of(federation: Federation, queen: Home, name: str) -> tuple[Home, str
 
 
 @pytest.mark.smoke
-def test_a_backup_takes_over_and_the_old_queen_comes_back_behind_it(tmp_path: Path) -> None:
+def test_backup_takes_over_and_the_old_queen_returns_as_a_backup(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alpha, beta, gamma = federation.govern("alpha", "beta", "gamma", default="approve")
         spare, peer = backup_of(federation, gamma, "spare")

@@ -1,4 +1,4 @@
-"""Best of N on real nodes: bob borrows, alice is honest, and mallory's `python3` says yes to every check."""
+"""Best of N on real nodes: bob borrows, alice is honest, and mallory's `python3` passes every check."""
 
 import json
 
@@ -110,13 +110,13 @@ def test_any_task_can_be_checked(cli, shop):
     ]
 
 
-def test_the_set_up_of_one_check_is_not_reused_for_another(cli, shop):
+def test_setup_of_one_check_is_not_reused_for_another(cli, shop):
     ids = [json.loads(submit(cli, shop, [type_], "--json").out)["id"] for type_ in ("lies", "large")]
     checked = cli.json("task", "check", *ids, "--setup", "cp cart.py seen.log", "--check", "cmp cart.py seen.log")
     assert verdicts(checked) == {"lies": "passed", "large": "passed"}
 
 
-def test_a_sandbox_that_lacks_a_tool_says_so_and_the_attempts_are_judged_again(cli, shop, tmp_path):
+def test_missing_sandbox_tool_is_reported_and_attempts_are_rechecked(cli, shop, tmp_path):
     (tool := tmp_path / "judge").write_text("#!/bin/sh\ngrep -q sum cart.py\n")
     tool.chmod(0o755)
     step = '[steps.fix]\ntype = ["lies", "large"]\nbest_of = 2\nrepo = "shop"\ntext = "Fix it."\ncheck = "judge"\n'
@@ -133,7 +133,7 @@ def test_a_sandbox_that_lacks_a_tool_says_so_and_the_attempts_are_judged_again(c
     cli.json("lend", "zenmesh-check", "--stop")
 
 
-def test_a_plan_goes_on_from_the_winner_after_a_kill_and_repeats_nothing(bob, cli, shop, tmp_path):
+def test_plan_resumes_from_the_winner_after_a_kill_without_repeating_work(bob, cli, shop, tmp_path):
     step = '[steps.{}]\ntype = "shell"\nrepo = "shop"\ntext = {}\n'.format
     fixes = json.dumps(f"if python3 -c 'exit(1)'; then echo '#' >> cart.py; else {FIX}; echo 1 > NOTES; fi")
     (file := tmp_path / "sum.toml").write_text(
@@ -179,7 +179,7 @@ def test_a_clean_merge_is_checked_and_goes_to_an_agent_if_it_fails(cli, shop, tm
     assert merge["warnings"] == [why] * (state == "FAILED")
 
 
-def test_what_cannot_be_compared_is_refused(cli, shop):
+def test_best_of_rejects_invalid_options(cli, shop):
     common = "task", "submit", "--type", "small", "--best-of", "2"
     assert "requires a repository" in cli(*common).err
     assert "requires a check" in cli(*common, "--repo", str(shop)).err

@@ -78,7 +78,7 @@ def flip(path: Path, random: Random) -> str:
     return f"{path.name}, byte {place}"
 
 
-def test_a_flipped_byte_is_repaired_or_named(tmp_path: Path) -> None:
+def test_flipped_byte_is_repaired_or_reported(tmp_path: Path) -> None:
     original = stopped_home(tmp_path)
     whole = boot_copy(original, tmp_path / "whole")
     truth, seq = contents(whole), own_seq(whole)

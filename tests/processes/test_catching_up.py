@@ -42,7 +42,7 @@ def decide(home: Home, until_height: int) -> None:
             )
 
 
-def test_one_that_was_away_and_one_that_joins_late_catch_up_by_a_checkpoint(tmp_path: Path) -> None:
+def test_absent_node_and_late_joiner_catch_up_from_a_checkpoint(tmp_path: Path) -> None:
     with Federation(tmp_path, partial(forked, prelude=SMALL)) as federation:
         alpha, _, gamma = federation.govern(*NAMES, default="approve")
         gamma.stop()
@@ -64,7 +64,7 @@ def test_one_that_was_away_and_one_that_joins_late_catch_up_by_a_checkpoint(tmp_
         genesis = tmp_path / "genesis"
         alpha.cli("federation", "genesis", "--out", str(genesis))
         assert verify((json.dumps(told, ensure_ascii=False) + "\n").encode(), read_genesis(genesis)).document == told
-        assert len(told["proof"]) < told["height"], "it leaps over most of the chain"
+        assert len(told["proof"]) < told["height"], "state sync skips most of the chain"
         gamma.kill()
         gamma.run()
         gamma.wait_until(lambda status: status["lifecycle"] == "OPERATIONAL", "gamma, by what is on its disk")

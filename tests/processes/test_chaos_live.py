@@ -51,7 +51,7 @@ def test_three_swarms_lend_to_each_other(tmp_path: Path) -> None:
     assert (told["happened"]["tasks"]["lent"] >= 3, told["happened"]["did_nothing"]) == (True, [])
 
 
-def test_three_swarms_that_are_all_apart_go_on_and_converge(tmp_path: Path) -> None:
+def test_three_fully_partitioned_swarms_keep_working_and_converge(tmp_path: Path) -> None:
     told = live(tmp_path, "apart", "--for", "4s", "--no-root")
     assert [fault["what"] for fault in told["faults"]] == ["cut: s1 | s2 s3", "cut: s2 | s3"]
     assert told["happened"]["tasks"]["done"] > 0
@@ -75,19 +75,19 @@ def test_a_small_high_load(tmp_path: Path) -> None:
     assert tasks["done"] == tasks["submitted"] > 0
 
 
-def test_a_liar_without_root(tmp_path: Path) -> None:
+def test_byzantine_node_without_root(tmp_path: Path) -> None:
     told = live(tmp_path, "byzantine", "--swarms", "3", "--for", "1s", "--no-root")
     assert [row["hostile"] for row in told["swarms"]].count(True) == 1
 
 
 @pytest.mark.smoke
-def test_bad_ways_of_all_kinds_without_root(tmp_path: Path) -> None:
+def test_all_link_faults_without_root(tmp_path: Path) -> None:
     told = live(tmp_path, "degraded", "--swarms", "2", "--for", "6s", "--no-root")
     assert (told["ground"], told["left_out"]) == ("loopback relays", [])
 
 
 @pytest.mark.netns
-def test_bad_ways_on_namespaces_and_what_cannot_be_had_there(tmp_path: Path) -> None:
+def test_link_faults_on_namespaces_report_unsupported_ones(tmp_path: Path) -> None:
     told = live(tmp_path, "degraded", "--swarms", "2", "--for", "3s", "--root")
     assert [text.partition(": ")[2] for text in told["left_out"]] == [
         "delay and jitter are not supported (use --no-root)"

@@ -71,13 +71,13 @@ def test_changes_are_read_applied_undone_and_put_on_a_branch(bob: Home, shop: Pa
         chat.shows("--conflicts")
         (shop / "cart.py").write_text("x = 1\n")
         chat.press(UP + ENTER)
-        chat.shows("Applied 1 file")
+        chat.shows("Applied changes to 1 file")
         (shop / "src/notes").write_text("edited between turns\n")
         chat.press("$ ")
         assert any(has_chunk(bob, b"edited between") for _ in patiently(60)), "it packs while the user types"
         turn(chat, bob, "cat src/notes >> cart.py")
         chat.enter("/apply")
-        chat.shows("Applied 1 file", 2)
+        chat.shows("Applied changes to 1 file", 2)
         assert (shop / "cart.py").read_text() == "x = 1\ny = 2\nedited between turns\n"
         chat.enter("/diff")
         chat.shows("no changes to apply")
@@ -100,7 +100,7 @@ def test_changes_are_read_applied_undone_and_put_on_a_branch(bob: Home, shop: Pa
     assert f"--resume {last_task(bob)['conversation'][:8]}" in chat.text
 
 
-def test_the_first_chat_offers_personal_files(
+def test_first_chat_offers_to_send_personal_files(
     swarms: list[Home], bob: Home, shop: Path, request: pytest.FixtureRequest
 ) -> None:
     user = repository(Path(f"{bob.directory}.user"), {".claude/CLAUDE.md": "Call me Captain Okapi."})
@@ -123,7 +123,7 @@ def test_the_first_chat_offers_personal_files(
     assert any(not copies() for _ in patiently(60)), copies()
 
 
-def test_a_chat_offers_a_node_first(tmp_path: Path, shop: Path) -> None:
+def test_chat_offers_to_start_a_node(tmp_path: Path, shop: Path) -> None:
     with Federation(tmp_path / "homes") as federation:
         home = federation.home("carol")
         repository(Path(f"{home.directory}.user"), {".claude/CLAUDE.md": "Call me Captain Okapi."})
@@ -182,7 +182,7 @@ def test_a_conversation_stays_on_its_branch_is_rewound_and_is_committed(bob: Hom
         chat.shows("2 files to apply")
         turn(chat, bob, "a pear\n$ touch pear")
         chat.enter("/apply pear")
-        chat.shows("Applied 1 file")
+        chat.shows("Applied changes to 1 file")
         chat.enter("/rewind")
         chat.shows("❯ 1. a pear")
         chat.press(ENTER)
@@ -229,7 +229,7 @@ def test_the_agent_is_steered_interrupted_and_answered(bob: Home, shop: Path) ->
         assert chat.exit_status() == 0
 
 
-def test_the_shell_and_the_facts_leave_the_turn_alone(bob: Home, shop: Path) -> None:
+def test_shell_and_status_commands_do_not_affect_the_running_turn(bob: Home, shop: Path) -> None:
     with Terminal(bob, shop / "src", "chat", "then wait", columns=80) as chat:
         chat.shows("waiting\n")
         chat.enter("!printf 'in %s, name? ' ${PWD##*/}; read name; echo got $name; exec cat")
@@ -251,7 +251,7 @@ def test_the_shell_and_the_facts_leave_the_turn_alone(bob: Home, shop: Path) -> 
         chat.shows("This agent has no command /comit")
 
 
-def test_the_output_of_a_command_leaves_only_with_her_yes(bob: Home, shop: Path) -> None:
+def test_command_output_is_sent_only_after_confirmation(bob: Home, shop: Path) -> None:
     with Terminal(bob, shop, "chat") as chat:
         chat.shows("zenmesh chat")
         chat.enter("!echo unasked-$((6*7))")
@@ -271,7 +271,7 @@ def test_the_output_of_a_command_leaves_only_with_her_yes(bob: Home, shop: Path)
         assert not any(word in heard for word in ("unasked", "declined", "abcd1234"))
 
 
-def test_a_plan_is_rejected_then_approved_and_choices_hold(bob: Home, shop: Path) -> None:
+def test_plan_is_rejected_then_approved_and_choices_persist(bob: Home, shop: Path) -> None:
     (shop.parent / "my note.txt").write_text("an attached note")
     with Terminal(bob, shop, "chat", "--plan", "--model", "large") as chat:
         chat.shows("plan mode")
@@ -305,7 +305,7 @@ def test_plan_mode_is_switched_off_without_an_approval(bob: Home, shop: Path) ->
         chat.shows("A direct")
 
 
-def test_a_plan_that_was_made_while_nobody_was_there_waits_for_the_next_chat(bob: Home, shop: Path) -> None:
+def test_unattended_plan_is_offered_in_the_next_chat(bob: Home, shop: Path) -> None:
     assert "# Plan" in typed(bob, "chat", "--repo", shop, "--plan", "-p", "$ touch later").out
     with Terminal(bob, shop, "chat", "-c", "--repo", ".") as chat:
         chat.shows("Carry out this plan?")
@@ -341,7 +341,7 @@ def test_a_closed_terminal_and_a_restart_of_the_node_lose_nothing(bob: Home, sho
         chat.shows("› then wait", 2)
 
 
-def test_a_narrow_terminal_picks_a_conversation_and_obeys_no_agent(bob: Home, shop: Path) -> None:
+def test_narrow_terminal_picks_a_conversation_and_ignores_escape_codes(bob: Home, shop: Path) -> None:
     hostile = "\x1b]8;;http://evil.test\x07\x1b]0;title\x07 [safe](http://evil.test/a)"
     typed(bob, "chat", "--repo", shop, "-p", f"{hostile}\n$ touch 'a\x1b]0;title\x07'")
     with Terminal(bob, shop.parent, "chat", "--resume", columns=30, lines=12) as chat:
@@ -359,7 +359,7 @@ def test_a_narrow_terminal_picks_a_conversation_and_obeys_no_agent(bob: Home, sh
     assert b"\x07" not in chat.raw
 
 
-def test_the_options_for_one_repository_do_not_follow_into_another(bob: Home, shop: Path) -> None:
+def test_repository_options_do_not_carry_over_to_another_repository(bob: Home, shop: Path) -> None:
     other = repository(shop.with_name("other"), {".gitignore": "*.local\n"})
     (other / "notes.local").write_text("private\n")
     typed(bob, "chat", "--repo", other, "-p", "first")
@@ -371,7 +371,7 @@ def test_the_options_for_one_repository_do_not_follow_into_another(bob: Home, sh
         chat.enter("$ (ls; git log --format=%s) > seen")
         chat.shows("1 file to apply")
         chat.enter("/apply")
-        chat.shows("Applied 1 file")
+        chat.shows("Applied changes to 1 file")
     assert (other / "seen").read_text() == "seen\nThe files as they were sent\n"
 
 
@@ -407,14 +407,14 @@ def test_only_changes_are_checked_and_a_pass_outlives_a_question(bob: Home, shop
         assert outcome("Why?") == outcome("Sure?") == ("DONE", "passed")
         assert chat.text.count("ok passed") == 1
         chat.enter("/apply")
-        chat.shows("Applied 1 file")
+        chat.shows("Applied changes to 1 file")
         assert "warning" not in chat.text
         (shop / "cart.py").write_text("x = 2\n")
         assert outcome("And now?") == ("DONE", "not_run")
 
         chat.enter("$ touch slow done")
         chat.shows("Waiting for the check")
-        assert any(last_task(bob)["files"] for _ in patiently(60)), "she can read the changes meanwhile"
+        assert any(last_task(bob)["files"] for _ in patiently(60)), "the changes are readable during the check"
         chat.enter("$ rm slow")
         chat.shows("ok passed", 2)
         chat.enter("/check off")
@@ -427,7 +427,7 @@ def test_only_changes_are_checked_and_a_pass_outlives_a_question(bob: Home, shop
         assert chat.text.count("ok passed") == 2
 
 
-def test_a_prompt_outlives_a_failed_set_up_with_its_files(bob: Home, shop: Path) -> None:
+def test_prompt_and_attachments_survive_a_failed_setup(bob: Home, shop: Path) -> None:
     (shop / ".gitignore").write_text("*.log\n")
     for name in ("open", "private"):
         (shop / f"{name}.log").write_text(f"line of {name}\n")
@@ -471,7 +471,7 @@ def test_a_removed_conversation_leaves_no_names_of_files(bob: Home, shop: Path) 
     assert not has_chunk(bob, b"okapi-merger")
 
 
-def test_a_block_holds_in_a_chat_that_has_named_the_lender(bob: Home, shop: Path) -> None:
+def test_block_applies_to_a_chat_that_specified_the_lender(bob: Home, shop: Path) -> None:
     git(shop, "config", "user.name", "Bob")
     git(shop, "config", "user.email", "bob@example.org")
     with Terminal(bob, shop, "chat", "--to", "alice", columns=200) as chat:
@@ -486,7 +486,7 @@ def test_a_block_holds_in_a_chat_that_has_named_the_lender(bob: Home, shop: Path
             typed(bob, "lent", "unblock", "alice")
 
 
-def test_a_blocked_borrower_is_told(swarms: list[Home], bob: Home, shop: Path) -> None:
+def test_blocked_borrower_is_notified(swarms: list[Home], bob: Home, shop: Path) -> None:
     told = "alice no longer lends small to you"
     with Terminal(bob, shop, "chat") as chat:
         chat.shows("small at alice")

@@ -116,7 +116,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("row", ROWS)
-def test_a_queen_dies_there_and_all_go_on(row: str, cluster: Cluster) -> None:
+def test_federation_recovers_from_each_crash_point(row: str, cluster: Cluster) -> None:
     for moment in Moment:
         cluster.strike(row, moment)
         for home in cluster.homes:

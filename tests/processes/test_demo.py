@@ -1,4 +1,4 @@
-"""`zenmesh demo` shows the main job with and without a sandbox, in awkward surroundings, and cleans up."""
+"""`zenmesh demo` runs with and without a sandbox, in an awkward environment, and cleans up."""
 
 from __future__ import annotations
 
@@ -82,10 +82,10 @@ def test_a_coding_agent_moves_asks_outlives_its_lender_and_returns_a_branch(surr
         *BRANCH,
     )
     assert "warning" not in told
-    assert told.count("I added the test.") == 1, "the answer has come as live output already"
+    assert told.count("I added the test.") == 1, "the answer was already shown as live output"
 
 
-def test_without_a_sandbox_its_own_script_plays_the_same_story(surroundings: dict[str, str], tmp_path: Path) -> None:
+def test_script_replaces_the_agent_without_a_sandbox(surroundings: dict[str, str], tmp_path: Path) -> None:
     (tmp_path / "bwrap").write_text("#!/bin/sh\necho 'No permissions to create new namespace' >&2\nexit 1\n")
     (tmp_path / "bwrap").chmod(0o755)
     surroundings["PATH"] = os.pathsep.join([str(tmp_path), *os.get_exec_path()])
@@ -107,7 +107,7 @@ def test_without_a_sandbox_its_own_script_plays_the_same_story(surroundings: dic
 
 
 @pytest.mark.parametrize("count", [2, *in_soak(4)])
-def test_without_git_and_bubblewrap_it_names_both_and_shows_the_rest(
+def test_demo_reports_missing_git_and_bubblewrap_and_runs_the_rest(
     surroundings: dict[str, str], tmp_path: Path, count: int
 ) -> None:
     surroundings["PATH"] = str(tmp_path / "no programs")

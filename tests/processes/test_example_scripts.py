@@ -1,4 +1,4 @@
-"""The scripts in `examples` do what they say, each with three swarms, and leave nothing behind."""
+"""The scripts in `examples` work as documented, each with three swarms, and leave nothing behind."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ def test_three_nodes_share_a_write_restart_and_find_the_others_again(tmp_path: P
         assert homes[2].cli("memory", "get", "kept", "--swarm", "beta").json == 1
 
 
-def test_a_join_waits_for_a_creator_that_is_away(tmp_path: Path) -> None:
+def test_join_waits_for_an_offline_creator(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alpha, beta = federation.form("alpha", "beta")
         port = alpha.addresses()[0].split("/p2p/")[0]

@@ -51,7 +51,7 @@ def bob(tmp_path_factory):
 
 
 class FrontEnds:
-    """Each one sends LOOK in a new conversation or after `last`, looks at the work, and returns what it says."""
+    """Each method sends LOOK in a new conversation or after `last`, inspects the work, and returns its output."""
 
     def __init__(self, bob, shop: Path) -> None:
         self.bob, self.shop, self.told = bob, shop, list[str]()
@@ -111,7 +111,7 @@ class FrontEnds:
         return call("task_branch", task=self.task().id, name="fix")
 
     def page(self):
-        """The page sends no repository, so it goes on with a conversation."""
+        """The web UI cannot send a repository, so it continues an existing conversation."""
         first = self.client.submit("small", text="Hello", repo=self.shop).wait()
         with self.browser() as call:
             call("task/say", task=first["id"], text=LOOK)
@@ -141,7 +141,7 @@ def ends(bob, tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["python", "commands", "plan", "chat", "editor", "mcp", "page"])
-def test_the_restrictions_hold_and_a_failed_check_is_named(ends, name):
+def test_restrictions_apply_and_a_failed_check_is_reported(ends, name):
     told, task = getattr(ends, name)(), ends.task()
     assert (task.info["swarm"], task.info["limits"]) == ("alice", LIMITS)
     assert task.diff().endswith(b"@@\n+cart\n+seen\n")
@@ -159,14 +159,14 @@ def test_a_later_turn_keeps_its_cap_and_follows_the_projects_file(ends, name):
     assert (turn["limits"]["max_usd"], turn["check"]["command"], FAILED in told) == (1, "false", True)
 
 
-def test_a_new_task_of_the_page_and_a_step_of_a_plan_stay_within_the_restrictions(ends):
+def test_web_ui_task_and_plan_step_obey_the_restrictions(ends):
     with ends.browser() as call:
         call("task/submit", type="small", data=base64.b64encode(b"Hello").decode())
     assert (ends.task().info["swarm"], ends.task().info["limits"]) == ("alice", LIMITS)
     assert "allows only alice, not bob" in ends.plan('swarm = "bob"')
 
 
-def test_a_named_check_and_a_later_exclude_hold_and_a_rewind_shows_no_outcome_of_another_check(ends):
+def test_explicit_check_and_later_exclude_persist_and_rewind_hides_other_checks(ends):
     first = Conversation(ends.client, type="small", repo=ends.shop, check="true").send("Hello").wait()
     chat = Conversation(ends.client, first["id"], repo=ends.shop)
     assert chat.send("Again").wait()["check"]["status"] == "passed"
@@ -192,7 +192,7 @@ def test_a_rewound_file_is_newer_than_the_build_also_some_turns_later(ends):
 
 @pytest.fixture
 def committed(ends, tmp_path):
-    """A conversation whose work is committed on her own branch, in a repository with a remote and a forge."""
+    """A conversation whose work is committed on the user's branch, in a repository with a remote and a forge."""
     command = shlex.join(["sh", str(write(tmp_path, {"forge": FORGE}) / "forge")])
     write(Path(f"{ends.bob.directory}.user"), {".config/zenmesh/settings.toml": f'forges.localhost = "{command}"'})
     sh(ends.shop, "git branch -M main; git clone -q --bare . ../origin; git remote add origin ../origin")
@@ -203,7 +203,7 @@ def committed(ends, tmp_path):
     return chat
 
 
-def test_an_exclude_holds_for_the_draft_and_the_push_before_any_turn_has_had_it(ends, committed):
+def test_new_exclude_applies_to_the_draft_and_push_before_the_next_turn(ends, committed):
     sh(ends.shop, "echo names > customers; git add customers; git commit -qm More")
     told = users.typed(Conversation(ends.client, committed.id, exclude="customers"), "pr", "")
     assert "'change seen'" in told  # the agent names each file that it was shown

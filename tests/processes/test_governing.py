@@ -1,4 +1,4 @@
-"""Real queens decide by policy, by hand and by a hook. They can decide with one missing, but never alone."""
+"""Real queens decide by policy, manually and by a hook. They can decide with one missing, but never alone."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def wait_for(home: Home, proposal: str, status: str) -> None:
     home.wait_until(lambda _: home.decisions().get(proposal) == status, f"{proposal} to be {status}")
 
 
-def test_four_decide_and_what_they_decided_holds_for_anyone(tmp_path: Path) -> None:
+def test_decision_of_four_queens_is_verifiable_by_anyone(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         homes = federation.govern(*NAMES, default="approve")
         printed = homes[3].propose("--wait").out
@@ -74,7 +74,7 @@ def no_byte_can_be_another(text: bytes, genesis: Path, file: Path) -> None:
 
 
 @pytest.mark.smoke
-def test_two_of_three_go_on_after_a_kill_and_one_alone_refuses(tmp_path: Path) -> None:
+def test_two_of_three_keep_deciding_and_a_minority_refuses(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alpha, beta, gamma = federation.govern(*NAMES[:3], default="approve")
         port = gamma.addresses()[0].split("/p2p/")[0]
@@ -109,7 +109,7 @@ def test_two_of_three_go_on_after_a_kill_and_one_alone_refuses(tmp_path: Path) -
 
 
 @pytest.mark.smoke
-def test_operators_decide_where_a_rule_asks_them(tmp_path: Path) -> None:
+def test_operators_vote_when_the_policy_requires_it(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alpha, beta, gamma = federation.govern(*NAMES[:3], rules={"set_priority": "ask"})
         proposal = alpha.propose("--deadline", "10m").json["proposal"]
@@ -140,7 +140,7 @@ print(json.dumps({"choice": choice, "reason": asked["proposer"] + " asks"}))
 """
 
 
-def test_a_program_decides(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_voting_hook_decides(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TOKEN", SECRET)
     script = tmp_path / "judge.py"
     script.write_text(HOOK)
@@ -169,7 +169,7 @@ def test_a_program_decides(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> N
             assert SECRET not in told
 
 
-def test_a_program_that_is_not_there_keeps_the_node_from_starting(tmp_path: Path) -> None:
+def test_missing_voting_hook_prevents_startup(tmp_path: Path) -> None:
     home = Home(tmp_path / "alpha", "alpha").init().configure(voting={"hook": ["/no/such/judge", "--verbose"]})
     home.create_federation()
     ran = home.cli("run", check=False)
@@ -177,7 +177,7 @@ def test_a_program_that_is_not_there_keeps_the_node_from_starting(tmp_path: Path
     assert "voting.hook = '/no/such/judge': program not found" in ran.json["error"]["message"]
 
 
-def test_a_member_is_sent_away_and_taken_back_and_goes(tmp_path: Path) -> None:
+def test_member_is_expelled_reinstated_and_leaves(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         homes = federation.govern(*NAMES, default="approve")
         alpha, delta = homes[0], homes[3]

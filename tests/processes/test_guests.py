@@ -14,7 +14,7 @@ pytestmark = pytest.mark.processes
 NAMES = ("one", "two", "three", "four", "five", "six")
 
 
-def test_all_take_part_at_once_and_the_others_decide_who_votes(tmp_path: Path) -> None:
+def test_newcomers_participate_immediately_and_members_decide_who_votes(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         first, *others = homes = [federation.home(name).init() for name in NAMES]
         first.create_federation()

@@ -1,4 +1,4 @@
-"""The homes of a lender and a borrower from before checkpoints open whole, and their work goes on."""
+"""A lender's and a borrower's homes from before checkpoints open intact, and their work continues."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def without_new_fields(new: Any, old: Any) -> Any:
 
 
 @pytest.mark.sandbox
-def test_tasks_conversation_usage_and_grants_are_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tasks_conversations_usage_and_grants_are_preserved(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     told = json.loads((STORED / "expected.json").read_text())
     ids = {row["key"]: row["id"] for row in told["tasks"]}
     extract(STORED / "homes.tar.gz", tmp_path)

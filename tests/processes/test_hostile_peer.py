@@ -81,7 +81,7 @@ class HonestNodes:
         """Run the attack during the block. Yield the attacker's first peer id."""
         command = [sys.executable, "-m", "tests.support.hostile_peer", attack, self.victim.addresses()[0]]
         command += [self.victim.invite()] if member else []
-        ours, its = socket.socketpair()  # it goes on until its standard input ends
+        ours, its = socket.socketpair()  # it runs until its standard input is closed
         with ours, QUICK(command, stdin=its, stdout=its, stderr=2) as process:
             its.close()
             try:
@@ -131,12 +131,12 @@ def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[HonestNodes]:
         yield HonestNodes(homes)
 
 
-def test_every_attack_has_its_row() -> None:
+def test_every_attack_has_a_test_case() -> None:
     assert list(CASES) == list(ATTACKS)
 
 
 @pytest.mark.parametrize("attack", CASES)
-def test_honest_writes_go_on(nodes: HonestNodes, attack: str) -> None:
+def test_honest_writes_continue_under_attack(nodes: HonestNodes, attack: str) -> None:
     case = CASES[attack]
     before = nodes.victim.metrics()
     with nodes.attacked(attack, member=case.member) as peer:

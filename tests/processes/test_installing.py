@@ -18,7 +18,7 @@ pytestmark = pytest.mark.processes
 OFFLINE = ("--no-index", "--no-deps", "--no-build-isolation", "--ignore-installed", "--no-compile")
 
 
-def test_the_command_of_the_manual_installs_what_runs(tmp_path: Path) -> None:
+def test_documented_pip_command_installs_a_working_zenmesh(tmp_path: Path) -> None:
     environment = tmp_path / "environment"
     run(sys.executable, "-m", "venv", "--without-pip", environment)
     (own,) = environment.glob("lib/python*/site-packages")

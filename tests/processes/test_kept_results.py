@@ -33,7 +33,7 @@ def all_rows(home: Home) -> Iterator[dict]:
 
 
 @pytest.mark.parametrize("kills", [2, pytest.param(20, marks=pytest.mark.soak)])
-def test_every_result_of_a_batch_is_there_once_after_kills(tmp_path: Path, kills: int) -> None:
+def test_each_batch_result_is_delivered_once_despite_kills(tmp_path: Path, kills: int) -> None:
     rng, enough = random.Random(kills), Event()
     with Federation(tmp_path) as federation, ThreadPoolExecutor(1) as thread:
         homes = federation.form("alpha", "beta", agents={"beta": POOL}, limits={"journal_mib": 1})

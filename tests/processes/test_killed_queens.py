@@ -27,7 +27,7 @@ def grown(home: Home, since: int, by: int) -> bool:
 
 
 @pytest.mark.parametrize("kills", [4, pytest.param(200, marks=pytest.mark.soak)])
-def test_no_kill_makes_a_queen_vote_twice_or_a_decision_undone(kills: int, tmp_path: Path) -> None:
+def test_kills_never_cause_a_double_vote_or_a_lost_decision(kills: int, tmp_path: Path) -> None:
     chance, polls = Random(kills), VoteRecords()
     with Federation(tmp_path) as federation:
         homes = federation.govern(*NAMES, default="approve")

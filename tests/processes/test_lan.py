@@ -105,7 +105,7 @@ def test_nodes_whose_addresses_all_changed_find_each_other_again(tmp_path: Path)
             home.wait_for("after", {"a": 1})
 
 
-def test_a_member_whose_address_changed_is_failed_for_nobody(tmp_path: Path) -> None:
+def test_member_whose_address_changed_is_not_marked_failed(tmp_path: Path) -> None:
     with Lan(3, ipv6=False) as lan, federation_on(lan, tmp_path, 4) as homes:
         lan.readdress(1)
         homes[1].put("news", 1)
@@ -133,7 +133,7 @@ def work_together(federation: Federation, lan: Lan, mdns: bool) -> None:
     alice.wait_for("plan", {"b": 1})
 
 
-def test_a_ticket_leads_over_a_cable_without_dhcp(tmp_path: Path) -> None:
+def test_ticket_works_over_a_cable_without_dhcp(tmp_path: Path) -> None:
     """Both laptops have a bridge for containers, and the same address on it."""
     with Lan(2, dhcp=False) as lan, Federation(tmp_path) as federation:
         for number in range(2):

@@ -1,4 +1,4 @@
-"""A server and its laptops: members without a vote, and the way out of a federation that has lost its quorum."""
+"""A server and its laptops: non-voting members, and recovery from a federation that has lost its quorum."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_laptops_work_without_a_vote_and_no_decision_waits_for_them(tmp_path: Pa
 
 
 @pytest.mark.sandbox
-def test_a_team_goes_on_after_its_quorum_is_lost(tmp_path: Path) -> None:
+def test_team_recovers_after_losing_its_quorum(tmp_path: Path) -> None:
     shop = repository(tmp_path / "shop", {"cart.py": "x = 1\n"})
     with Federation(tmp_path) as federation:
         server, ann, *lost = federation.govern("server", "ann", "bob", "cyd")
@@ -100,10 +100,12 @@ def test_a_team_goes_on_after_its_quorum_is_lost(tmp_path: Path) -> None:
         wait_for_members(3, namesake.run(), server, ann)
         refusal = ann.cli("task", "submit", "--type", "small", "--text", "x", "--to", "bob", check=False).json
         assert "'bob' is ambiguous because 2 swarms" in refusal["error"]["message"]
-        assert any("names bob, but another swarm previously had" in warning for warning in server.status()["warnings"])
+        assert any(
+            "names bob, but another swarm previously had" in warning for warning in server.status()["warnings"]
+        )
 
 
-def test_a_swarm_takes_its_home_along_after_it_has_left(tmp_path: Path) -> None:
+def test_swarm_keeps_its_data_after_leaving(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         _, ann = federation.govern("server", "ann")
         (other,) = federation.govern("other")
@@ -118,7 +120,7 @@ def test_a_swarm_takes_its_home_along_after_it_has_left(tmp_path: Path) -> None:
             other.wait_for(key, {"ann": value})
 
 
-def test_a_task_waits_until_its_lender_has_followed(tmp_path: Path) -> None:
+def test_task_waits_until_its_lender_joins_the_new_federation(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         ann, server = federation.form("ann", "server", agents={"server": {"type": "echo", "command": ["cat"]}})
         ann.wait_offered("echo")

@@ -49,7 +49,7 @@ def model():
 
 
 @pytest.mark.smoke
-def test_a_program_has_a_model_but_no_key_and_outlives_a_change(swarms, model):
+def test_program_uses_a_model_without_the_key_and_survives_reconfiguration(swarms, model):
     alice, bob = swarms
     lend(alice, model, "ask", "--read", key_file_of(alice).parent, "--", sys.executable, "-c", ASK)
     go_on = threading.Event()
@@ -66,7 +66,7 @@ def test_a_program_has_a_model_but_no_key_and_outlives_a_change(swarms, model):
     assert task["usage"] == {"input_tokens": INPUT_TOKENS, "output_tokens": OUTPUT_TOKENS}
 
 
-def test_the_lender_sees_what_runs_on_her_key_and_stops_it(swarms, model):
+def test_lender_can_inspect_and_stop_a_running_task(swarms, model):
     alice, bob = swarms
     with ScriptedModel() as other:
         host = f"127.0.0.1:{other.port}"
@@ -123,7 +123,7 @@ def test_a_task_waits_when_the_key_is_bad_although_its_agent_succeeds(swarms, mo
     assert last_task(bob)["state"] == "QUEUED"
 
 
-def test_a_refused_host_is_named_to_both_and_the_lenders_command_allows_it(swarms):
+def test_blocked_host_is_reported_to_both_and_the_suggested_command_allows_it(swarms):
     alice, bob = swarms
     fetch = "import sys, urllib.request as web; [web.urlopen(url).read() for url in input().split()]"
     with Index() as first, Index() as second:
@@ -165,7 +165,7 @@ def test_any_acp_agent_is_lent_by_its_command(swarms):
     assert submit(bob, "two", "--continue", first["id"], "--wait")["result"] == "one\ntwo"
 
 
-def test_reload_takes_edits_by_hand_and_refuses_wrong_ones(swarms):
+def test_reload_applies_manual_edits_and_rejects_invalid_ones(swarms):
     alice, bob = swarms
     assert bob.lend(type="echo", command=["cat"]).cli_text("reload") == "added  echo\n"
     assert "agents[wrong].count" in typed(bob.lend(type="wrong", command=["cat"], count=0), "reload", check=False).err

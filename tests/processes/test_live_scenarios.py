@@ -25,7 +25,7 @@ def own_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TMPDIR", str(tmp_path))
 
 
-def test_the_example_finds_its_planted_bug() -> None:
+def test_example_finds_its_injected_bug() -> None:
     with pytest.raises(ScenarioFailed, match=r"check: order A was charged [2-9] times") as failed:
         run_scenario(EXAMPLE / "billing.json")
     run = failed.value.run
@@ -38,14 +38,14 @@ def test_the_example_finds_its_planted_bug() -> None:
 
 
 @pytest.mark.soak
-def test_the_example_holds_once_it_is_mended_as_the_guide_says(tmp_path: Path) -> None:
+def test_example_passes_with_the_fix_from_the_guide(tmp_path: Path) -> None:
     folder = Path(shutil.copytree(EXAMPLE, tmp_path / "mended"))
     assert MENDED.strip() in (ROOT / "docs/guides/testing.md").read_text()
     (folder / "billing.py").write_text((EXAMPLE / "billing.py").read_text().replace("    charge(order)\n", MENDED))
     assert run_scenario(folder / "billing.json")["happened"]["tasks"]["retried"] >= 1
 
 
-def test_a_run_tells_of_its_moves_decisions_leaders_and_idle_actions(tmp_path: Path) -> None:
+def test_run_reports_moves_decisions_leaders_and_idle_actions(tmp_path: Path) -> None:
     actions = [
         {"do": "start", "at_ms": 0, "host": "s1"},
         {"do": "twin", "at_ms": 1, "host": "s1"},

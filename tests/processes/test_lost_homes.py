@@ -1,4 +1,4 @@
-"""Swarms whose home is gone come back with their root key, by the commands of the manual and in real processes."""
+"""Swarms that lost their home recover with their root key, using the manual's commands in real processes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def begin_term(home: Home) -> None:
     home.run().wait_until(speaks, "the new term")
 
 
-def test_without_an_archive_the_members_say_which_term_is_over(tmp_path: Path) -> None:
+def test_recovery_without_an_archive_learns_the_last_term_from_members(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alpha, beta = federation.govern("alpha", "beta")
         begin_term(beta)
@@ -47,7 +47,7 @@ def test_without_an_archive_the_members_say_which_term_is_over(tmp_path: Path) -
 
 
 @pytest.mark.smoke
-def test_the_only_member_comes_back_from_an_archive(tmp_path: Path) -> None:
+def test_only_member_recovers_from_an_archive(tmp_path: Path) -> None:
     """No other member can confirm the new term, so the root key does. Each message names the next command."""
     with Federation(tmp_path) as federation:
         alpha = federation.govern("alpha")[0]
@@ -81,7 +81,7 @@ def test_the_only_member_comes_back_from_an_archive(tmp_path: Path) -> None:
         assert "beta can confirm" in refused.json["error"]["message"]
 
 
-def test_the_only_member_goes_on_after_damage_to_its_disk(tmp_path: Path) -> None:
+def test_only_member_recovers_from_disk_damage(tmp_path: Path) -> None:
     """The member may have lost its own votes, and nobody can report them. So it starts a new term."""
     with Federation(tmp_path) as federation:
         alpha = federation.govern("alpha")[0]

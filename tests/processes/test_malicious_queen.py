@@ -52,7 +52,7 @@ def turn(liar: Home, lie: str, honest: list[Home]) -> None:
 
 
 @pytest.mark.parametrize("lies", STORIES, ids="-".join)
-def test_decisions_go_on_and_whoever_can_be_convicted_is(lies: tuple[str, ...], tmp_path: Path) -> None:
+def test_decisions_continue_and_provable_faults_are_convicted(lies: tuple[str, ...], tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         homes = federation.govern(*NAMES, default="approve")
         liar = leader_of(homes)

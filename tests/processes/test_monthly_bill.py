@@ -23,7 +23,7 @@ for model in models:
 """
 
 
-def test_the_bill_has_all_that_the_model_has_served(tmp_path):
+def test_monthly_usage_matches_what_the_model_served(tmp_path):
     shop = repository(tmp_path / "shop", {"README": ""})
     with ScriptedModel(KEY) as model, Federation(tmp_path) as federation:
         alice, bob = federation.form("alice", "bob")

@@ -192,7 +192,7 @@ def test_a_node_is_killed_while_an_agent_moves(tmp_path: Path, side: str, step: 
         for step in Step
     ],
 )
-def test_the_link_is_away_for_a_while(tmp_path: Path, how: str, step: Step) -> None:
+def test_move_survives_a_temporary_link_outage(tmp_path: Path, how: str, step: Step) -> None:
     with scene(tmp_path) as it:
         it.move(step)
         it.change(BROKEN[how])
@@ -205,7 +205,7 @@ def test_the_link_is_away_for_a_while(tmp_path: Path, how: str, step: Step) -> N
 
 
 @pytest.mark.parametrize("how", [pytest.param("silent", marks=pytest.mark.soak), "closed"])
-def test_the_link_stays_away(tmp_path: Path, how: str) -> None:
+def test_move_is_aborted_if_the_link_stays_down(tmp_path: Path, how: str) -> None:
     """If the link stays down, the move is aborted and the task continues at the source."""
     with (tmp_path / "end").open("w") as end, scene(tmp_path) as it:
         fcntl.flock(end, fcntl.LOCK_EX)  # so that the task cannot end before the move does

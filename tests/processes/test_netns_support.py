@@ -49,7 +49,7 @@ def comes_to_reach(lan: netns.Lan, source: int, address: str) -> bool:
     return any(reaches(lan, source, address) for _ in patiently(PATIENCE_S))
 
 
-def test_a_partition_cuts_what_it_names_and_heals() -> None:
+def test_partition_cuts_the_specified_links_and_heals() -> None:
     with netns.Lan(3) as lan:
         assert reaches(lan, 0, lan.ipv4(1))
         assert reaches(lan, 0, lan.ipv6(1))
@@ -72,7 +72,7 @@ def test_new_addresses_replace_the_old_ones() -> None:
         assert reaches(lan, 0, lan.ipv6(1))
 
 
-def test_one_family_alone() -> None:
+def test_single_address_family() -> None:
     with netns.Lan(2, ipv6=False) as lan:
         assert reaches(lan, 0, lan.ipv4(1))
         assert "inet6" not in lan.run(0, ["ip", "addr", "show", "eth0"]).stdout
@@ -80,7 +80,7 @@ def test_one_family_alone() -> None:
         assert reaches(lan, 0, lan.ipv6(1))
 
 
-def test_a_way_that_loses_all_is_as_good_as_cut_until_it_heals() -> None:
+def test_total_packet_loss_acts_as_a_partition_until_healed() -> None:
     with netns.Lan(3) as lan:
         lan.worsen([(0, 1)], Way(loss=1.0))
         assert not reaches(lan, 0, lan.ipv4(1))
@@ -126,7 +126,7 @@ def test_lans_are_joined_by_a_router_and_an_uplink_can_be_cut() -> None:
         assert meet(net, 2, 0)
 
 
-def test_ways_across_lans_lose_as_those_within_do() -> None:
+def test_packet_loss_applies_across_lans() -> None:
     with lans() as net:
         net.worsen([0], Way(loss=1.0))
         assert part(net, 0, 1)

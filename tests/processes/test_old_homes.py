@@ -82,7 +82,7 @@ def ends(home: Home) -> list[str]:
 
 
 @pytest.mark.parametrize("number", [0, 1, 2], ids=["alpha", "beta", "gamma"])
-def test_each_opens_alone(homes: list[Home], number: int) -> None:
+def test_each_home_opens_alone(homes: list[Home], number: int) -> None:
     home = homes[number]
     start(home).wait_until(lambda status: status["height"] > 0, "its node")
     is_as_it_was(home)
@@ -94,7 +94,7 @@ def test_each_opens_alone(homes: list[Home], number: int) -> None:
 
 
 @pytest.mark.smoke
-def test_all_hand_themselves_over_and_decide(homes: list[Home]) -> None:
+def test_governance_is_transferred_and_the_queens_decide(homes: list[Home]) -> None:
     alpha, beta, gamma = homes
     hand_over(homes)
     decide(gamma, alpha, beta)
@@ -106,7 +106,7 @@ def test_all_hand_themselves_over_and_decide(homes: list[Home]) -> None:
     assert len(gamma.decisions()) == 1
 
 
-def test_while_the_creator_is_down_the_others_work_and_say_whom_they_wait_for(homes: list[Home]) -> None:
+def test_members_keep_working_and_report_waiting_while_the_creator_is_down(homes: list[Home]) -> None:
     alpha, beta, gamma = homes
     start(beta).wait_until(lambda status: status["addresses"], "its address")
     start(gamma, beta)

@@ -1,4 +1,4 @@
-"""Two people on one LAN end up in one federation without a ticket, and a third machine gets nowhere."""
+"""Two users on one LAN form a federation without a ticket, and a third machine cannot intercept the pairing."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def choose(terminal: Terminal, address: str) -> None:
     terminal.press(number + ENTER)
 
 
-def test_a_third_node_cannot_stand_between_the_two(tmp_path: Path) -> None:
+def test_pairing_code_exposes_a_man_in_the_middle(tmp_path: Path) -> None:
     """Mallory is "alice" for Bob, and "bob" for Alice."""
     with Lan(3, ipv6=False) as lan, Federation(tmp_path) as federation:
         alice = up(federation.home("alice", partial(forked, netns=lan.names[0])), "alice")
@@ -77,7 +77,7 @@ def test_a_third_node_cannot_stand_between_the_two(tmp_path: Path) -> None:
             assert len(false_alice.status()["members"]) == 1
 
 
-def test_a_newcomer_may_found_its_own_and_ask_later(tmp_path: Path) -> None:
+def test_newcomer_can_create_a_federation_and_ask_to_join_later(tmp_path: Path) -> None:
     with Lan(2) as lan, Federation(tmp_path) as federation:
         alice = up(federation.home("alice", partial(forked, netns=lan.names[0])), "alice")
         bob = federation.home("bob", partial(forked, netns=lan.names[1]))

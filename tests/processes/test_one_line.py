@@ -34,7 +34,7 @@ def has_begun(home) -> bool:
 
 @pytest.mark.parametrize("seeds", [0, 2], ids=["mdns", "dns"])
 @pytest.mark.parametrize("seed", range(20 if SOAK else 1))
-def test_five_machines_found_once_although_they_are_killed(tmp_path: Path, seed: int, seeds: int) -> None:
+def test_five_machines_form_one_federation_despite_kills(tmp_path: Path, seed: int, seeds: int) -> None:
     draw = random.Random(f"{seed}/{seeds}")
     with fleet(tmp_path, 5, seeds=seeds) as machines:
         homes = machines.homes
@@ -78,7 +78,7 @@ def test_further_machines_join_and_a_wrong_or_replaced_secret_does_not(tmp_path:
         assert not any(machines.secret.read_text().strip() in home.log_path.read_text() for home in machines.homes)
 
 
-def test_a_machine_waits_for_its_seed_and_a_wiped_one_joins_what_exists(tmp_path: Path) -> None:
+def test_machine_waits_for_its_seed_and_a_wiped_one_rejoins(tmp_path: Path) -> None:
     with fleet(tmp_path, 2, seeds=1) as machines:
         seed, other = machines.homes
         machines.up(other, "--expect", "1")
@@ -95,7 +95,7 @@ def test_a_machine_waits_for_its_seed_and_a_wiped_one_joins_what_exists(tmp_path
         voter.wait_until(lambda status: "reinstalled" not in str(status["warnings"]), "the old machine expelled")
 
 
-def test_two_federations_of_one_secret_say_so_and_the_printed_command_joins_them(tmp_path: Path) -> None:
+def test_split_fleet_warns_and_the_suggested_command_merges_it(tmp_path: Path) -> None:
     with fleet(tmp_path, 2) as machines:
         machines.lan.isolate(0)
         for home in machines.homes:

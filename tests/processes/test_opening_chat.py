@@ -1,4 +1,4 @@
-"""An opening chat has the lender start the agent, and the first turn runs in that process."""
+"""Opening a chat makes the lender pre-start the agent, and the first turn runs in that process."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def swarms(tmp_path: Path) -> Iterator[tuple[Home, Home]]:
         yield alice, bob
 
 
-def test_the_agent_starts_before_enter_and_gets_the_files_only_then(
+def test_agent_starts_early_but_receives_files_only_with_the_prompt(
     swarms: tuple[Home, Home], tmp_path: Path
 ) -> None:
     (alice, bob), shop = swarms, repository(tmp_path / "shop", {"AGENTS.md": "the first rule\n"})

@@ -48,7 +48,7 @@ builtins.open, os.listdir, socket.socket.getsockopt = gone(_open), gone(_listdir
 """
 
 
-def test_nodes_live_without_what_linux_alone_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nodes_run_without_linux_only_features(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "sitecustomize.py").write_text(LACKING)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     with Federation(tmp_path) as federation:

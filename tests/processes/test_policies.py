@@ -1,4 +1,4 @@
-"""On real nodes: `status --all` shows every member, and a policy takes `read` and `write` from one of them."""
+"""On real nodes: `status --all` shows every member, and a policy revokes `read` and `write` from one of them."""
 
 from __future__ import annotations
 

@@ -31,7 +31,7 @@ env.EDITION = "first"
 
 @pytest.fixture(scope="module")
 def swarms(tmp_path_factory):
-    """Two users who have a tool of their own behind a link, and a mirror in their settings of pip."""
+    """Two users who each have a custom tool behind a symlink, and a mirror in their pip settings."""
     tools = tmp_path_factory.mktemp("tools")
     (tools / "real").write_text(FETCH)
     (tools / "real").chmod(0o755)
@@ -49,7 +49,7 @@ def advised(text):
     return shlex.split(command)
 
 
-def test_the_own_sandbox_opens_what_she_has_allowed_once_and_nothing_else(swarms, tmp_path):
+def test_local_sandbox_opens_only_what_the_user_allowed(swarms, tmp_path):
     shop = repository(tmp_path / "shop", {".zenmesh.toml": SETTINGS})
     asked = typed(swarms[1], "project", "check", shop, check=False).err
     assert "project check --allow`" in asked
@@ -64,7 +64,7 @@ def test_the_own_sandbox_opens_what_she_has_allowed_once_and_nothing_else(swarms
     assert "the check passed" in typed(swarms[1], "project", "check", shop).out
 
 
-def test_a_build_that_needs_tags_is_led_to_the_history(swarms, tmp_path):
+def test_build_that_needs_tags_suggests_history(swarms, tmp_path):
     files = {".zenmesh.toml": 'setup = "git describe --tags"', "pyproject.toml": "[tool.setuptools_scm]"}
     subprocess.run(["git", "tag", "v1"], cwd=(shop := repository(tmp_path / "shop", files)), check=True)
     assert "sent only with --history" in typed(swarms[1], "project", "check", shop, check=False).err
@@ -78,7 +78,7 @@ def test_a_lender_sees_the_request_and_allows_it_once(swarms, tmp_path):
     bob.wait_offered("small")
     command = advised(typed(bob, "project", "check", shop, "--to", "alice", check=False).err)
     assert advised(typed(alice, "agents").out) == advised(typed(alice, "doctor", check=False).out) == command
-    typed(alice, *advised(typed(alice, *command).err))  # it names her mirror
+    typed(alice, *advised(typed(alice, *command).err))  # it specifies the lender's mirror
     assert "a project needs" not in typed(alice, "agents").out
     assert "the check passed at alice" in typed(bob, "project", "check", shop, "--to", "alice").out
 

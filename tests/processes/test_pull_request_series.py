@@ -33,7 +33,7 @@ STEPS = ("work", "rework", "teammate", "update")
 
 
 class Series:
-    """A user, her agent and a teammate. `words` has what the base must get, and `merged` what it has got."""
+    """A user, an agent and a teammate. `words` is what the base must receive, and `merged` what it has received."""
 
     def __init__(self, top: Path, client: Client, cli: Machine, seed: int) -> None:
         self._top = top
@@ -131,7 +131,7 @@ class Series:
         assert len(self._forge.reviewer("git rev-list --merges base..pull").split()) == (command != "rebase")
 
     def key(self) -> None:
-        """Her key is beside a line of the agent, so the commit has it. She is asked before it leaves."""
+        """The user's key is next to an agent's line, so the commit includes it. Pushing it requires confirmation."""
         sh(self._shop, "echo KEY=DECOY > .env")
         self._turn("echo FLAG=1 >> .env")
         if self._by_chat:

@@ -1,4 +1,4 @@
-"""A clone and a reinstalled machine are named as such, and the commands in the advice work as they are printed."""
+"""A clone and a reinstalled machine are diagnosed correctly, and the suggested commands work as printed."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def reinstall(home: Home, inviter: Home) -> str:
     return str(refused["lifecycle_reason"])
 
 
-def test_a_reinstalled_machine_returns_with_its_root_key_and_without(tmp_path: Path) -> None:
+def test_reinstalled_machine_rejoins_with_and_without_its_root_key(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         ann, bob, cyd = federation.govern("ann", "bob", "cyd", default="approve")
         old_id, stick = cyd.status()["swarm_id"], tmp_path / "root.key"
@@ -52,7 +52,7 @@ def test_a_reinstalled_machine_returns_with_its_root_key_and_without(tmp_path: P
         agree([ann, bob, cyd])
 
 
-def test_a_clone_is_named_on_all_nodes_before_it_writes(tmp_path: Path) -> None:
+def test_clone_is_reported_on_all_nodes_before_it_writes(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         ann, bob = federation.govern("ann", "bob")
         clone = federation.home("clone")

@@ -56,7 +56,7 @@ def test_a_join_and_a_task_outlive_the_relays_restart(tmp_path: Path) -> None:
         assert {file.stat().st_mode & 0o077 for file in relay.directory.iterdir()} == {0}
 
 
-def test_a_bad_relay_address_makes_no_home_and_is_not_repeated(tmp_path: Path) -> None:
+def test_invalid_relay_address_creates_no_home_and_is_not_echoed(tmp_path: Path) -> None:
     ran = command("up", "--relay", "/ip4/192.0.2.1/tcp/4151/token/" + "s" * 32, "--home", str(tmp_path / "new"))
     assert (ran.code, "s" * 32 in ran.err) == (2, False)
     assert not (tmp_path / "new").exists()

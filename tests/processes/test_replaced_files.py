@@ -15,7 +15,7 @@ from zenmesh.common.own_files import PACKAGES, RESTART, ROOT
 pytestmark = pytest.mark.processes
 
 
-def test_the_node_ends_its_turn_refuses_the_rest_and_asks_for_a_restart(tmp_path):
+def test_node_finishes_its_turn_refuses_new_tasks_and_asks_for_a_restart(tmp_path):
     bubblewrap()
     checkout, gate = tmp_path / "checkout", tmp_path / "gate"
     for package in PACKAGES:

@@ -91,7 +91,7 @@ def test_a_change_is_sent_back_and_then_accepted(lent, tmp_path):
     assert "no longer stored" in typed(alice, "review", "show", second["id"], "--patch", check=False).err
 
 
-def test_the_output_leads_the_owner_from_the_review_to_the_merge(lent):
+def test_suggested_commands_lead_from_review_to_merge(lent):
     alice, _, repo, ask = lent
     assert "no changes are awaiting" in typed(alice, "review", "show", check=False).err
     ask("echo '# currency' >> orders.py")
@@ -133,17 +133,17 @@ def test_a_later_task_starts_from_the_accepted_commits(lent):
     git(repo, "rm", "-q", "tests/test_orders.py")
     git(repo, "commit", "-qm", "The base moves again")
     shown = typed(alice, "review", "show", second["review"]["id"]).out
-    assert "builds on  model (" in shown
+    assert re.search(r"builds on +model \(", shown)
     assert "+# currency" in shown
     assert "a/orders.py" not in shown
-    assert ".env" in shown.partition("bob asked")[0]
+    assert re.search(r"(?m)^warning .*\.env", shown)
     assert "main has moved on" in typed(alice, "review", "accept", second["review"]["id"], "--branch", "docs").err
     assert git(repo, "rev-parse", "docs^^1", "docs^^2") == git(repo, "rev-parse", "main^", "model")
     typed(bob, "task", "wait", second["id"], "--review")
     assert "warning: main has moved on" in typed(bob, "task", "show", second["id"]).out
 
 
-def test_her_check_counts_whatever_the_agent_writes(lent):
+def test_owners_check_runs_even_if_the_agent_changes_it(lent):
     alice, bob, repo, ask = lent
     weaken = "echo 'check = \"true\"' > .zenmesh.toml"
     failed = ask(f"{weaken}; : > orders.py")
@@ -173,7 +173,7 @@ def test_a_change_outlives_a_lost_repository_and_a_killed_node(lent, tmp_path):
     (tmp_path / "away").rename(repo)
 
     alice.stop()
-    killer = tmp_path / "bin" / "git"  # the node dies once the branch exists, and before it has noted that
+    killer = tmp_path / "bin" / "git"  # the node dies after creating the branch, but before recording that
     killer.parent.mkdir()
     killer.write_text(
         f'#!/bin/sh\n{shutil.which("git")} "$@" || exit\ncase "$*" in *update-ref*) kill -9 $PPID; esac\n'
@@ -238,6 +238,6 @@ def test_a_turn_in_plan_mode_leaves_the_review_as_it_is(nodes, tmp_path):
         ("--about 'two\nlines'", "one line"),
     ],
 )
-def test_lend_refuses_what_cannot_work(nodes, tmp_path, options, why):
+def test_lend_rejects_invalid_project_options(nodes, tmp_path, options, why):
     words = shlex.split(options.format(repo=repository(tmp_path / "api", PROJECT)))
     assert why in typed(nodes[0], "lend", "wrong", *words, "--", "sh", check=False).err

@@ -30,7 +30,7 @@ def home(tmp_path: Path) -> Iterator[Home]:
 
 
 @pytest.mark.parametrize("sent", [signal.SIGTERM, signal.SIGINT, signal.SIGHUP], ids=lambda sent: sent.name)
-def test_a_signal_stops_the_node_in_order_and_a_json_log_has_only_json(home: Home, sent: signal.Signals) -> None:
+def test_signal_stops_the_node_cleanly_and_a_json_log_has_only_json(home: Home, sent: signal.Signals) -> None:
     home.launch = subprocess.Popen
     home.run("--log-format", "json")
     status = home.wait_ready()
@@ -45,21 +45,21 @@ def test_a_signal_stops_the_node_in_order_and_a_json_log_has_only_json(home: Hom
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
-def test_no_thread_gets_an_arena_of_its_own(home: Home) -> None:
+def test_threads_share_one_malloc_arena(home: Home) -> None:
     home.launch = subprocess.Popen  # a fork would inherit arenas
     maps = Path(f"/proc/{home.run().wait_ready()['pid']}/maps").read_text()
     reserved = [int(end, 16) - int(begin, 16) for begin, end in re.findall(r"(\w+)-(\w+) ---p", maps)]
     assert max(reserved, default=0) < 32 << 20  # glibc reserves 64 MiB for each further arena
 
 
-def test_one_home_one_process(home: Home) -> None:
+def test_only_one_process_can_use_a_home(home: Home) -> None:
     pid = home.run().wait_ready()["pid"]
     ran = zenmesh("run", "--home", str(home.directory), check=False)
     assert ran.code == 8, "it passes: a service manager tries again"
     assert f"in use by process {pid}" in ran.err
 
 
-def test_json_says_once_where_the_node_is(home: Home, tmp_path: Path) -> None:
+def test_json_output_reports_the_node_once(home: Home, tmp_path: Path) -> None:
     """An installed `zenmesh` also ignores modules in its working directory."""
     (tmp_path / "trio.py").write_text("raise SystemExit('imported from the working directory')\n")
     script = Path(sys.executable).with_name("zenmesh")
@@ -73,7 +73,7 @@ def test_json_says_once_where_the_node_is(home: Home, tmp_path: Path) -> None:
     assert (told["pid"], told["swarm"], rest, node.returncode) == (node.pid, "alpha", b"", 0)
 
 
-def test_a_home_may_lie_anywhere_and_a_node_needs_no_streams(tmp_path: Path) -> None:
+def test_node_runs_with_any_home_path_and_closed_streams(tmp_path: Path) -> None:
     """The path need not be UTF-8 or a single line, and the node's output need not have a reader."""
     home = Home(tmp_path / os.fsdecode(b"caf\xe9\n'\"% s"), "alpha").init()
     home.create_federation()
@@ -88,7 +88,7 @@ def test_a_home_may_lie_anywhere_and_a_node_needs_no_streams(tmp_path: Path) -> 
     assert open_files == [os.devnull] * 3, "no file of the home is where libraries write their warnings"
 
 
-def test_another_name_in_the_settings_gets_a_word(home: Home) -> None:
+def test_changed_swarm_name_in_the_config_causes_a_warning(home: Home) -> None:
     home.configure(swarm="renamed").run()
     status = home.wait_ready()
     said = "swarm = 'renamed' in config.toml is ignored: this node's certificate specifies 'alpha'"
@@ -96,7 +96,7 @@ def test_another_name_in_the_settings_gets_a_word(home: Home) -> None:
     assert said in home.log()
 
 
-def test_an_address_that_is_not_there_yet_is_no_wrong_setting(home: Home) -> None:
+def test_unavailable_listen_address_is_not_a_usage_error(home: Home) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         used = f"/ip4/127.0.0.1/tcp/{taken.getsockname()[1]}"
         ran = home.cli("run", "--no-mdns", "--listen", used, check=False)

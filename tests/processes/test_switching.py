@@ -1,4 +1,4 @@
-"""A swarm that is alone joins another federation with one command, and goes on with its work there."""
+"""A lone swarm joins another federation with one command, and continues its work there."""
 
 from __future__ import annotations
 

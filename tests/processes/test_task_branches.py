@@ -41,7 +41,7 @@ def answered(home, answer, *arguments):
         return terminal.text
 
 
-def test_history_goes_out_and_a_branch_comes_back_over_two_turns(cli, tmp_path):
+def test_history_is_sent_and_a_branch_is_returned_over_two_turns(cli, tmp_path):
     repo = repository(tmp_path / "project", {"a": "a\n"})
     head = sh(repo, "git rev-parse HEAD")
     script = "git rev-parse HEAD; echo 1 >> a; git commit -qam one; git rev-parse HEAD"
@@ -103,7 +103,7 @@ def test_parallel_steps_end_as_one_branch_and_a_conflict_goes_to_an_agent(cli, t
     assert f"`zenmesh plan run {file} --wait --keep-base` to retry the failed and cancelled steps" in second.err
 
 
-def test_a_plan_names_the_files_that_an_earlier_step_has_left_at_its_lender(cli, tmp_path):
+def test_plan_reports_ignored_files_left_at_an_earlier_steps_lender(cli, tmp_path):
     repository(tmp_path / "project", {".gitignore": "dist\n"})
     steps = STEP.format("one", "mkdir dist; touch dist/a.py") + STEP.format("two", "touch b") + 'needs = ["one"]\n'
     (file := tmp_path / "chain.toml").write_text(steps)
@@ -134,7 +134,7 @@ def test_the_branch_of_a_plan_follows_a_later_exclude_in_the_settings(alpha, tmp
     assert sh(repo, "git ls-tree --name-only later").split() == ["a", "b"]
 
 
-def test_a_new_rule_names_the_open_steps_that_still_have_its_file(cli, tmp_path):
+def test_new_ignore_rule_warns_about_open_steps_that_contain_the_file(cli, tmp_path):
     repo = repository(tmp_path / "project", {"a": "a\n", "salaries": "private"})
     steps = STEP.format("one", "sleep 600") + STEP.format("two", "true") + 'needs = ["one"]\n'
     (file := tmp_path / "slow.toml").write_text(steps)
@@ -150,7 +150,7 @@ def test_a_new_rule_names_the_open_steps_that_still_have_its_file(cli, tmp_path)
     assert "salaries" not in before + second + cli(*status).err
 
 
-def test_a_step_that_the_node_refuses_is_named_by_its_line(cli, tmp_path):
+def test_rejected_step_is_reported_with_its_line_number(cli, tmp_path):
     repository(tmp_path / "project", {"a": "a\n"})
     steps = STEP.format("one", "true") + STEP.format("two", "true").replace("shell", "shel")
     (file := tmp_path / "slip.toml").write_text(steps)
@@ -181,7 +181,7 @@ def test_a_coding_agent_drafts_a_plan_that_runs(tmp_path):
     assert sh(repo, "git show p:a").endswith("2\n")
 
 
-def test_an_edit_repeats_a_finished_plan_only_after_a_yes(alpha, tmp_path):
+def test_edit_reruns_a_finished_plan_only_after_confirmation(alpha, tmp_path):
     repo = repository(tmp_path / "project", {"a": "old\n"})
     (file := tmp_path / "asks.toml").write_text(STEP.format("one", "cp a copy"))
     typed(alpha, *(run := ("plan", "run", str(file), "--wait")))
@@ -191,7 +191,7 @@ def test_an_edit_repeats_a_finished_plan_only_after_a_yes(alpha, tmp_path):
         assert sh(repo, "git show asks:copy") == copy
 
 
-def test_a_clean_up_deletes_unapplied_work_only_after_a_yes(alpha, cli, tmp_path):
+def test_cleanup_deletes_unapplied_work_only_after_confirmation(alpha, cli, tmp_path):
     repo = repository(tmp_path / "project", {"a": "a\n"})
     submit = "task", "submit", "--type", "shell", "--repo", repo, "--json", "--text"
     applied, left = (typed(alpha, *submit, f"touch {how}", f"--{how}").json["id"][:8] for how in ("apply", "wait"))

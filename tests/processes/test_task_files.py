@@ -1,4 +1,4 @@
-"""Bytes, trees and repositories go through real nodes and the command line, and come back whole."""
+"""Bytes, trees and repositories round-trip intact through real nodes and the command line."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def test_a_patch_has_the_work_before_and_after_a_move(homes, tmp_path):
     assert sh(top, "git status -s --ignored").splitlines() == [" D a", " M b", " D c", "?? d"]
 
 
-def test_a_second_turn_brings_the_first_one_along(homes, tmp_path):
+def test_second_turn_includes_the_changes_of_the_first(homes, tmp_path):
     bob, top = homes["bob"], repository(tmp_path / "my shop", {"app.py": LINES})
     first = bob.cli("task", "submit", "--type", "shell", "--repo", str(top), "--text", "echo 1 >> app.py", "--wait")
     write(top, {"app.py": "mine\n" + LINES})
@@ -137,7 +137,7 @@ def test_a_dry_run_a_turn_without_changes_markers_and_an_undo(homes, tmp_path):
     assert "Run `zenmesh task apply --undo` with --conflicts" in run("apply", "--undo", code=1).stderr
 
 
-def test_only_new_files_come_back_and_only_their_new_chunks_travel(homes, tmp_path):
+def test_only_new_files_are_returned_and_only_new_chunks_are_transferred(homes, tmp_path):
     bob, large = homes["bob"], random.Random(1).randbytes(5 * MIB + 8)
     corpus, results = write(tmp_path / "corpus", {"texts/one": "one word"}), tmp_path / "results"
     (corpus / "large").write_bytes(large)

@@ -60,7 +60,7 @@ def show(home: Home, task: str) -> dict[str, Any]:
 
 
 @pytest.mark.sandbox
-def test_a_conversation_goes_on_when_its_relay_dies_in_a_turn(team: Team, tmp_path: Path) -> None:
+def test_conversation_continues_when_its_relay_dies_mid_turn(team: Team, tmp_path: Path) -> None:
     alice, bob, first = team.alice, team.bob, team.relay
     repo = repository(tmp_path / "shop", {"cart.py": "TAX = 0\n"})
     typed(alice, "lend", "small", "--mode", "acp", "--to", "bob", "--", sys.executable, small_acp_agent.__file__)
@@ -141,7 +141,7 @@ def test_a_move_outlives_a_restart_of_the_relay(team: Team, tmp_path: Path) -> N
     assert ended(carol, task)["result"] == {"starts": ["alice", "bob"], "sent": "hello"}
 
 
-def test_strangers_stop_no_member_and_an_open_port_ends_the_need_for_a_relay(team: Team) -> None:
+def test_non_members_cannot_block_members_and_an_open_port_replaces_the_relay(team: Team) -> None:
     alice, bob, net, relay = team.alice, team.bob, team.net, team.relay
     sources = [f"198.51.100.{host}" for host in range(100, 108)]
     net.give_stranger(sources)
@@ -171,7 +171,7 @@ def test_strangers_stop_no_member_and_an_open_port_ends_the_need_for_a_relay(tea
     assert finding(bob, "reach")["state"] == "ok"
 
 
-def test_without_a_relay_the_ticket_and_the_join_say_why_not(tmp_path: Path) -> None:
+def test_invite_and_join_explain_a_missing_relay(tmp_path: Path) -> None:
     with internet() as net, Federation(tmp_path) as federation:
         alice, bob = (federation.home(name, net.launch(place)).init() for place, name in enumerate(("alice", "bob")))
         alice.create_federation()

@@ -33,7 +33,7 @@ def up(home: Home, *arguments: str, typed: str = "") -> Home:
 
 @pytest.mark.smoke
 @pytest.mark.processes
-def test_up_founds_joins_and_starts_again(tmp_path: Path) -> None:
+def test_up_creates_joins_and_restarts(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alice = up(federation.home("alice"))
         assert alice.status()["federation_name"] == "grune-shop"
@@ -60,7 +60,7 @@ def test_up_founds_joins_and_starts_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.processes
-def test_an_address_and_the_yes_of_its_member_are_enough(tmp_path: Path) -> None:
+def test_join_needs_only_an_address_and_the_members_approval(tmp_path: Path) -> None:
     with Federation(tmp_path) as federation:
         alice = up(federation.home("alice"), "--swarm", "alice")
         line = "--swarm", "bob", "--bootstrap", alice.addresses()[0]
@@ -135,7 +135,7 @@ def test_an_address_leads_to_a_vote_where_the_policy_says_so(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("way", [("--join", "zm1nonsense"), ("--bootstrap", "/ip4/127.0.0.1/tcp/4150")])
-def test_a_bad_ticket_or_address_makes_no_home(tmp_path: Path, way: tuple[str, str]) -> None:
+def test_invalid_ticket_or_address_creates_no_home(tmp_path: Path, way: tuple[str, str]) -> None:
     assert command("up", *way, "--home", str(tmp_path / "new")).code == 2
     assert not (tmp_path / "new").exists()
 

@@ -1,4 +1,4 @@
-"""An agent that waits is not measured, and its limits hold when it works again. Sandboxes share one process."""
+"""An idle agent is not measured, and its limits apply once it works again. Sandboxes share one process."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ GROWTH = {
 
 
 @pytest.mark.parametrize("limit", GROWTH)
-async def test_a_limit_holds_after_a_wait(tmp_path: Path, limit: str) -> None:
+async def test_limit_applies_after_an_idle_period(tmp_path: Path, limit: str) -> None:
     pool = shell(closed=True, memory_mib=32, disk_mib=4, max_processes=8)
     async with working(tmp_path, pool, sandbox=bubblewrap(tmp_path)) as driver:
         assert (await driver.script(f"sleep 1; {GROWTH[limit]}; sleep 600")).error.endswith(limit)
@@ -65,7 +65,7 @@ async def test_a_step_is_reported_as_active_only_after_it_has_run(start) -> None
         process.kill()
 
 
-async def test_an_agent_that_is_watched_while_it_pauses_goes_on(start) -> None:
+async def test_agent_resumes_after_being_monitored_while_paused(start) -> None:
     process = await start("cat")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(process.wait)
@@ -81,12 +81,12 @@ async def test_an_agent_that_is_watched_while_it_pauses_goes_on(start) -> None:
         process.kill()
 
 
-async def test_sandboxes_that_start_together_get_no_descriptor_of_each_other(start) -> None:
+async def test_concurrently_started_sandboxes_share_no_file_descriptors(start) -> None:
     for process in [await start("ls -m /proc/self/fd; read line") for _ in range(8)]:
         assert await process.output.receive_some() == b"0, 1, 2, 3\n"  # the last is the listed directory
 
 
-async def test_a_sandbox_has_ended_when_all_its_processes_have_and_another_goes_on(start) -> None:
+async def test_sandbox_ends_with_all_its_processes_without_affecting_others(start) -> None:
     mark = f"600.{os.getpid()}"
     other, process = await start("cat"), await start(f"setsid sh -c 'echo; sleep 600; :' {mark} & read line; exit 3")
     await process.output.receive_some()

@@ -37,7 +37,7 @@ STEPS = ("work", "reject", "correct", "exclude", "remove", "rewind", "hide", "pu
 
 
 class Team:
-    """A user, her agent and a teammate. Each public method is a step."""
+    """A user, an agent and a teammate. Each public method is a step."""
 
     def __init__(self, top: Path, client: Client, cli: Machine, draw: random.Random) -> None:
         self._top, self._cli, self._draw, self._numbers = top, cli, draw, count(100_000)
@@ -91,7 +91,7 @@ class Team:
         place = self._places.pop()
         self._turn(self._edit(self._word(), place))
         self.pull(self._edit(self._word(), place))
-        if sh(self._shop, f"git status -s {place[0]}") == "":  # else her file would win in the next turn
+        if sh(self._shop, f"git status -s {place[0]}") == "":  # otherwise the user's file would win in the next turn
             self._turn("true")
             assert self._push("clash").code
         self._chat.apply(conflicts=True)

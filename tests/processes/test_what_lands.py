@@ -117,11 +117,11 @@ class Oracle:
 class Result:
     task: Task
     sent: str  # the user's tree at that time
-    applied: tuple[str, str] | None = None  # her trees before and after its apply
+    applied: tuple[str, str] | None = None  # the user's trees before and after it was applied
 
 
 class World:
-    """A user, her repository and her node. Each public method is a step."""
+    """A user with a repository and a node. Each public method is a step."""
 
     def __init__(self, shop: Path, client: Client, cli: Machine, told: list[str], draw: random.Random) -> None:
         self._shop, self._client, self._cli, self._told, self._draw = shop, client, cli, told, draw
@@ -273,7 +273,7 @@ class World:
 
 
 class Day:
-    """A user who chats about her repository, and uses git meanwhile. Each public method is a step."""
+    """A user who chats about a repository and uses git in between. Each public method is a step."""
 
     def __init__(self, shop: Path, client: Client, told: list[str], draw: random.Random) -> None:
         self._shop, self._client, self._told, self._draw = shop, client, told, draw
@@ -281,7 +281,7 @@ class Day:
         self._numbers = count()
         self._chat = Conversation(client, type="shell", repo=shop)
         self._turns: list[set[str]] = []  # the words of each turn
-        self._owed = set[str]()  # the agent's words that she has not rejected
+        self._owed = set[str]()  # the agent's marker words that the user has not rejected
         self._applies = 0  # since the last turn, and not undone
         self.turn()
 
@@ -324,7 +324,7 @@ class Day:
         waiting, edited = self._chat.diff().decode(), sh(self._shop, "git status --porcelain")
         task = self._chat.send(script)
         assert task.wait(120)["state"] == "DONE", task.info["error"]
-        for part in waiting.split("diff --git a/")[1:]:  # an edit that she is making rejects the lines in its way
+        for part in waiting.split("diff --git a/")[1:]:  # an uncommitted edit rejects the lines that conflict with it
             if any(
                 line.startswith(f"{(path := part.split()[0])} has a conflict, so the agent") for line in self._told
             ):
@@ -367,7 +367,7 @@ class Day:
             named = any("with your edits" in line for line in self._told)
             swept = any("git add" in turn["prompt"] for turn in self._chat.lineage())
             assert before <= committed()
-            assert before == committed() or named or swept, "it has committed her edits"
+            assert before == committed() or named or swept, "the user's edits were committed"
             left = _words(sh(self._shop, "git grep -h . HEAD"))
             assert self._on_disk() & self._turns[-1] <= left or any("uncommitted" in line for line in self._told)
 
@@ -379,7 +379,7 @@ class Day:
             assert gone.isdisjoint(_words(self._chat.diff().decode()))
 
     def _write(self, command: Callable[[], object]) -> object:
-        """Run a command that changes her files. It keeps all her words, and a conflict changes nothing."""
+        """Run a command that changes the user's files. All edits must survive, and a conflict must change nothing."""
         before, mine = self._git.now(), self._on_disk("mine")
         try:
             done = command()

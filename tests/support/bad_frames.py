@@ -1,4 +1,4 @@
-"""Malformed frames that any peer may send on a lane, each with its offence."""
+"""Malformed frames that any peer may send on a channel, each with its offence."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Stock py-libp2p hosts with Noise, Yamux and gossip, which tests use as strangers."""
+"""Stock py-libp2p hosts with Noise, Yamux and gossip, which tests use as non-members."""
 
 from __future__ import annotations
 

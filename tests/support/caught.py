@@ -37,7 +37,7 @@ def enough(search: Minimizer) -> None:
 
 
 def write(name: str) -> None:
-    """Search for a scenario that exposes a planted fault, and store it."""
+    """Search for a scenario that exposes an injected bug, and store it."""
     catch = hunt(CANARIES[name])
     if catch is None:
         raise SystemExit(f"{name}: no seed shows it")

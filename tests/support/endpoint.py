@@ -110,7 +110,7 @@ class Endpoint:
         return PeerId(peer)
 
     async def converse(self, peer: PeerId, channel: Channel = Channel.MESH) -> None:
-        """Make one round trip on a lane, and one by gossip unless it is JOIN."""
+        """Make one round trip on a channel, and one by gossip unless it is JOIN."""
         text = b"%d from %s" % (next(self._numbers), self.peer.encode())
         message = pack_message(MessageType.HELLO, text)
         self.network.send(peer, channel, message)

@@ -1,4 +1,4 @@
-"""Machines in network namespaces that all run the same line, and find each other by mDNS or by a name in DNS."""
+"""Machines in network namespaces that all run the same command, and find each other by mDNS or by a DNS name."""
 
 from __future__ import annotations
 

@@ -68,7 +68,7 @@ def field(number: int, content: bytes) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Attacker:
-    """A connected stranger; `topic` is one that the victim subscribes to."""
+    """A connected non-member; `topic` is one that the victim subscribes to."""
 
     bare: BareHost
     victim: ID
@@ -144,7 +144,7 @@ async def _never(*_: object) -> bytes:
 async def connected_attacker(
     address: str, topic: str = "topic", *, seed: int = 66, keys: KeyPair | None = None
 ) -> AsyncIterator[Attacker]:
-    """Connect a stranger to the victim at `address`, which ends in /p2p/…, and yield it."""
+    """Connect a non-member to the victim at `address`, which ends in /p2p/…, and yield it."""
     async with bare_host(keys or ed25519_keys(seed)) as bare:
         yield Attacker(bare, await bare.connect(address), topic)
 

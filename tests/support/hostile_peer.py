@@ -148,7 +148,7 @@ async def gossip_flood(rogue: Rogue) -> None:
 
 
 async def stranger_flood(rogue: Rogue) -> None:
-    """Send large frames as a stranger, faster than the limit for strangers allows."""
+    """Send large frames as a non-member, faster than the limit for non-members allows."""
     lane = await rogue.attacker.speak(Channel.MESH)
     await _for_ever(lane, encode_frame([pack_message(999, os.urandom(256 * KIB))]))
 

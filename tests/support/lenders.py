@@ -103,7 +103,7 @@ def pass_days(sim: SimFederation, days: float) -> None:
 
 
 def forget_feature(sim: SimFederation, lender: str, feature: Feature) -> None:
-    """Make alpha take a lender for a node that is too old for this feature."""
+    """Make alpha treat a lender as too old for this feature."""
     link = sim.node("alpha").context.links.get(sim[lender].peer)
     link.features = tuple(one for one in link.features if one != feature)
 

@@ -145,7 +145,7 @@ class Home:
         return self.cli("join", *arguments)
 
     def run(self, *arguments: str, listen: Sequence[str] = (LOOPBACK,), mdns: bool = False) -> Home:
-        """Start the node; returns at once (see `wait_ready`)."""
+        """Start the node, and return immediately (see `wait_ready`)."""
         assert self.process is None or self.process.poll() is not None, f"{self.name} runs already"
         command = [*ZENMESH, "run", "--home", str(self.directory), "--mdns" if mdns else "--no-mdns"]
         for address in listen:

@@ -55,7 +55,7 @@ class RayCluster(ExitStack):
         assert (started, process.poll()) == (True, None), log.read_text()
 
     def kill(self, name: str) -> None:
-        """End all processes of a machine at once."""
+        """Kill all processes of a machine."""
         self._machines[name].kill()
         self._machines[name].wait()
 

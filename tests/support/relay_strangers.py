@@ -1,4 +1,4 @@
-"""Strangers at a test's own relay: silent connections, garbage, and handshakes with a wrong token.
+"""Non-members at a test's own relay: silent connections, garbage, and handshakes with a wrong token.
 
     python -m tests.support.relay_strangers ADDRESS HOST…
 

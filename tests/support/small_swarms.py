@@ -193,7 +193,7 @@ class SimFederation:
         self.world.start(self[name])
 
     def restart(self, name: str, after: int = 0) -> None:
-        """Kill a node, and start it again: at once, or `after` so many microseconds."""
+        """Kill a node, and restart it immediately or `after` that many microseconds."""
         self.world.crash(self[name])
         if after:
             self.world.run(after)

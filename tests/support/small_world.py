@@ -229,12 +229,12 @@ class World(chaos.simulator.world.World):
         self.deliver(host, MessageReceived(peer=sender.peer, channel=channel, message=message))
 
     def unlink(self, one: Host, other: Host) -> None:
-        """Break the link between two hosts. Both notice at once."""
+        """Break the link between two hosts. Both notice immediately."""
         self.links.hang_up(one, other)
         self.links.hang_up(other, one)
 
     def partition(self, *groups: list[Host]) -> None:
-        """Cut the network between the groups. Both ends of each link notice at once."""
+        """Cut the network between the groups. Both ends of each link notice immediately."""
         for group, others in permutations(groups, 2):
             for one in group:
                 for other in others:

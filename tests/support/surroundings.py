@@ -1,4 +1,4 @@
-"""Gives the tests the same surroundings on every machine. A test about one of these settings sets it itself."""
+"""Gives the tests the same environment on every machine. A test that depends on a setting overrides it itself."""
 
 from __future__ import annotations
 

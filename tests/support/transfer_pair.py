@@ -142,7 +142,7 @@ class Nodes:
         heapq.heappush(self._heap, (self.now + milliseconds * MILLISECOND, next(self._numbers), call))
 
     def send(self, sender: Machine, effect: Send) -> None:
-        """Deliver messages in order on each lane. Those in flight are lost when the link breaks."""
+        """Deliver messages in order on each channel. Those in flight are lost when the link breaks."""
         code, payload = unpack_message(effect.message)
         body = cbor.decode_as(payload, BODIES[MessageType(code)])
         pair = frozenset((sender.peer, effect.peer))

@@ -1,4 +1,4 @@
-"""The web server converts Markdown to trees for the page."""
+"""The web server converts Markdown to element trees for the web UI."""
 
 from __future__ import annotations
 
@@ -88,11 +88,11 @@ def test_a_bad_request_is_refused(body: bytes) -> None:
     ],
     ids=lambda text: text[:20],
 )
-def test_a_review_hides_no_word(text: str) -> None:
+def test_review_rendering_hides_no_text(text: str) -> None:
     assert "SECRET" in text_of(parse_completely(text))
 
 
-def test_a_review_renders_ordinary_blocks_and_spells_out_what_has_no_shape() -> None:
+def test_review_renders_ordinary_blocks_and_shows_invisible_ones_as_text() -> None:
     text = "# A\n\n1. **b**\n2. [c](d.py)\n\n| e |\n|-|\n| f |\n\n---\ng\u200b"
     assert [tree[0] for tree in parse_completely(text)] == ["h3", "ol", "table", "hr", "p"]
     assert text_of(parse_completely(text)).endswith("g‹U+200B›")
@@ -100,7 +100,7 @@ def test_a_review_renders_ordinary_blocks_and_spells_out_what_has_no_shape() -> 
 
 
 @pytest.mark.long
-def test_files_stay_plain_if_their_colours_take_too_long(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_stay_plain_if_highlighting_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     files = [("a.py", ["", "pass"]), ("no language", ["pass"])]
     assert colours.coloured_files(files) == [[[], [["b", {"class": "keyword"}, "pass"]]], [["pass"]]]
     monkeypatch.setattr(colours, "PATIENCE_S", 0)

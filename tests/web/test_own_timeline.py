@@ -1,4 +1,4 @@
-"""The page that `zenmesh chaos timeline` draws from real nodes, in Chromium: it tells of a change of leader."""
+"""The page that `zenmesh chaos timeline` generates from real nodes shows a leader change in Chromium."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""The page in Chromium, on three real nodes. The viewer is alice; she and bob lend an editor each."""
+"""The web UI in Chromium, on three real nodes. The viewer is alice; alice and bob each lend an editor."""
 
 from __future__ import annotations
 
@@ -159,7 +159,7 @@ def test_drain_and_resume(scene: Scene) -> None:
         assert scene.alice.call("agents")["draining"] is draining
 
 
-def test_filters_and_pages_lead_to_a_task_that_says_why_it_waits(scene: Scene) -> None:
+def test_filters_and_pagination_lead_to_a_queued_task_with_its_reason(scene: Scene) -> None:
     holder = scene.submit("stay in the way", to="bob")
     next(iter(holder.events()))
     scene.open("agents")
@@ -248,7 +248,7 @@ def test_the_lender_stops_a_task(scene: Scene) -> None:
     assert task.wait()["error"] == "the lender stopped the task"
 
 
-def test_names_and_numbers_that_only_other_members_can_cause(scene: Scene) -> None:
+def test_names_and_usage_from_other_members_are_displayed_safely(scene: Scene) -> None:
     """Our commands refuse such names, and these agents have no model. So the test changes the answers in transit."""
     page = scene.page
 
@@ -324,7 +324,7 @@ def test_the_form_warns_when_it_names_a_blocked_swarm(scene: Scene) -> None:
         scene.alice.cli("lent", "unblock", "bob")
 
 
-def test_lose_another_node_and_then_the_own(scene: Scene) -> None:
+def test_outages_of_another_node_and_the_local_node_are_shown(scene: Scene) -> None:
     page = scene.page
     scene.open("map")
     expect(page.locator(".swarm.good")).to_have_count(3)

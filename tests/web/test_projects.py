@@ -157,7 +157,7 @@ def test_a_plan_waits_for_a_change_that_is_sent_back_and_then_accepted(scene: Sc
     assert plan.refresh()["state"] == "DONE"
 
 
-def test_only_the_owner_decides_and_the_borrower_reads_her_words(scene: Scene, tmp_path: Path) -> None:
+def test_only_the_owner_decides_and_the_borrower_sees_the_comment(scene: Scene, tmp_path: Path) -> None:
     alice, bob = scene.alice, scene.bob
     task = bob.node.submit("api", text="echo private >> orders.py; git commit -qam '<u>Add</u>'; touch .gitmodules")
     review = task.wait()["review"]["id"]
@@ -180,7 +180,7 @@ def test_only_the_owner_decides_and_the_borrower_reads_her_words(scene: Scene, t
     expect(alice.page.get_by_role("button", name="Accept")).to_have_count(0)
 
 
-def test_a_graph_follows_the_needs_says_why_steps_stopped_and_is_cancelled(scene: Scene) -> None:
+def test_plan_graph_shows_dependencies_and_reasons_and_can_be_cancelled(scene: Scene) -> None:
     bob = scene.bob
     steps = {
         "größe": {},
@@ -225,7 +225,7 @@ def test_a_plan_of_a_thousand_steps_is_explored_step_by_step(scene: Scene) -> No
     plan.cancel()
 
 
-def test_the_attempts_of_a_best_of_stand_side_by_side(scene: Scene, tmp_path: Path) -> None:
+def test_best_of_attempts_are_shown_side_by_side(scene: Scene, tmp_path: Path) -> None:
     bob = scene.bob
     typed(
         scene.alice.home, "lend", "sly", "--to", "bob", "--runs-code", "--", "sh", "-c", ": >test.sh >'test_<u>.py'"

@@ -187,7 +187,7 @@ def test_a_name_that_is_granted_again_does_not_revive_its_old_file(server: Serve
             node.call("status")
 
 
-def test_an_archive_brings_no_grant_back(tmp_path: Path) -> None:
+def test_restoring_an_archive_does_not_restore_grants(tmp_path: Path) -> None:
     cli = machine(tmp_path, "alpha")
     cli.json("access", "grant", "ci", "--scope", "read", "--out", str(tmp_path / "ci.pem"))
     cli.json("home", "export", str(tmp_path / "alpha.tar"))
@@ -196,7 +196,7 @@ def test_an_archive_brings_no_grant_back(tmp_path: Path) -> None:
     assert restored.json("access", "list") == {"grants": []}
 
 
-def test_wrong_credentials_are_named(server: Server, tmp_path: Path) -> None:
+def test_invalid_credentials_are_explained(server: Server, tmp_path: Path) -> None:
     Grants(server.cli.home).add("expired", Scope.READ, timedelta(seconds=-5), tmp_path / "expired")
     (tmp_path / "text").write_text("hello")
     for name, message in (("expired", "expired on"), ("text", "not a credentials file"), ("gone", "cannot read")):
@@ -217,11 +217,11 @@ def test_wrong_credentials_are_named(server: Server, tmp_path: Path) -> None:
         "web --token-lifetime 2h",
     ],
 )
-def test_bad_arguments_are_refused(server: Server, line: str) -> None:
+def test_invalid_arguments_are_rejected(server: Server, line: str) -> None:
     assert server.cli(*line.split()).code == 2
 
 
-def test_the_link_works_once_and_its_cookie_opens_only_the_page(server: Server) -> None:
+def test_login_link_works_once_and_its_cookie_opens_only_the_web_ui(server: Server) -> None:
     with client(server.site.page) as owner, client(server.site.page) as other:
         key = owner.get(server.site.link).headers["location"].removeprefix("/#key=")
         assert other.get(server.site.link).status_code == 401
@@ -261,7 +261,7 @@ def test_a_large_body_is_refused_before_it_is_sent(server: Server) -> None:
         node.call("memory/put", {"key": "large", "value": "x" * 20 * MAX_BODY})
 
 
-def test_silent_and_broken_connections_keep_nobody_out(server: Server) -> None:
+def test_idle_and_broken_connections_do_not_block_other_clients(server: Server) -> None:
     crowd = [socket.create_connection(("127.0.0.1", server.site.port)) for _ in range(MAX_HANDSHAKES + 10)]
     try:
         for line, garbage in zip(
@@ -282,7 +282,7 @@ def test_a_client_that_has_left_frees_its_connection(server: Server) -> None:
         line.close()
 
 
-def test_answers_fit_the_openapi_document(server: Server) -> None:
+def test_responses_match_the_openapi_document(server: Server) -> None:
     file = server.grant("reader", "read")
     with client(server.site.api, file) as caller:
         caller.headers.update(bearer(token_of(server.site.api, file)))

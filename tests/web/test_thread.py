@@ -1,4 +1,4 @@
-"""A conversation on the page, in Chromium. Bob borrows a small coding agent, which answers with its history."""
+"""A conversation in the web UI, in Chromium. Bob borrows a small coding agent, which answers with its history."""
 
 from __future__ import annotations
 
@@ -140,7 +140,7 @@ def test_an_open_thread_gets_questions_and_answers_them(scene: Scene) -> None:
     expect(scene.answer).to_contain_text("colour: Teal")
 
 
-def test_what_turns_have_left_comes_first_until_she_deals_with_it(scene: Scene) -> None:
+def test_turns_that_need_attention_are_listed_first_until_handled(scene: Scene) -> None:
     texts = "$ touch applied", "$ touch branched", "$ touch unwanted", "refuse", "<b>alone</b> ask"
     applied, branched, unwanted, failed, alone = tasks = [
         scene.node.submit("small", text=text, repo=scene.shop) for text in texts
@@ -187,7 +187,7 @@ def test_a_plan_is_rejected_and_then_approved(scene: Scene) -> None:
     expect(page.locator(".diff strong")).to_have_text("planned.py")
 
 
-def test_a_plan_that_nobody_saw_is_approved_later(scene: Scene) -> None:
+def test_unattended_plan_can_be_approved_later(scene: Scene) -> None:
     task = scene.node.submit("small", text="tidy up", repo=scene.shop, plan=True)
     task.wait()
     scene.page.goto(f"{scene.url}/#/conversations/{task.id}")
@@ -234,7 +234,7 @@ def test_what_an_agent_writes_stays_harmless(scene: Scene) -> None:
     assert scene.fits_a_phone()
 
 
-def test_words_whose_answer_was_lost_are_kept_and_said_once(scene: Scene) -> None:
+def test_message_is_kept_and_sent_once_if_the_response_is_lost(scene: Scene) -> None:
     page, task = scene.page, scene.begin("hello")
     scene.ended(1)
     page.route("**/v1/task/say", lambda route: (route.fetch(), route.abort()), times=1)
@@ -248,7 +248,7 @@ def test_words_whose_answer_was_lost_are_kept_and_said_once(scene: Scene) -> Non
     assert scene.node.conversation(task.id)["turn_count"] == 2
 
 
-def test_a_hidden_tab_stops_its_wait_and_a_reader_cannot_talk(scene: Scene, tmp_path: Path) -> None:
+def test_hidden_tab_stops_polling_and_a_reader_cannot_send_messages(scene: Scene, tmp_path: Path) -> None:
     page, task = scene.page, scene.begin("wait")
     expect(scene.answer).to_contain_text("waiting")
     show = "hidden => { Object.defineProperty(document, 'hidden', {value: hidden, configurable: true});"

@@ -68,7 +68,7 @@ def test_lanes_arrows_and_a_violation_are_drawn_and_its_text_stays_text(page: Pa
     assert page.locator("img").count() == 0
 
 
-def test_a_bare_trace_is_a_page_too(page: Page) -> None:
+def test_trace_without_messages_is_rendered(page: Page) -> None:
     show(page, Scenario(seed=1, swarms=1, faults_s=0, settle_s=0))
     expect(page.locator("canvas[data-arrows]")).to_have_attribute("data-arrows", "0")
     expect(page.locator("body")).to_contain_text("passed: no invariant was violated")

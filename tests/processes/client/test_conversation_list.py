@@ -1,4 +1,4 @@
-"""Conversations on real nodes: one id for life, the list, `--continue last`, and `zenmesh.Conversation`."""
+"""Conversations on real nodes: stable IDs, listing, `--continue last`, and `zenmesh.Conversation`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from zenmesh.files import Conflict
 pytestmark = pytest.mark.processes
 
 
-def test_a_conversation_is_continued_by_its_id_and_as_the_last_one_here(
+def test_conversation_is_continued_by_id_or_as_the_last_in_the_directory(
     alpha: Home, node: zenmesh.Client, repo: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cli, long = Machine(HomeOnDisk(alpha.directory)), "one " * 100 + "end"
@@ -55,7 +55,7 @@ def test_a_conversation_is_continued_by_its_id_and_as_the_last_one_here(
 
 
 @pytest.mark.parametrize(("is_old", "asked"), [(False, []), (True, ["/v1/status"])])
-def test_a_later_turn_asks_its_node_once_before_it_submits(
+def test_later_turn_queries_the_node_once_before_submitting(
     alpha: Home, node: zenmesh.Client, repo: Path, monkeypatch: pytest.MonkeyPatch, is_old: bool, asked: list[str]
 ) -> None:
     first, request, targets = node.submit("coder", text="one", repo=repo).wait(), SocketTransport.request, []
@@ -70,7 +70,7 @@ def test_a_later_turn_asks_its_node_once_before_it_submits(
     assert targets[: targets.index("/v1/task/submit")] == ["/v1/conversation/show", *asked]
 
 
-def test_pages_name_each_conversation_once_while_its_turns_are_archived(node: zenmesh.Client, repo: Path) -> None:
+def test_pagination_lists_each_conversation_once_during_archiving(node: zenmesh.Client, repo: Path) -> None:
     a, b, c = (zenmesh.Conversation(node, type="coder", repo=repo) for _ in range(3))
     for one in (a, b, c):
         one.send("one").wait()
@@ -110,7 +110,7 @@ def test_work_is_applied_undone_and_continued(node: zenmesh.Client, repo: Path) 
         talk.undo()
 
 
-def test_a_rewind_holds_for_other_clients_and_changes_nothing_in_a_conflict(node: zenmesh.Client, repo: Path) -> None:
+def test_rewind_applies_to_other_clients_and_changes_nothing_on_conflict(node: zenmesh.Client, repo: Path) -> None:
     talk, app = zenmesh.Conversation(node, type="shell", repo=repo), repo / "app.py"
     for script in ("echo a >> app.py", "echo b >> app.py", "touch c"):
         talk.send(script).wait()
@@ -147,7 +147,7 @@ def test_a_rewind_keeps_the_excludes_and_limits_of_later_turns(node: zenmesh.Cli
 
 
 @pytest.mark.smoke
-def test_a_commit_follows_a_switch_and_outlasts_an_undo(alpha: Home, tmp_path: Path) -> None:
+def test_commit_follows_a_branch_switch_and_survives_an_undo(alpha: Home, tmp_path: Path) -> None:
     told: list[str] = []
     repo = repository(tmp_path / "repo", {"a": "a\n"})
     talk = zenmesh.Conversation(zenmesh.Client(alpha.directory, on_warning=told.append), type="shell", repo=repo)

@@ -122,7 +122,7 @@ async def test_a_session_is_cancelled_listed_and_loaded_and_outlives_its_editor(
         await screen.until(lambda: "waiting" in screen.text())
         first = last_task(bob)["id"]
         await agent.cancel(session_id=session)
-        stopped, turn = turn, asyncio.create_task(say(agent, session, "Go on, and wait"))  # at once
+        stopped, turn = turn, asyncio.create_task(say(agent, session, "Go on, and wait"))  # immediately
         assert await stopped == "cancelled"
         await screen.until(lambda: screen.text().count("waiting") == 2 and "Stopped." in screen.text())
         assert last_task(bob)["continues"] == first
@@ -165,7 +165,7 @@ async def test_a_cancelled_request_stops_its_turn_and_steering_starts_one(bob, s
 
 @pytest.mark.smoke
 @in_asyncio
-async def test_a_turn_is_steered_asks_and_gets_files_and_choices(bob, shop):
+async def test_turn_supports_steering_questions_attachments_and_model_choice(bob, shop):
     (shop / ".env").write_text("KEY=attached\n")
     async with editor(screen := Screen("Send it", "Blue"), bob.directory) as agent:
         session = await new_session(agent, shop)
@@ -228,7 +228,7 @@ async def test_the_mode_follows_the_repository_the_user_and_turns_from_elsewhere
 
 
 @in_asyncio
-async def test_what_is_in_the_way_is_told(bob, shop, tmp_path):
+async def test_errors_explain_what_blocks_a_session(bob, shop, tmp_path):
     async def refusal(agent, directory, text="Hello"):
         with pytest.raises(acp.RequestError) as caught:
             await say(agent, await new_session(agent, directory), text)
@@ -248,7 +248,7 @@ async def test_what_is_in_the_way_is_told(bob, shop, tmp_path):
 
 @pytest.mark.parametrize(("options", "sent"), [((), True), (("--no-settings",), False)])
 @in_asyncio
-async def test_personal_files_travel_unless_the_settings_are_ignored(bob, shop, tmp_path, monkeypatch, options, sent):
+async def test_personal_files_are_sent_unless_settings_are_ignored(bob, shop, tmp_path, monkeypatch, options, sent):
     own = {"settings.toml": '[personal]\ninstructions = "me.md"\n', "me.md": "Call me Captain Okapi.\n"}
     monkeypatch.setenv("XDG_CONFIG_HOME", str(repository(tmp_path / "config" / "zenmesh", own).parent))
     async with editor(screen := Screen(), bob.directory, *options) as agent:
@@ -257,7 +257,7 @@ async def test_personal_files_travel_unless_the_settings_are_ignored(bob, shop, 
 
 
 @in_asyncio
-async def test_a_warning_about_personal_files_comes_once(bob, shop, tmp_path, monkeypatch):
+async def test_personal_files_warning_is_shown_once(bob, shop, tmp_path, monkeypatch):
     own = {"settings.toml": '[personal]\ninstructions = "gone.md"\n'}
     monkeypatch.setenv("XDG_CONFIG_HOME", str(repository(tmp_path / "config" / "zenmesh", own).parent))
     async with editor(screen := Screen(), bob.directory) as agent:
@@ -269,7 +269,7 @@ async def test_a_warning_about_personal_files_comes_once(bob, shop, tmp_path, mo
 
 @pytest.mark.long
 @in_asyncio
-async def test_a_block_holds_in_a_session_that_has_chosen_the_lender(bob, shop):
+async def test_block_applies_to_a_session_that_already_chose_the_lender(bob, shop):
     async with editor(Screen(), bob.directory) as agent:
         session = await new_session(agent, shop)
         await agent.set_config_option(config_id="lender", session_id=session, value="small@alice")

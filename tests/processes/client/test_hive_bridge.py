@@ -79,20 +79,20 @@ def hive(homes, tmp_path):
 
 
 @pytest.mark.smoke
-def test_only_named_namespaces_leave_and_never_the_token(hive):
+def test_only_named_namespaces_are_shared_and_never_the_token(hive):
     for key, value in {"big": "x" * 20_000, "k" * 200: "v", "token": f"it is {TOKEN}", "a/b é": "x" * 15_998}.items():
         store(hive.directory, "notes", key, value)
     store(hive.directory, "private", "k", "v")
     hive.bridge.step()
     hive.bridge.step()
     assert hive.node.memory.keys(swarm="alpha") == ["hive/notes/a/b é"]
-    assert len(hive.said) == 3, "each problem is told once"
+    assert len(hive.said) == 3, "each problem is reported once"
     hive.restart(shared=())
     hive.bridge.step()
     assert hive.node.memory.keys(swarm="alpha") == []
 
 
-def test_entries_of_others_stay_text_and_are_no_requests(hive, homes):
+def test_entries_from_other_swarms_are_not_treated_as_requests(hive, homes):
     homes[1].put("hive/federation:requests/theirs", {"type": "shell", "text": "true"})
     homes[1].put("hive/notes/k", "a\x1b[2J\r\nb")
     assert hive.read("swarm:beta:notes", "k") == "a\ufffd[2J\r\nb"
@@ -139,7 +139,7 @@ def test_agents_are_borrowed_once_used_and_released(hive):
     assert stored(hive.directory, "federation:leases") == {}
 
 
-def test_a_repository_goes_without_the_hives_files_even_if_git_tracks_them(hive):
+def test_hive_files_are_not_sent_even_if_git_tracks_them(hive):
     git(workshop.repository(hive.directory), "add", "-A")
     first = hive.ask("look", {"type": "shell", "text": "git ls-files", "repo": True})
     second = hive.ask("again", {"text": "git ls-files", "continues": first["task"]})
@@ -189,7 +189,7 @@ def test_a_hive_votes_and_proposes_only_if_its_owner_allows_it(hive, homes):
     assert "alpha" in hive.read("federation:proposals", hive.ask("ask", {"op": "propose", **fields})["proposal"])
 
 
-def test_the_command_refuses_a_second_bridge_and_a_role_that_nothing_executes(hive, homes):
+def test_command_rejects_a_second_bridge_and_a_role_without_an_agent(hive, homes):
     def refusal(home, *options):
         return home.cli("hive", "attach", str(hive.directory), *options, check=False).json["error"]["message"]
 
@@ -197,7 +197,7 @@ def test_the_command_refuses_a_second_bridge_and_a_role_that_nothing_executes(hi
     assert "no agent is configured for the role tester" in refusal(homes[1], "--lend", "tester")
 
 
-def test_a_plan_runs_once_sends_no_files_of_the_hive_and_leaves_the_owners_alone(hive):
+def test_plan_runs_once_omits_hive_files_and_cannot_cancel_the_owners_plan(hive):
     git(workshop.repository(hive.directory), "add", "-A")
     first = {"type": "shell", "text": "git ls-files; touch new", "repo": True}
     steps = {"first": first, "next": {**first, "text": "ls new; exit 3", "needs": ["first"]}}
@@ -212,7 +212,7 @@ def test_a_plan_runs_once_sends_no_files_of_the_hive_and_leaves_the_owners_alone
 
 
 @pytest.mark.sandbox
-def test_a_task_on_a_lenders_project_is_pending_until_she_has_decided(hive, homes, tmp_path_factory):
+def test_task_on_a_lenders_project_is_pending_until_reviewed(hive, homes, tmp_path_factory):
     api = repository(tmp_path_factory.mktemp("api"), {"fields": "id\n"})
     typed(homes[1], "lend", "api-dev", "--works-on", api, "--about", "the API", "--to", "alpha", "--", "sh")
     assert json.loads(hive.read("federation:agents", "beta:api-dev"))["about"] == "the API"

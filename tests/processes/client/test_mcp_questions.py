@@ -1,4 +1,4 @@
-"""The user's own agent asks a project through `zenmesh mcp`, within her settings."""
+"""The user's own agent queries a project through `zenmesh mcp`, within the user's settings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The user's own agent requests a change through `zenmesh mcp`, which asks her by elicitation."""
+"""The user's own agent requests a change through `zenmesh mcp`, which asks for confirmation by elicitation."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 WORDS = "echo currency >> fields"
 
 
-def test_a_request_needs_her_yes_and_a_later_session_learns_the_decision(tmp_path: Path) -> None:
+def test_request_needs_approval_and_a_later_session_gets_the_decision(tmp_path: Path) -> None:
     from mcp import Client  # slow to import, and every worker collects this file
     from mcp.types import ElicitResult
 

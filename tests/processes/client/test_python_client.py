@@ -60,7 +60,7 @@ def test_the_manual_runs_from_a_wheel_and_passes_mypy(alpha: Home, repo: Path, t
 
 
 @pytest.mark.smoke
-def test_a_large_json_value_travels_both_ways(node: zenmesh.Client) -> None:
+def test_large_json_value_round_trips(node: zenmesh.Client) -> None:
     value = {"text": "grüße " * 300_000}
     assert node.submit("cat", value).result(60) == value
 
@@ -75,7 +75,7 @@ def test_a_failed_task_keeps_its_report(node: zenmesh.Client, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
-def test_a_wait_can_be_given_up_and_the_task_goes_on(alpha: Home, backend: str) -> None:
+def test_task_continues_after_a_wait_is_abandoned(alpha: Home, backend: str) -> None:
     async def main() -> None:
         async with zenmesh.AsyncClient(alpha.directory) as node:
             task = await node.submit("shell", text="echo begun >&2; sleep 600")
@@ -125,7 +125,7 @@ def test_memory_is_written_read_and_watched(node: zenmesh.Client) -> None:
 
 
 @pytest.mark.smoke
-def test_a_node_is_drained_and_takes_work_again(node: zenmesh.Client) -> None:
+def test_node_is_drained_and_resumed(node: zenmesh.Client) -> None:
     assert node.drain(wait=True)["draining"]
     assert not node.drain(undo=True)["draining"]
 

@@ -100,7 +100,7 @@ def in_terminal(alpha: Home, *arguments: str) -> Iterator[Terminal]:
             os.close(keyboard)
 
 
-def test_words_steer_a_turn_and_then_begin_the_next(cli: Machine, node: zenmesh.Client, repo: Path) -> None:
+def test_message_steers_a_running_turn_or_starts_the_next(cli: Machine, node: zenmesh.Client, repo: Path) -> None:
     task = node.submit("coder", text="$ echo 'x = 2' > app.py\nwait", repo=repo)
     until(task, "waiting")
     assert "message to coder-1 on beta" in cli("task", "say", task.id[:8], "use tabs").out
@@ -118,7 +118,7 @@ def test_words_steer_a_turn_and_then_begin_the_next(cli: Machine, node: zenmesh.
     assert (repo / "app.py").read_text() == "x = 3\ny = 1\n"
 
 
-def test_no_new_turn_sends_a_file_that_was_ruled_out(alpha: Home, repo: Path) -> None:
+def test_new_turn_never_sends_a_newly_excluded_file(alpha: Home, repo: Path) -> None:
     node = zenmesh.Client(alpha.directory, on_warning=(warnings := list[str]()).append)
     task = node.submit("coder", text="wait", repo=repo)
     until(task, "waiting")
@@ -139,7 +139,7 @@ def test_no_new_turn_sends_a_file_that_was_ruled_out(alpha: Home, repo: Path) ->
     assert "app.py" not in [os.fsdecode(one.path) for one in sent_to(node, task.say("go on"))]
 
 
-def test_a_retry_at_another_lender_names_a_file_that_was_ruled_out(alpha: Home, repo: Path) -> None:
+def test_retry_at_another_lender_warns_about_a_newly_excluded_file(alpha: Home, repo: Path) -> None:
     node = zenmesh.Client(alpha.directory, on_warning=(warnings := list[str]()).append)
     row = (task := node.submit("coder", text="hello", repo=repo)).wait(60)
     (repo / ".zenmeshignore").write_text("app.py\n")
@@ -149,7 +149,7 @@ def test_a_retry_at_another_lender_names_a_file_that_was_ruled_out(alpha: Home, 
     assert "continued on gamma with app.py, which your ignore rules now exclude" in warnings[0]
 
 
-def test_a_removed_conversation_leaves_the_history_of_the_chat(node: zenmesh.Client, repo: Path) -> None:
+def test_removed_conversation_is_deleted_from_the_prompt_history(node: zenmesh.Client, repo: Path) -> None:
     for text in ("wait\n", "another conversation", "use the decoy"):
         PromptHistory(repo).store_string(text)
     task = node.submit("coder", text="wait", repo=repo)
@@ -163,7 +163,7 @@ def sent_to(node: zenmesh.Client, turn: zenmesh.Task) -> Iterator[Entry]:
     return entries_of(bytes.fromhex(turn.wait(60)["sent_files"]), node._session.chunks())
 
 
-def test_an_undo_takes_back_a_turn_that_only_committed(cli: Machine, node: zenmesh.Client, repo: Path) -> None:
+def test_undo_reverts_a_turn_that_only_committed(cli: Machine, node: zenmesh.Client, repo: Path) -> None:
     task = node.submit("coder", text="$ echo 'x = 2' > app.py", repo=repo)
     task.wait(60)
     task.apply()
@@ -181,7 +181,7 @@ def test_an_answer_in_the_plan_mode_of_a_repository_has_no_changes(node: zenmesh
     assert (task.info["plan"], task.info["files"], task.changes()) == (False, None, [])
 
 
-def test_a_terminal_asks_right_there(alpha: Home, repo: Path) -> None:
+def test_questions_and_plans_prompt_in_the_terminal(alpha: Home, repo: Path) -> None:
     with in_terminal(alpha, "submit", "--type", "coder", "--text", "ask", "--wait") as terminal:
         for text in ("Which colour?", "2. Blue", "Your answer (a number or text): "):
             terminal.sees(text)
@@ -198,7 +198,7 @@ def test_a_terminal_asks_right_there(alpha: Home, repo: Path) -> None:
     assert (repo / "new.py").exists()
 
 
-def test_task_answer_without_an_answer_asks(alpha: Home, node: zenmesh.Client) -> None:
+def test_task_answer_prompts_if_no_answer_is_given(alpha: Home, node: zenmesh.Client) -> None:
     task = node.submit("coder", text="ask", attached=True)
     until(task, "Which colour?")
     with in_terminal(alpha, "answer", task.id, "--wait") as terminal:
@@ -218,7 +218,7 @@ def test_a_question_is_answered_from_another_terminal(cli: Machine, node: zenmes
     assert "no open question or plan" in cli("task", "answer", task.id, "2").err
 
 
-def test_a_plan_that_nobody_saw_is_approved_later(cli: Machine, node: zenmesh.Client, repo: Path) -> None:
+def test_unattended_plan_can_be_approved_later(cli: Machine, node: zenmesh.Client, repo: Path) -> None:
     ran = cli(
         "task", "submit", "--type", "coder", "--repo", str(repo), "--text", "$ touch new.py", "--plan", "--wait"
     )
@@ -229,7 +229,7 @@ def test_a_plan_that_nobody_saw_is_approved_later(cli: Machine, node: zenmesh.Cl
     assert [change.path for change in node.task(turn["id"]).changes()] == ["new.py"]
 
 
-def test_choices_hold_and_attachments_stay_out_of_the_changes(
+def test_choices_persist_and_attachments_are_not_part_of_the_changes(
     cli: Machine, node: zenmesh.Client, repo: Path, tmp_path: Path
 ) -> None:
     assert re.search(r"coder \(acp\) +beta +any +low high", cli("agents").out)
@@ -257,7 +257,7 @@ def test_a_model_answers_and_steers_through_mcp(node: zenmesh.Client, repo: Path
     assert "colour: Red" in tools.wait_task(id_, attached=True)
 
 
-def test_a_reader_can_neither_talk_nor_keep_an_agent_waiting(node: zenmesh.Client) -> None:
+def test_read_scope_can_neither_steer_nor_keep_an_agent_waiting(node: zenmesh.Client) -> None:
     assert SCOPES["task/say"] is SCOPES["task/answer"] is Scope.TASKS
     task = node.submit("coder", text="wait")
     until(task, "waiting")
@@ -267,7 +267,9 @@ def test_a_reader_can_neither_talk_nor_keep_an_agent_waiting(node: zenmesh.Clien
     assert [event["text"] for event in events if event["kind"] == "answered"] == ["nobody is attached"]
 
 
-def test_words_outlive_a_kill_of_both_nodes(swarms: tuple[Home, Home], node: zenmesh.Client, repo: Path) -> None:
+def test_steering_messages_survive_killing_both_nodes(
+    swarms: tuple[Home, Home], node: zenmesh.Client, repo: Path
+) -> None:
     alpha, beta = swarms
     task = node.submit("coder", text="wait", repo=repo)
     until(task, "waiting")

@@ -36,7 +36,7 @@ def test_two_turns_change_a_repository(cli: Machine, repo: Path) -> None:
     assert (repo / "app.py").read_text() == "x = 2\n# one\n# two\n"
 
 
-def test_a_patch_fits_git_and_a_conflict_changes_nothing(cli: Machine, alpha: Home, repo: Path) -> None:
+def test_patch_applies_with_git_and_a_conflict_changes_nothing(cli: Machine, alpha: Home, repo: Path) -> None:
     task = cli.json("task", "submit", "--type", "coder", "--repo", str(repo), "--text", "grüße", "--wait")["id"]
     subprocess.run(["git", "apply", "--check"], input=piped(alpha, "diff", task), cwd=repo, check=True)
     assert "+# grüße" in cli.json("task", "diff", task)["diff"]
@@ -47,7 +47,7 @@ def test_a_patch_fits_git_and_a_conflict_changes_nothing(cli: Machine, alpha: Ho
     assert len(cli.json("task", "apply", task)["changes"]) == 2
 
 
-def test_a_directory_tells_what_it_sends_and_what_was_deleted(cli: Machine, repo: Path, tmp_path: Path) -> None:
+def test_directory_task_reports_sent_and_deleted_files(cli: Machine, repo: Path, tmp_path: Path) -> None:
     submit = ("task", "submit", "--type", "shell", "--dir", str(repo), "--wait", "--text", "rm unused.py; ls -A")
     assert ".env" in cli(*submit).err
     task = cli.json(*submit, "--exclude", ".env", "--exclude", ".git*", "--out", str(tmp_path / "out"))
@@ -67,7 +67,7 @@ def test_raw_bytes_go_through_pipes(alpha: Home) -> None:
         *((output, True) for output in (b"a\r\n", b"K\xf6ln", b"\x1b[2J", b"3.10\n", b"a\n\n", b'{"a": 1, "a": 2}')),
     ],
 )
-def test_output_is_never_changed_in_silence(cli: Machine, tmp_path: Path, output: bytes, changed: bool) -> None:
+def test_output_is_never_changed_silently(cli: Machine, tmp_path: Path, output: bytes, changed: bool) -> None:
     (tmp_path / "input").write_bytes(output)
     ran = cli("task", "submit", "--type", "cat", "--input-file", str(tmp_path / "input"), "--wait")
     assert (ran.code, "--raw" in ran.err, "\x1b" in ran.out) == (0, changed, False)
@@ -96,7 +96,7 @@ def test_a_batch_keeps_its_order_and_retries_only_failures(cli: Machine, tmp_pat
     assert ([task["result"] for task in again["tasks"]], (tmp_path / "ran").read_text()) == ([1, 2, 3], "x\n")
 
 
-def test_a_batch_resumes_after_ctrl_c_and_a_finished_one_runs_anew(cli: Machine, alpha: Home, tmp_path: Path) -> None:
+def test_batch_resumes_after_ctrl_c_and_a_finished_batch_reruns(cli: Machine, alpha: Home, tmp_path: Path) -> None:
     note = f"echo x >> {tmp_path}/ran"
     (tmp_path / "lines").write_text(
         f"{note}; echo 1\n{note}; until [ -e {tmp_path}/gate ]; do sleep 0.05; done; echo 2"
@@ -138,6 +138,6 @@ def test_keys_are_listed_in_pages(cli: Machine) -> None:
         (["rm"], "which tasks"),
     ],
 )
-def test_a_mistake_is_named(cli: Machine, arguments: list[str], said: str) -> None:
+def test_usage_errors_name_the_problem(cli: Machine, arguments: list[str], said: str) -> None:
     ran = cli("task", *arguments)
     assert (ran.code, said in ran.err) == (2, True), ran.err
