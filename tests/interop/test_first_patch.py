@@ -97,7 +97,7 @@ def test_the_service_comes_back_after_a_crash_and_a_power_cut(users):
     assert any(
         now["state"] == "running" and now["pid"] != before["pid"] for now in (service(bob) for _ in patiently(90))
     )
-    assert "listening at /ip4/" in bob.run("zenmesh service logs").out
+    assert "listening on /ip4/" in bob.run("zenmesh service logs").out
     assert "service: zenmesh is running, but will stop when you log out" in bob.run("zenmesh doctor", check=False).out
     bob.power_off()
     bob.boot()

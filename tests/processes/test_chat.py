@@ -167,7 +167,7 @@ def test_a_conversation_stays_on_its_branch_is_rewound_and_is_committed(bob: Hom
         first = turn(chat, bob, "an apple\n$ echo 'y = 2' >> cart.py; touch extra")["id"]
         git(shop, "switch", "-qc", "twin")
         chat.enter("/status")
-        chat.shows("you are on branch twin, and")
+        chat.shows("you are on branch twin, but")
         chat.enter("a question")
         chat.shows("❯ 1. Start a new conversation")
         chat.press(ENTER)

@@ -26,7 +26,7 @@ def test_a_join_and_a_task_outlive_the_relays_restart(tmp_path: Path) -> None:
         wrong = address.text.replace(address.token, "0" * len(address.token))
         failure = f"cannot use the relay {address.name}: it does not accept the token"
         assert failure in typed(alice, "up", "--relay", wrong).out
-        assert f"the relay {address.name} is connected" in typed(alice, "up", "--relay", address.text).out
+        assert f"connected to the relay {address.name}" in typed(alice, "up", "--relay", address.text).out
         alice.wait_until(relays_of(1), "the relay")
         bob.join(alice.invite())
 

@@ -174,7 +174,7 @@ def test_only_the_owner_decides_and_the_borrower_sees_the_comment(scene: Scene, 
     expect(bob.card("Changes")).to_contain_text("+private")
     alice.open(f"reviews/{review}")
     expect(alice.card("Commits")).to_contain_text("<u>Add</u>")
-    expect(alice.page.locator(".notice.warn").filter(has_text=".gitmodules describes")).to_have_count(1)
+    expect(alice.page.locator(".notice.warn").filter(has_text=".gitmodules configures")).to_have_count(1)
     alice.decide("Reject", comment=MARKUP)
     expect(bob.card("Review")).to_contain_text(f"alice rejected the change. alice wrote{MARKUP}")
     expect(alice.page.get_by_role("button", name="Accept")).to_have_count(0)
