@@ -33,6 +33,7 @@ from zenmesh.errors import (
 
 __all__ = [
     "AsyncClient",
+    "AsyncLocalFederation",
     "AsyncMemory",
     "AsyncPlan",
     "AsyncTask",
@@ -40,6 +41,7 @@ __all__ = [
     "Client",
     "Conversation",
     "Event",
+    "LocalFederation",
     "Memory",
     "NoQuorum",
     "NotMember",
@@ -58,6 +60,8 @@ __all__ = [
     "WaitTimeout",
     "ZenmeshError",
     "connect",
+    "start_node",
+    "stop_node",
 ]
 
 _SUBMODULES = ("agent", "codes", "files", "results")
@@ -75,6 +79,7 @@ _DEFINED_IN = {
     "TaskOptions": "client.submission",
     "Transport": "client.transport",
     "connect": "client.client",
+    **dict.fromkeys(("AsyncLocalFederation", "LocalFederation", "start_node", "stop_node"), "local"),
 }
 
 if TYPE_CHECKING:
@@ -85,6 +90,7 @@ if TYPE_CHECKING:
     from zenmesh.client.task import Event, Task
     from zenmesh.client.transport import Transport
     from zenmesh.conversation.conversation import Conversation
+    from zenmesh.local import AsyncLocalFederation, LocalFederation, start_node, stop_node
     from zenmesh.plans.plan import Plan
 else:
 

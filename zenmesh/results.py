@@ -914,6 +914,8 @@ class Reloaded(TypedDict):
     """The agent types of pools that were removed."""
     needs_restart: NotRequired[bool]
     """Whether zenmesh's installed files have changed. If so, no agent starts until the node is restarted."""
+    code_changed: NotRequired[list[str]]
+    """The agent types whose code was edited. Each of their workers restarts after its current task."""
 
 
 class Unblocked(TypedDict):

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 import trio
 from msgspec import Struct
 
+from bootstrap.daemon.worker_code import code_version, importable_paths
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from bootstrap.home.socket_path import socket_directory
@@ -118,12 +119,15 @@ class Pools:
             self.agents.change(pools, sandbox, self._config.blocked)
             self.notify = self._config.notify
             self._report(NotifyConfigured(bool(self.notify)))
-        changed = [name for name in new if name in old and old[name] != new[name]]
+        kept = [(old[name], pool) for name, pool in new.items() if name in old]
+        changed = [pool.type for before, pool in kept if replace(before, code_version=pool.code_version) != pool]
         result: Reloaded = {
             "added": sorted(new.keys() - old),
             "changed": changed,
             "removed": sorted(old.keys() - new),
         }
+        if edited := [pool.type for before, pool in kept if "" != before.code_version != pool.code_version != ""]:
+            result["code_changed"] = edited
         if own_files.have_changed():
             result["needs_restart"] = True
         return Success(result=result)
@@ -162,6 +166,7 @@ class Pools:
         for warning in _warnings(config.agents, sandbox):
             LOGGER.warning("%s", warning)
         pools, self._config = pools_of(self._home, config, sandbox), config
+        pools = tuple(replace(pool, code_version=code_version(pool)) for pool in pools)
         return self._with_checker(pools), sandbox
 
 
@@ -277,6 +282,7 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
         shown = [_readable(path, pool, home) for path in pool.readable]
         tools = tuple(_readable(path, pool, home, "tools") for path in pool.tools)
         shown += [path for word in command if (path := _to_show(word, home))]
+        shown += importable_paths(command) if pool.confined else ()
         if pool.runs_code and pool.lend_to and sandbox.problem and pool.engine is Engine.LOCAL:
             why = f"no sandbox is available: {sandbox.problem}"
             LOGGER.warning(

@@ -12,13 +12,14 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from bootstrap.home.config import read_fields, render_config
+from bootstrap.home.home import Home
+from bootstrap.identity.founding import found_federation, found_home
 from chaos.live.checks import Evidence, Finding, Sighting, Status, caught
 from chaos.live.conditions import LinkConditions
 from chaos.live.networks import FaultyNetwork
-from chaos.live.settings import SHARED, built_in_pool, merged
+from chaos.live.settings import SHARED, built_in_pool
 from chaos.live.submitters import Submitter
-from chaos.live.swarm import INVITES, LIAR, Swarm
+from chaos.live.swarm import LIAR, Swarm
 from chaos.live.timeline import StoryStep
 from chaos.live.user_traces import lines_of
 from chaos.live.writers import Writer
@@ -26,6 +27,7 @@ from wire.errors import ZenmeshError
 
 PATIENCE_S = 90.0  # the timeout of every wait; many nodes on a small machine are slow
 POLL_S = 0.1
+STARTUP_POLL_S = 0.02
 
 Tell = Callable[[str], None]
 
@@ -44,7 +46,7 @@ class LiveCluster:
         self.writers: list[Writer] = []
         self.evidence = Evidence(swarms=names)
         self._network = ground
-        self._directory = directory
+        self.directory = directory
         self._tell = tell
         self.submitters: list[Submitter] = []
         self._began_writing: float | None = None
@@ -56,31 +58,49 @@ class LiveCluster:
 
     # forming and load
 
-    def form(self, agents: int = 0, settings: Mapping[str, Mapping[str, Any]] | None = None) -> None:
-        """Create the homes and the federation, and wait until all swarms agree and vote, and their agents are ready.
+    def form(
+        self,
+        agents: int = 0,
+        settings: Mapping[str, Mapping[str, Any]] | None = None,
+        *,
+        name: str = "chaos",
+        observed: bool = True,
+    ) -> None:
+        """Start the federation `name`, and wait until all swarms agree and vote, and their agents are ready.
 
-        Each swarm lends `agents` built-in agents, unless its `settings`, the fields of its config.toml, name pools.
+        Existing homes are reused. Each swarm lends `agents` built-in agents, unless its `settings`, the fields of its
+        config.toml, name pools. An `observed` run writes traces, and has a shared directory for its check.
         """
         self.say(f"setting up {len(self.swarms)} swarms on {self._network.name}")
-        self.shared.mkdir()
-        first, *others = self.swarms
+        if observed:
+            self.shared.mkdir()
         for number, swarm in enumerate(self.swarms):
-            swarm.zenmesh("init", "--swarm", swarm.name, "--project", "chaos")
-            config = swarm.path / "config.toml"
-            changes = {"agents": [built_in_pool(agents)] if agents else [], **(settings or {}).get(swarm.name, {})}
-            config.write_text(render_config(merged(read_fields(config), changes)), "utf-8")
+            if Home(swarm.path).is_free():
+                found_home(swarm.path, swarm.name, name, "lan", ())
+            pools = {"agents": [built_in_pool(agents)]} if agents else {}
+            swarm.configure({**pools, **(settings or {}).get(swarm.name, {})})
             self._network.settle(number, swarm)
-            swarm.arguments += ("--trace", str(self.trace_file(swarm.name)))
+            swarm.arguments += ("--trace", str(self.trace_file(swarm.name))) if observed else ()
             swarm.launch = self._network.launch(number)
-        first.zenmesh("federation", "create", "--name", "chaos", *INVITES)
-        self._start(first)
-        self.until(lambda looks: all(map(_operational, looks.values())), f"{first.name} is running", [first])
-        for swarm in others:
-            swarm.zenmesh("join", first.call("invite")["ticket"])
+        new = [swarm for swarm in self.swarms if Home(swarm.path).genesis() is None]
+        if new == self.swarms:
+            found_federation(Home.open(new.pop(0).path), name, "ticket", time.time_ns() // 1_000_000, invites=1000)
+        for swarm in self.swarms:
             self._start(swarm)
-        self.agree()
-        self.until(lambda looks: not any(map(_has_learner, looks.values())), "all swarms are voters")
-        self.until(lambda looks: all(map(_has_its_agents, self.swarms)), "all agents are ready")
+        members = [swarm for swarm in self.swarms if swarm not in new]
+        self.until(lambda looks: _operational(looks[members[0].name]), "all nodes are running", poll_s=STARTUP_POLL_S)
+        tickets = [members[0].call("invite")["ticket"] for _ in new]
+        for swarm, ticket in zip(new, tickets, strict=True):
+            swarm.call("join", ticket=ticket)
+        names = self.evidence.swarms
+        self.until(
+            lambda looks: _agreed(looks, names, len(names)) and not any(map(_has_learner, looks.values())),
+            "all swarms are voters",
+            poll_s=STARTUP_POLL_S,
+        )
+        self.say("all nodes are operational and have converged")
+        if observed:  # a local federation must start even if a saved pool is broken, so that `lend` can replace it
+            self.until(lambda looks: all(map(has_its_agents, self.swarms)), "all agents are ready")
 
     def write(self, pause_s: float) -> None:
         """Start a writer for each swarm. Each writes one value every `pause_s`."""
@@ -237,19 +257,24 @@ class LiveCluster:
         return looks
 
     def until(
-        self, holds: Callable[[Mapping[str, Status]], bool], what: str, swarms: Sequence[Swarm] | None = None
+        self,
+        holds: Callable[[Mapping[str, Status]], bool],
+        what: str,
+        swarms: Sequence[Swarm] | None = None,
+        *,
+        poll_s: float = POLL_S,
     ) -> None:
         """Wait until all `swarms` answer and `holds` is true of their statuses. Raises Stuck."""
         asked = swarms or self.swarms
         end = time.monotonic() + PATIENCE_S
         while len(looks := self.look(asked)) < len(asked) or not holds(looks):
-            ended = [f"{name} {what}" for name, what in self._ended()]
+            ended = [f"{name} {what} ({self.swarm(name).last_log_line()})" for name, what in self._ended()]
             if ended or time.monotonic() > end:
                 raise Stuck(
                     f"failed while waiting until {what}: "
                     + (", ".join(ended) or f"timed out after {PATIENCE_S:.0f} s")
                 )
-            time.sleep(POLL_S)
+            time.sleep(poll_s)
 
     def close(self, stuck: str | None) -> Evidence:
         """Stop the writers, collect the final state, end all processes, and return the evidence."""
@@ -289,7 +314,7 @@ class LiveCluster:
             swarm.end(signal.SIGTERM)
 
     def trace_file(self, name: str) -> Path:
-        return self._directory / f"{name}.trace"
+        return self.directory / f"{name}.trace"
 
     def _uncaught(self, looks: Mapping[str, Status]) -> list[str]:
         """Return the nodes in `looks` that have not penalized every hostile swarm yet."""
@@ -313,9 +338,10 @@ def _has_learner(look: Status) -> bool:
     return any(row["state"] == "LEARNER" for row in look["members"])
 
 
-def _has_its_agents(swarm: Swarm) -> bool:
-    """Return True if all agents of a swarm are ready. Raises Stuck if one cannot start."""
+def has_its_agents(swarm: Swarm, type_: str = "") -> bool:
+    """Return True if all agents of a swarm, or those of one type, are ready. Raises Stuck if one cannot start."""
     rows = swarm.ask("agents").get("agents")
+    rows = rows and [row for row in rows if type_ in ("", row["type"])]
     for row in rows or ():
         if row.get("problem"):
             raise Stuck(f"agent {row['agent']} on {swarm.name} failed to start: {row['problem']}")

@@ -4,6 +4,8 @@
 |---|---|---|---|---|
 | `LanNetwork` | nftables drops the frames | none | tickets, mDNS, announcements | root, `ip`, `nft` |
 | `LoopbackNetwork` | relays hold the bytes, or reset connections | relays | tickets, announcements | nothing |
+
+`DirectNetwork` is plain loopback without faults, for a local federation.
 """
 
 from __future__ import annotations
@@ -13,12 +15,15 @@ import subprocess
 from collections.abc import Collection, Sequence
 from typing import Any, Protocol
 
+from bootstrap.home.home import Home
+from bootstrap.home.keyfiles import NODE, read_key
 from chaos.live.conditions import LinkConditions, Links
 from chaos.live.lans import Lans
 from chaos.live.netns import missing, sweep
-from chaos.live.relays import Relays
+from chaos.live.relays import Relays, free_port
 from chaos.live.swarm import Launch, Swarm
 from wire.errors import Unavailable, UsageError
+from wire.ids import peer_id_of
 
 
 class FaultyNetwork(Protocol):
@@ -95,6 +100,39 @@ class LanNetwork:
         return functools.partial(self._lans.exec, number)
 
 
+class DirectNetwork:
+    """All nodes on loopback, connected directly. Their links cannot be degraded."""
+
+    name = "loopback"
+
+    def __init__(self, launch: Launch) -> None:
+        self._launch = launch
+        self._addresses: list[str] = []
+
+    def lacks(self, way: LinkConditions) -> str:
+        return "direct connections cannot be degraded"
+
+    def settle(self, number: int, swarm: Swarm) -> None:
+        """Make the node listen on a free port and dial the earlier nodes, whose ports change with each run."""
+        listen = f"/ip4/127.0.0.1/tcp/{free_port()}"
+        swarm.configure({"listen": [listen], "mdns": False, "bootstrap": list(self._addresses)})
+        self._addresses.append(f"{listen}/p2p/{peer_id_of(read_key(Home(swarm.path).keys, NODE).public)}")
+
+    def launch(self, number: int) -> Launch:
+        return self._launch
+
+    def _refuse(self, *arguments: object, **options: object) -> None:
+        raise UsageError(self.lacks(LinkConditions()))
+
+    partition = worsen = set_links = _refuse
+
+    def heal(self) -> None:
+        """Do nothing, since all links are clear."""
+
+    def close(self) -> None:
+        """Do nothing, since this network owns no resources."""
+
+
 class LoopbackNetwork:
     """All nodes on loopback, each behind its own relay."""
 
@@ -110,11 +148,7 @@ class LoopbackNetwork:
 
     def settle(self, number: int, swarm: Swarm) -> None:
         """Make the node listen behind its relay and announce the relay's address."""
-        config = swarm.path / "config.toml"
-        text = config.read_text("utf-8")
-        assert "\nannounce = []\n" in text, "a new home must not announce any address"
-        announced = f'\nannounce = ["{self._relays.announce(number)}"]\n'
-        config.write_text(text.replace("\nannounce = []\n", announced), "utf-8")
+        swarm.configure({"announce": [self._relays.announce(number)]})
         swarm.arguments += ("--no-mdns", "--listen", self._relays.listen(number))
 
     def launch(self, number: int) -> Launch:

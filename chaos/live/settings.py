@@ -23,7 +23,7 @@ _USED = (
     *("agents", "agents_each", "writes_per_minute", "tasks_per_minute", *LIVE_ONLY),
 )
 _IGNORED = ("core", "govern", "memo", "note", "digest")  # all hosts are healed, and the queens always govern
-_RESERVED = ("swarm", "listen", "announce", "mdns", "agents")  # fields of config.toml that the run sets
+RESERVED = ("swarm", "listen", "announce", "mdns", "agents")  # fields of config.toml that the run sets
 _VOTES = {
     Policy.APPROVE: ("approve",),
     Policy.REJECT: ("reject",),
@@ -38,7 +38,7 @@ def settings_of(scenario: Scenario, folder: Path) -> dict[str, dict[str, Any]]:
         raise UsageError(f"swarms: a live run supports at most {MAX_SWARMS} swarms")
     if simulated := [name for name in given(scenario) if name not in (*_USED, *_IGNORED)]:
         raise UsageError(f"the field {simulated[0]} is only supported in simulated runs: use `zenmesh chaos replay`")
-    if reserved := [name for name in scenario.config or () if name in _RESERVED]:
+    if reserved := [name for name in scenario.config or () if name in RESERVED]:
         raise UsageError(f"config: {reserved[0]} cannot be set, because the live run manages it")
     for pool in scenario.pools:
         if not set(pool.get("hosts", scenario.hosts)) & set(scenario.hosts):

@@ -16,9 +16,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from bootstrap.home.config import read_fields, render_config
 from bootstrap.home.home import Home
 from bootstrap.home.socket_path import find_socket
+from chaos.live.settings import merged
 from chaos.live.worker import DONE
+from mesh.storage.files import replace_file
 from wire.errors import Unavailable, ZenmeshError
 from zenmesh import Client
 from zenmesh.client.transport import SocketTransport
@@ -45,6 +48,13 @@ class Swarm:
     process: subprocess.Popen[bytes] | None = None
     environment: Mapping[str, str] = field(default_factory=dict)  # additional environment variables for the node
 
+    @property
+    def log_file(self) -> Path:
+        return self.path.with_name(f"{self.path.name}.log")
+
+    def last_log_line(self) -> str:
+        return self.log_file.read_text(errors="replace").strip().rpartition("\n")[2]
+
     def zenmesh(self, *arguments: str) -> str:
         """Run a command on this home and return its output. Raises Unavailable if it fails."""
         command = [*ZENMESH, *arguments, "--home", str(self.path)]
@@ -52,6 +62,11 @@ class Swarm:
         if done.returncode:
             raise Unavailable(f"`zenmesh {' '.join(arguments)}` failed: {done.stderr.strip() or done.stdout.strip()}")
         return done.stdout.strip()
+
+    def configure(self, changes: Mapping[str, Any]) -> None:
+        """Change fields of config.toml. Call this before the node starts."""
+        file = Home(self.path).config_file
+        replace_file(file, [render_config(merged(read_fields(file), changes)).encode()])
 
     def lend(self, kind: str, command: Sequence[str], count: int = 1) -> None:
         """Add a pool of JSON-lines agents. Call this before the node starts."""
@@ -63,7 +78,7 @@ class Swarm:
         """Start the node in the background. Its log file is next to the home directory."""
         command = [*self.command, "--home", str(self.path), *self.arguments]
         env = {**os.environ, **self.environment}
-        with self.path.with_suffix(".log").open("ab") as log:
+        with self.log_file.open("ab") as log:
             self.process = self.launch(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=env, start_new_session=True
             )

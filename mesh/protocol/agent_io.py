@@ -127,6 +127,7 @@ class Pool:
     price_table: str = ""  # directory of a downloaded `genai-prices` table; empty uses the bundled one
     project: str = ""  # the name under which borrowers find the repository of `works_on` or `knows`
     follow: bool = False  # fetch `base` from its remote, and start agents from the fetched commit
+    code_version: str = ""  # set by the node; it changes when the code of a long-running program is edited
 
     @property
     def confined(self) -> bool:

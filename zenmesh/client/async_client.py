@@ -216,7 +216,10 @@ class AsyncClient(_Wrapper[Client]):
             on_transfer=on_transfer,
             restrictions=restrictions,
         )
-        super().__init__(sync)
+        self._wrap(sync)
+
+    def _wrap(self, sync: Client) -> None:
+        self._sync = sync
         self.memory = AsyncMemory(sync.memory)
 
     async def __aenter__(self) -> Self:
@@ -249,6 +252,8 @@ class AsyncClient(_Wrapper[Client]):
     reject_review = _call(Client.reject_review)
     send_back = _call(Client.send_back)
     agents = _call(Client.agents)
+    lend = _call(Client.lend)
+    stop_lending = _call(Client.stop_lending)
     projects = _call(Client.projects)
     project = _call(Client.project)
     all_agents = _call(Client.all_agents)

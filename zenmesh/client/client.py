@@ -26,7 +26,7 @@ from zenmesh.client.submission import (
     preview_of,
     type_fields,
 )
-from zenmesh.client.target import StrPath, open_transport
+from zenmesh.client.target import StrPath, home_named, is_home, open_transport
 from zenmesh.client.task import ENDED, Task, printable
 from zenmesh.client.transport import Transport
 from zenmesh.codes import Coded
@@ -40,6 +40,8 @@ if TYPE_CHECKING:
     from datetime import datetime
 
     import zenmesh.results as results
+    from zenmesh.client.helper import Helper
+    from zenmesh.client.lending import Worker
     from zenmesh.files import Preview
     from zenmesh.plans.plan import Plan
     from zenmesh.plans.plan_file import PlanFile
@@ -84,7 +86,10 @@ class Client:
         on_transfer: Callable[[int, int], None] | None = None,
         restrictions: Restrictions = None,
     ) -> None:
+        self._home: Path | None = None
+        self._helper: Helper | None = None  # set for the nodes of a local federation
         if target is None or isinstance(target, str | os.PathLike):
+            self._home = home_named(target) if is_home(target) else None
             target = open_transport(target, credentials)
         self._session = Session(target, reconnect_s, on_warning or _log, on_transfer, restrictions)
         self._ahead = PackingAhead(self._session)
@@ -428,6 +433,51 @@ class Client:
     def agents(self) -> results.Agents:
         """List this node's agents and the agents that other swarms offer to it."""
         return cast("results.Agents", self._session.retry("agents"))
+
+    def lend(
+        self,
+        /,
+        type: str,
+        worker: Worker | None = None,
+        *,
+        count: int | None = None,
+        to: str | Sequence[str] | None = None,
+        closed: bool | None = None,
+        read: StrPath | Sequence[StrPath] | None = None,
+        env: str | Sequence[str] | None = None,
+        **settings: object,
+    ) -> dict[str, Any]:
+        """Lend agents of the given `type`, like `zenmesh lend`, and return the result of its `--json`.
+
+        `worker` is "module:function", a top-level function of a module, or a command as a list. A function receives a
+        `zenmesh.agent.Task`, and runs in a separate process with this program's interpreter and `sys.path`. If the
+        type already exists, only the arguments that you specify are changed. Workers whose code has changed are
+        restarted after their current task, and the result lists their types under "code_changed".
+
+        - `count`: the number of agents that run concurrently.
+        - `to`: the swarms that may borrow the agents. Defaults to all members.
+        - `closed`: whether to run them in the closed sandbox. Defaults to True, except in a `LocalFederation`.
+        - `read`: additional paths that the sandbox exposes.
+        - `env`: the names of the node's environment variables to pass to the agents.
+        - `settings`: any other fields of a pool in config.toml, such as `cost` or `max_duration_s`.
+
+        This edits the node's config.toml, so it raises `UsageError` for a remote node and inside a task.
+        """
+        from zenmesh.client import lending
+
+        lists = {"lend_to": to, "readable": read, "environment": env}
+        settings |= without_none(**{name: lending.as_list(value) for name, value in lists.items()})
+        settings |= without_none(command=worker and lending.command_of(worker), count=count, closed=closed)
+        lent = lending.change_pool(self._home, self._helper, type, settings)
+        for warning in warnings_in(lent):
+            self._session.warn(warning)
+        return lent
+
+    def stop_lending(self, type: str) -> None:
+        """Remove this node's agents of the given `type`, like `zenmesh lend --stop`. Running tasks finish."""
+        from zenmesh.client import lending
+
+        lending.change_pool(self._home, self._helper, type, None)
 
     def projects(self) -> list[results.OfferedProject]:
         """List the projects that this swarm can send requests to, including those whose owners are offline."""

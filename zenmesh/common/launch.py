@@ -6,6 +6,8 @@ from pathlib import Path
 from zenmesh.common import own_files
 
 LAUNCHER = str(Path(__file__).parents[2] / "zenmesh_launcher.py")
+# Set while a worker imports its function, so that a script without a `__main__` guard cannot start nodes recursively.
+IMPORTING = "ZENMESH_IMPORTING"
 
 
 def command(module: str, *arguments: str) -> list[str]:

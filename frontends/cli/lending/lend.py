@@ -41,7 +41,10 @@ def lend(
     type_: Annotated[
         str, typer.Argument(metavar="TYPE", help="The agent type that borrowers request, such as coder.")
     ],
-    command: Annotated[Texts, typer.Argument(metavar="-- COMMAND...", help="The program and its arguments.")] = None,
+    command: Annotated[
+        Texts,
+        typer.Argument(metavar="-- COMMAND...", help="The program and its arguments, or a Python MODULE:FUNCTION."),
+    ] = None,
     preset: Annotated[Text, _option("--preset NAME", f"Lend this coding agent: {listed(PRESETS)}.")] = None,
     to: Annotated[Texts, _option("--to SWARM", "Lend to this swarm, replacing the current list. Repeatable.")] = None,
     count: Annotated[
@@ -197,6 +200,7 @@ def lend(
 
     This command tests the program in its sandbox, writes config.toml, and updates the running node. If TYPE already
     exists, only the options that you specify are changed. An empty value, such as --available "", removes a setting.
+    Workers whose code has changed are restarted after their current task.
     """
     from frontends.cli.lending.lend_change import change_pool, remove_pool
     from mesh.protocol.agent_io import Lack
@@ -282,7 +286,8 @@ def lend(
 def reload(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """Reload the agent settings from config.toml.
 
-    Running tasks continue. The `notify` setting is also reloaded. Changing any other setting requires a restart.
+    Running tasks continue. Workers whose code has changed are restarted after their current task. The `notify`
+    setting is also reloaded. Changing any other setting requires a restart.
     """
     from frontends.cli.lending.lend_change import reload_pools
 
@@ -334,9 +339,12 @@ def _absolute(path: str) -> str:
 
 
 def _show_pool(pool: Pool, result: Result) -> None:
+    from bootstrap.daemon.worker_code import function_of
+    from frontends.cli.lending.lend_change import restart_notice
     from frontends.cli.lending.lend_quota import quota_text
     from mesh.agents.sandbox.sandbox import wants_closed
 
+    function, _ = function_of(pool.command)
     borrowers = "every member" if "*" in pool.lend_to else ", ".join(pool.lend_to)
     network = "network limited to " + ", ".join(pool.allow_hosts) if pool.allow_hosts else "no network"
     limits = {"MiB of memory": pool.memory_mib, "MiB of disk": pool.disk_mib, "processes": pool.max_processes}
@@ -345,7 +353,8 @@ def _show_pool(pool: Pool, result: Result) -> None:
     console.facts(
         {
             "type": f"{pool.type}, {counted(pool.count, 'agent')}",
-            "program": pool.preset or shlex.join(pool.command),
+            "program": pool.preset
+            or (f"{function}, with {pool.command[0]}" if function else shlex.join(pool.command)),
             "about": pool.about or None,
             "project": f"{pool.project}: it {serves}" if pool.project else None,
             "works on": f"{pool.works_on}, branch {branch}" if pool.works_on else None,
@@ -374,6 +383,8 @@ def _show_pool(pool: Pool, result: Result) -> None:
             "node": "updated" if result["running"] else "not running; start it with `zenmesh up`",
         }
     )
+    if "code_changed" in result:
+        console.say(restart_notice(result["code_changed"]))
     sys.stdout.flush()
     for warning in result["warnings"]:
         warn(warning)
@@ -386,7 +397,11 @@ def _show_removed(result: Result) -> None:
 
 
 def _show_reloaded(result: Result) -> None:
+    from frontends.cli.lending.lend_change import restart_notice
+
     if changes := {name: ", ".join(result[name]) for name in ("added", "changed", "removed") if result[name]}:
         console.facts(changes)
-    else:
+    if "code_changed" in result:
+        console.say(restart_notice(result["code_changed"]))
+    elif not changes:
         console.say("no changes to the agents")

@@ -3,26 +3,27 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 from bootstrap.daemon.pools import BUILT_IN, pools_of, sandbox_of
+from bootstrap.daemon.worker_code import function_of
 from bootstrap.home.config import Config
 from bootstrap.home.config_edit import ConfigFile, editing
 from bootstrap.home.home import Home
 from bootstrap.system.agents import newest_of
 from frontends.cli.asking import Result, ask, warn
 from frontends.cli.lending.borrowers import Members, access_warnings, edited, losing
+from frontends.cli.lending.lend_function import function_command, names_function, shell_python
 from frontends.cli.lending.lend_indexes import allowed_indexes, index_hints, token_entry
 from frontends.cli.lending.lend_program import find_command, find_preset
 from frontends.cli.lending.lend_project import knows_warnings, name_warnings, project_fields, project_warnings
 from frontends.cli.lending.lend_quota import cache_warnings, price_warnings, with_quota
 from frontends.cli.lending.lend_tools import environment_warnings, read_warnings, try_tools
 from frontends.cli.lending.lend_trial import try_pool
-from frontends.cli.lending.model_trial import try_model
 from mesh.agents.gateway.addresses import is_loopback
 from mesh.agents.gateway.apis import APIS
 from mesh.agents.gateway.control import key_problem
@@ -80,6 +81,7 @@ class Lent(TypedDict):
     warnings: list[str]
     trial: str | None  # the outcome of --try
     lost: list[str]  # the swarms that can no longer borrow it
+    code_changed: NotRequired[list[str]]  # the agent types whose workers restart because their code was edited
 
 
 def change_pool(
@@ -91,8 +93,18 @@ def change_pool(
     add: Sequence[str] = (),
     remove: Sequence[str] = (),
     more: Lack | None = None,
+    python: tuple[str, Sequence[str]] | None = None,
+    trusted: bool = False,
 ) -> tuple[Pool, Lent]:
-    """Add a pool, or update its `given` fields and its borrowers. On error, config.toml is left unchanged."""
+    """Add a pool, or update its `given` fields and its borrowers. On error, config.toml is left unchanged.
+
+    `python` is the interpreter and module search path for `module:function`; by default, those of the shell.
+    `trusted` means that all borrowers are the user's own programs, so a new pool is open by default.
+    """
+    if names_function(command := given.get("command", ())):
+        if given.get("mode", "lines") != "lines":
+            raise UsageError(f"{command[0]} is a Python function, which requires --mode lines")
+        given = {**given, "mode": "lines", "command": function_command(command[0], *(python or shell_python()))}
     if type_ == CHECKER and any(given.get("lend_to", add)):
         raise UsageError(f"{CHECKER} runs your own checks and cannot be lent: omit --to")
     members = Members(home)
@@ -101,7 +113,9 @@ def change_pool(
         if add or remove:
             listed = old.lend_to if old else file.pool(type_).get("lend_to", ())
             given = {**given, "lend_to": edited(listed, add, remove, members)}
-        new = {"type": type_, "closed": True, **(LIMITS if given.get("closed", True) else {})}
+        new: dict[str, Any] = {"type": type_}
+        if not trusted or given.get("closed"):
+            new |= {"closed": True, **(LIMITS if given.get("closed", True) else {})}
         if type_ == CHECKER:
             new |= {"command": list(BUILT_IN.command), "runs_code": True, "max_duration_s": BUILT_IN.max_duration_s}
             new |= {"lend_to": []}
@@ -143,7 +157,8 @@ def change_pool(
                 raise UsageError(f"--read {path}: no such file or directory")
         sandbox = sandbox_of(home, config)
         pools_of(home, config, sandbox)  # raises if the node could not start with this configuration
-        warnings = list(_warnings(pool, sandbox))
+        warnings = [] if trusted else list(_sandbox_warnings(pool, sandbox, given))
+        warnings += _warnings(pool, sandbox)
         warnings += name_warnings(pool, config.agents)
         warnings += environment_warnings(pool, before.get("tools", ()))
         # A broken agent must not prevent removing a borrower.
@@ -155,7 +170,8 @@ def change_pool(
         if "tools" in given and pool.engine is Engine.LOCAL:
             warnings += try_tools(home, config, pool)
         trial = _trial(home, config, pool) if with_trial else None
-        running = save_and_reload(home, file)
+        edited_types: list[str] = []
+        running = save_and_reload(home, file, edited_types.extend)
     lost = losing(old, pool, members)
     warnings += [
         *access_warnings(type_, lost, pool, members),
@@ -163,7 +179,10 @@ def change_pool(
     ]
     if pool.model_headers:  # a proxy header may contain a second key
         table["model_headers"] = [f"{header.partition(':')[0]}: ***" for header in pool.model_headers]
-    return pool, Lent(type=type_, pool=table, running=running, warnings=warnings, trial=trial, lost=lost)
+    lent = Lent(type=type_, pool=table, running=running, warnings=warnings, trial=trial, lost=lost)
+    if edited_types:
+        lent["code_changed"] = edited_types
+    return pool, lent
 
 
 def remove_pool(home: Home, type_: str) -> Lent:
@@ -245,6 +264,8 @@ def _check_models(pool: Pool, names: Iterable[str]) -> None:
 
 
 def _trial(home: Home, config: Config, pool: Pool) -> str:
+    from frontends.cli.lending.model_trial import try_model
+
     if not pool.model_api:
         raise UsageError(f"--try: agents of type {pool.type} do not use a model")
     tried = try_model(home, config, pool.type, as_hard_work=False)
@@ -253,11 +274,16 @@ def _trial(home: Home, config: Config, pool: Pool) -> str:
     return str(tried)
 
 
-def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
+def _sandbox_warnings(pool: Pool, sandbox: Sandbox, given: Mapping[str, Any]) -> Iterator[str]:
+    if wants_closed(pool) and "command" in given and (directories := function_of(pool.command)[1]):
+        yield f"the agent can read the Python modules and packages in {', '.join(directories)}"
     if not wants_closed(pool):
         yield "an open agent can use the network, and can read and write all your files outside the node's home"
     if sandbox.problem:
         yield f"without a sandbox, the agent can also read the node's keys ({sandbox.problem}): {sandbox.remedy}"
+
+
+def _warnings(pool: Pool, sandbox: Sandbox) -> Iterator[str]:
     if pool.knows:
         yield from knows_warnings(pool, sandbox)
     if pool.works_on:
@@ -304,11 +330,18 @@ def reload_pools(home: str | None) -> Result:
     return reloaded
 
 
-def save_and_reload(home: Home, file: ConfigFile) -> bool:
-    """Save the file and reload the node, rolling back if the reload fails. Return False if no node is running."""
+def restart_notice(types: Sequence[str]) -> str:
+    return f"the code of {', '.join(types)} has changed: each worker restarts after its current task"
+
+
+def save_and_reload(home: Home, file: ConfigFile, on_edited: Callable[[list[str]], None] | None = None) -> bool:
+    """Save the file and reload the node, rolling back if the reload fails. Return False if no node is running.
+
+    `on_edited` is called with the agent types whose code has changed, if any. By default, a notice is printed.
+    """
     file.save()
     try:
-        reload_pools(str(home.path))
+        types = reload_pools(str(home.path)).get("code_changed")
     except NotRunning:
         return False
     except ZenmeshError as error:
@@ -317,6 +350,10 @@ def save_and_reload(home: Home, file: ConfigFile) -> bool:
             file.checked()  # raises if this version does not know the field either
             raise node_too_old() from None
         raise
+    if types and on_edited:
+        on_edited(types)
+    elif types:
+        warn(restart_notice(types))
     return True
 
 

@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from bootstrap.daemon.pools import trial
+from bootstrap.daemon.worker_code import function_of
 from bootstrap.home.config import Config
 from bootstrap.home.home import Home
 from mesh.agents.sandbox.sandbox import wants_closed
@@ -43,7 +44,9 @@ class TrialRun:
 
 def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
     """Start a closed pool's agent once, and return warnings. Raises UsageError or ConfigError if it is unusable."""
-    if not wants_closed(pool):  # an open agent can access the user's files, so a test run could modify them
+    function, _ = function_of(pool.command)
+    # An open agent can access the user's files, so a test run could modify them. A function is only imported.
+    if not (wants_closed(pool) or function):
         return []
     ran = run_in_sandbox(home, config, pool, (), TRIAL_TIMEOUT_S[pool.mode])
     if pool.mode is Mode.ACP:
@@ -56,6 +59,9 @@ def try_pool(home: Home, config: Config, pool: Pool) -> list[str]:
                 f"the agent was not ready after {TRIAL_TIMEOUT_S[pool.mode]:.0f} s: check its state with `zenmesh"
                 " agents`"
             ]
+        if function:
+            hint = ". If it needs more files, add --read PATH" if wants_closed(pool) else ""
+            raise UsageError(f"failed to import {function}: {ran.complaint}{hint}")
         raise _failed(f'it exited before writing {{"op": "ready"}} ({ran.complaint})')
     elif pool.mode is Mode.ONCE and _READY.search(ran.output):
         raise UsageError("this program uses the JSON lines protocol: add --mode lines")

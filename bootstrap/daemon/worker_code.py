@@ -1,0 +1,109 @@
+"""Finds the source files of a pool's program, to expose them to its sandbox and to detect edits."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+
+from mesh.agents.sandbox.processes import script_of
+from mesh.protocol.agent_io import Mode, Pool
+
+FUNCTION_AGENT = ("-P", "-m", "zenmesh.function_agent")  # follows the interpreter in a command
+INSTALLED = ("site-packages", "dist-packages")
+MAX_ENTRIES = 20_000  # files and directories examined for one pool
+_MODULES = (".py", ".so")
+_SOURCES = (*_MODULES, ".pyz", ".js", ".mjs", ".cjs", ".ts", ".rb", ".pl", ".pm", ".php", ".lua", ".R", ".sh", ".jar")
+
+
+def function_of(command: Sequence[str]) -> tuple[str, Sequence[str]]:
+    """Return the `module:function` that a command runs and its import directories, or ("", ()) if it runs none."""
+    is_function = len(command) > 4 and tuple(command[1:4]) == FUNCTION_AGENT
+    return (command[4], command[5:]) if is_function else ("", ())
+
+
+def importable_paths(command: Sequence[str]) -> list[str]:
+    """Return the paths that a closed sandbox must expose for a lent function.
+
+    These are the modules and packages in its import directories, without hidden files, `.env` files and private keys.
+    """
+    return [str(path) for entry in _importable(command) for path in _without_secrets(entry)]
+
+
+def code_version(pool: Pool) -> str:
+    """Return a value that changes when a long-running agent's code is edited, or "" if no process outlives a task."""
+    if pool.mode is not Mode.LINES:
+        return ""
+    paths = [*(Path(word) for word in pool.command if os.path.isabs(word) and os.path.isfile(word))]
+    paths += _importable(pool.command)
+    # A closed sandbox exposes the script, but not the files next to it.
+    if not pool.confined and (index := script_of(pool.command)) is not None:
+        script = Path(pool.command[index])
+        if script.suffix in _SOURCES:
+            paths += (path for path in _children(script.parent) if path.suffix in _SOURCES or _has_code(path))
+    if os.path.isabs(pool.command[0]):
+        paths += Path(pool.command[0]).parent.parent.glob("lib/python*/site-packages")
+    paths += map(Path, pool.readable)
+    stamps = (stamp for path in dict.fromkeys(paths) for stamp in _stamps(path, is_named=True))
+    return hashlib.sha256(os.fsencode("".join(islice(stamps, MAX_ENTRIES)))).hexdigest()[:16]
+
+
+def _importable(command: Sequence[str]) -> Iterator[Path]:
+    reference, directories = function_of(command)
+    top = reference.partition(":")[0].partition(".")[0]  # it may be a namespace package
+    for directory in directories:
+        for path in _children(Path(directory)):
+            if path.suffix in _MODULES or path.name == top or os.path.isfile(path / "__init__.py"):
+                yield path
+
+
+def _has_code(directory: Path) -> bool:
+    return directory.name in ("lib", "src", "node_modules") or os.path.isfile(directory / "__init__.py")
+
+
+def _children(directory: Path, *, hidden: bool = False) -> list[Path]:
+    with suppress(OSError):
+        names = sorted(name for name in os.listdir(directory) if hidden or not name.startswith("."))
+        return [directory / name for name in names if name != "__pycache__"]
+    return []
+
+
+def _stamps(path: Path, *, is_named: bool = False) -> Iterable[str]:
+    """Yield one string for each entry below `path`. It is empty unless the entry is code.
+
+    Data files are ignored, because an agent's logs and databases change all the time.
+    """
+    if path.name in INSTALLED:
+        yield " ".join(child.name for child in _children(path) if child.suffix == ".dist-info")
+    elif path.name == "node_modules":
+        yield from _stamps(path / ".package-lock.json", is_named=True)
+    elif os.path.isdir(path):
+        yield ""
+        if (is_named or not os.path.islink(path)) and not os.path.exists(path / "os.py"):  # not the standard library
+            for child in _children(path):
+                yield from _stamps(child)
+    elif is_named or path.suffix in _SOURCES:
+        with suppress(OSError):
+            status = path.stat()
+            yield f"{path} {status.st_size} {status.st_mtime_ns}\n"
+    else:
+        yield ""
+
+
+def _without_secrets(path: Path) -> list[Path]:
+    """Return `[path]` if all of it may be exposed. Otherwise, return the parts that may."""
+    from zenmesh.files.borrower.secret_files import looks_secret
+
+    if path.name.startswith("."):
+        return []
+    if not os.path.isdir(path):
+        with suppress(OSError):
+            is_data = path.suffix not in _MODULES and path.is_file()
+            return [] if is_data and looks_secret(bytes(path), path.stat().st_size, path.read_bytes) else [path]
+        return []
+    children = [child for child in _children(path, hidden=True) if not child.is_symlink()]
+    parts = [part for child in children for part in _without_secrets(child)]
+    return [path] if parts == children else parts

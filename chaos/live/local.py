@@ -1,0 +1,88 @@
+"""The cluster behind `zenmesh.LocalFederation`: its directory, its settings and its lifetime."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+from bootstrap.home.config import check_config
+from chaos.live.cluster import PATIENCE_S, STARTUP_POLL_S, LiveCluster, Stuck, has_its_agents
+from chaos.live.networks import DirectNetwork
+from chaos.live.settings import MAX_SWARMS, RESERVED
+from chaos.live.swarm import Launch
+from mesh.protocol.agent_io import Pool
+from wire.errors import Busy, UsageError
+
+MARKER = ".local-federation"  # lists the swarms. It is locked while they are running
+OFFER_S = 5.0  # how long `lend` waits for the other nodes to learn of a pool
+
+
+@contextmanager
+def local_cluster(
+    names: Sequence[str], directory: Path | None, config: Mapping[str, Any], launch: Launch
+) -> Iterator[LiveCluster]:
+    """Start a federation in `directory`, or resume the one that is there, and stop it afterwards.
+
+    Without a `directory`, a temporary one is used. Raises UsageError, Busy and Stuck.
+    """
+    if not 1 <= len(names) <= MAX_SWARMS:
+        raise UsageError(f'specify 1 to {MAX_SWARMS} swarm names, for example LocalFederation("search", "shop")')
+    if reserved := [name for name in config if name in (*RESERVED, "bootstrap", "map_port", "relays")]:
+        raise UsageError(f"config: {reserved[0]} cannot be set, because the local federation manages it")
+    for name in names:
+        check_config({"swarm": name, "project": name, **config})
+        if names.count(name) > 1:
+            raise UsageError(f"the swarm name {name!r} is used twice")
+    with ExitStack() as stack:
+        if directory is None:
+            directory = Path(tempfile.mkdtemp(prefix="zenmesh-local-")).resolve()
+            stack.callback(shutil.rmtree, directory, ignore_errors=True)
+        stack.enter_context(_claimed(directory, names))
+        cluster = LiveCluster(names, DirectNetwork(launch), directory, lambda step: None)
+        stack.callback(cluster.end_all)
+        cluster.form(settings={name: {"project": name, **config} for name in names}, name="local", observed=False)
+        yield cluster
+
+
+def wait_for_pool(cluster: LiveCluster, lender: str, pool: Pool) -> None:
+    """Wait until a pool's agents have started and its borrowers can see it. Raises Stuck if an agent cannot start."""
+    swarm, deadline = cluster.swarm(lender), time.monotonic() + PATIENCE_S
+    while swarm in cluster.awake and not has_its_agents(swarm, pool.type):
+        if time.monotonic() > deadline:
+            raise Stuck(f"the agents of type {pool.type} did not start within {PATIENCE_S:.0f} s")
+        time.sleep(STARTUP_POLL_S)
+    deadline = time.monotonic() + OFFER_S
+    for other in cluster.awake:
+        while other is not swarm and {"*", other.name} & {*pool.lend_to} and time.monotonic() < deadline:
+            offers = other.ask("agents").get("offers", ())
+            if any((row["swarm"], row["type"], row["total"]) == (lender, pool.type, pool.count) for row in offers):
+                break
+            time.sleep(STARTUP_POLL_S)
+
+
+@contextmanager
+def _claimed(directory: Path, names: Sequence[str]) -> Iterator[None]:
+    """Lock a directory that is empty or was created for these swarms. Other homes must never be reconfigured."""
+    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if (found := os.listdir(directory)) and MARKER not in found:
+        raise UsageError(f"{directory} is not empty and does not contain a local federation: use a new directory")
+    with (directory / MARKER).open("a+") as marker:
+        try:
+            fcntl.flock(marker, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Busy(f"the local federation in {directory} is already running") from None
+        marker.seek(0)
+        if not (saved := marker.read().split()):
+            print(*names, file=marker, flush=True)
+        elif sorted(saved) != sorted(names):
+            raise UsageError(
+                f"{directory} contains the swarms {', '.join(saved)}: use those names, or a new directory"
+            )
+        yield

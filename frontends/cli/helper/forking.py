@@ -1,0 +1,62 @@
+"""Starts local nodes by forking the helper, so that a node's modules are imported once instead of once per node."""
+
+from __future__ import annotations
+
+import ctypes
+import gc
+import json
+import os
+import signal
+import subprocess
+import sys
+import threading
+from collections.abc import Sequence
+from importlib import import_module
+from typing import Any
+
+_PR_SET_PDEATHSIG = 1
+
+
+def preload_node() -> None:
+    """Import the modules that a node needs. Call this before importing anything that libp2p also imports."""
+    from mesh.runtime.stubs import import_libp2p_lean
+
+    if sys.platform == "linux":
+        gc.disable()  # importing creates little garbage
+        import_libp2p_lean()
+        for module in ("bootstrap.daemon.daemon", "mesh.runtime.network", "frontends.cli.node_process"):
+            import_module(module)
+        gc.freeze()  # a collection would copy the shared pages into each node
+        gc.enable()
+
+
+def launch_node(command: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
+    """Start `zenmesh run`, like `subprocess.Popen`. On Linux, the node is killed if the helper is."""
+    if sys.platform != "linux":  # the system libraries of macOS are not safe to use after a fork
+        return subprocess.Popen(command, **options)
+    helper, prctl = os.getpid(), ctypes.CDLL(None).prctl
+    can_fork = command[-3:-1] == ["run", "--home"] and threading.active_count() == 1
+
+    def in_child() -> None:
+        prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+        if os.getppid() != helper:
+            os._exit(1)
+        if can_fork:
+            try:
+                os._exit(_run_node(command[-1]))
+            finally:
+                os._exit(1)
+
+    return subprocess.Popen(command, preexec_fn=in_child, **options)
+
+
+def _run_node(home: str) -> int:
+    """Run the node in the child of `Popen`, instead of executing the command."""
+    from frontends.cli.node_process import main
+
+    for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGALRM):
+        signal.signal(number, signal.SIG_DFL)
+    gc.freeze()  # objects that own the helper's file descriptors must never be finalized
+    os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # as after an exec, this makes `Popen` return
+    gc.enable()
+    return main(json.dumps({"home": home, "options": {}, "log_format": "text", "as_json": False}))

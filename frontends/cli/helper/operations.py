@@ -1,0 +1,61 @@
+"""The operations of the helper process. Each imports its own modules, since a helper may serve only one."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from chaos.live.cluster import LiveCluster
+    from frontends.cli.lending.lend_change import Lent
+
+_PATHS = ("key_file", "knows", "works_on")
+
+
+class Operations:
+    """Each public method is an operation. `cleanup` is closed when the helper exits."""
+
+    def __init__(self, cleanup: ExitStack) -> None:
+        self._cleanup = cleanup
+        self._cluster: LiveCluster | None = None
+
+    def start(self, swarms: list[str], directory: str | None, config: dict[str, Any]) -> dict[str, str]:
+        """Start a local federation, and return its directory."""
+        from frontends.cli.helper.forking import launch_node, preload_node
+
+        preload_node()
+        from chaos.live.local import local_cluster
+
+        cluster = local_cluster(swarms, Path(directory) if directory else None, config, launch_node)
+        self._cluster = self._cleanup.enter_context(cluster)
+        return {"directory": str(self._cluster.directory)}
+
+    def lend(self, home: str, type_: str, given: dict[str, Any], cwd: str, search: list[str]) -> Lent:
+        """Add or update a pool, as `zenmesh lend` does in the directory `cwd`."""
+        from chaos.live.local import wait_for_pool
+        from frontends.cli.asking import home_of
+        from frontends.cli.lending.lend_change import change_pool
+
+        os.chdir(cwd)
+        given |= {name: _absolute(given[name]) for name in _PATHS if isinstance(given.get(name), str)}
+        if "readable" in given:
+            given["readable"] = list(map(_absolute, given["readable"]))
+        is_local = self._cluster is not None
+        pool, lent = change_pool(home_of(home), type_, given, python=(sys.executable, search), trusted=is_local)
+        if self._cluster is not None:
+            wait_for_pool(self._cluster, Path(home).name, pool)
+        return lent
+
+    def stop_lending(self, home: str, type_: str) -> Lent:
+        """Remove a pool, as `zenmesh lend --stop` does."""
+        from frontends.cli.asking import home_of
+        from frontends.cli.lending.lend_change import remove_pool
+
+        return remove_pool(home_of(home), type_)
+
+
+def _absolute(path: str) -> str:
+    return path and os.path.abspath(os.path.expanduser(path))

@@ -1,0 +1,191 @@
+"""A Python program starts real nodes, lends functions on them, deploys edits, and leaves no process behind."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+import zenmesh
+from tests.support.documents import documents
+from tests.support.processes import patiently
+from zenmesh.common import launch
+
+WORKERS = """
+import os, pathlib, time
+import release
+
+print("imported")
+
+def version(task):
+    while task.input and not os.path.exists(task.input):
+        task.progress(0.5)
+        time.sleep(0.01)
+    return release.NAME
+
+def visible(task):
+    return sorted(path.name for path in pathlib.Path(__file__).parent.rglob("*") if path.is_file())
+"""
+
+
+@pytest.fixture
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    (directory := tmp_path / "project").mkdir()
+    (directory / "workers.py").write_text(WORKERS)
+    (directory / "release.py").write_text("NAME = 'v1'")
+    monkeypatch.syspath_prepend(directory)
+    monkeypatch.chdir(directory)
+    return directory
+
+
+@pytest.fixture(scope="module")
+def mesh() -> Iterator[zenmesh.LocalFederation]:
+    with zenmesh.LocalFederation("search", "shop") as running:
+        yield running
+
+
+def run_cli(*arguments: object) -> str:
+    command = launch.command("frontends.cli", *map(str, arguments))
+    return subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=True).stdout
+
+
+def processes_with(variable: str) -> list[str]:
+    found = []
+    for file in Path("/proc").glob("[0-9]*/environ"):
+        with suppress(OSError):
+            found += [file.parent.name] * (variable.encode() in file.read_bytes())
+    return found
+
+
+@pytest.mark.smoke
+def test_the_guides_program_runs_without_bubblewrap(tmp_path: Path) -> None:
+    (guide,) = (one for one in documents() if one.name == "docs/guides/local-federation.md")
+    for name, block in zip(("workers.py", "app.py"), guide.blocks(), strict=False):
+        (tmp_path / name).write_text(block.text)
+    (tmp_path / "mesh.py").write_text("raise SystemExit('a module of the user shadowed one of zenmesh')")
+    environment = {**os.environ, "PATH": str(tmp_path)}
+    ran = subprocess.run([sys.executable, "app.py"], cwd=tmp_path, env=environment, capture_output=True, text=True)
+    assert (ran.stdout, ran.stderr) == ("sales rose in 2026\n", "")
+
+
+def test_edited_code_runs_after_the_current_task(mesh: zenmesh.LocalFederation, project: Path) -> None:
+    search, shop = mesh.nodes
+    assert "code_changed" not in search.lend("version", "workers:version")
+    running = shop.submit("version", str(project / "finish"))
+    assert any(running.refresh() and running.info["progress"] for _ in patiently(60))
+    assert "code_changed" not in search.lend("version", "workers:version")
+
+    (project / "release.py").write_text("NAME = 'v2'")
+    assert search.lend("version", "workers:version")["code_changed"] == ["version"]
+    queued = shop.submit("version")
+    (project / "finish").touch()
+    assert (running.result(60), queued.result(60)) == ("v1", "v2")
+
+    (project / "release.py").write_text("NAME = 'v3'")
+    assert "the code of version has changed" in run_cli("reload", "--home", mesh.directory / "search")
+    assert shop.submit("version").result(60) == "v3"
+    search.stop_lending("version")
+    assert "version" not in [pool["type"] for pool in search.agents()["pools"]]
+
+
+@pytest.mark.sandbox
+def test_the_cli_exposes_only_code_to_a_closed_function(mesh: zenmesh.LocalFederation, project: Path) -> None:
+    for name in (".env", "notes.txt", "data/orders.csv", "app/__init__.py", "app/prompt.txt", "app/prod.env"):
+        (project / name).parent.mkdir(exist_ok=True)
+        (project / name).touch()
+    output = run_cli("lend", "visible", "workers:visible", "--home", mesh.directory / "shop")
+    assert f"modules and packages in {project}" in output
+    assert mesh["shop"].submit("visible").result(60) == ["__init__.py", "prompt.txt", "release.py", "workers.py"]
+
+
+@pytest.mark.parametrize(
+    ("worker", "message"),
+    [
+        ("missing:work", "No module named 'missing'"),
+        ("workers:missing", "has no attribute 'missing'"),
+        ("workers.py:version", "instead of a file name: workers:version"),
+        ("unguarded:work", "if __name__"),
+        (lambda task: 1, "at the top level of a module"),
+    ],
+)
+def test_a_function_that_cannot_be_imported_is_not_lent(
+    mesh: zenmesh.LocalFederation, project: Path, worker: str, message: str
+) -> None:
+    (project / "unguarded.py").write_text("import zenmesh\nzenmesh.LocalFederation('again').start()")
+    with pytest.raises(zenmesh.UsageError, match=message):
+        mesh["search"].lend("broken", worker)
+    assert "broken" not in (mesh.directory / "search/config.toml").read_text()
+
+
+def test_a_notebook_function_and_a_remote_node_are_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    cell = "import zenmesh\ndef work(task): pass\nzenmesh.connect().lend('work', work)"
+    assert (
+        "defined in a notebook" in subprocess.run([sys.executable, "-c", cell], capture_output=True, text=True).stderr
+    )
+    monkeypatch.setenv("ZENMESH_SOCKET", str(tmp_path / "task.sock"))
+    with pytest.raises(zenmesh.UsageError, match="a home on this machine"):
+        zenmesh.connect().lend("work", "workers:version")
+
+
+async def test_a_directory_keeps_memory_and_pools(project: Path, tmp_path: Path) -> None:
+    state = tmp_path / "state"
+    async with zenmesh.LocalFederation("one", "two", directory=state) as first:
+        await first["one"].lend("version", "workers:version")
+        await first["one"].memory.put("kept", 7)
+        with pytest.raises(zenmesh.Busy, match="already running"):
+            zenmesh.LocalFederation("one", "two", directory=state).start()
+    with pytest.raises(zenmesh.UsageError, match="contains the swarms one, two"):
+        zenmesh.LocalFederation("one", directory=state).start()
+    with pytest.raises(zenmesh.UsageError, match="not empty"):
+        zenmesh.LocalFederation("one", directory=project).start()
+    with zenmesh.LocalFederation("two", "one", directory=state) as second:
+        assert second["two"].memory.get("kept") == 7
+        assert second["two"].submit("version").result(60) == "v1"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGKILL])
+def test_no_process_outlives_the_program(project: Path, tmp_path: Path, how: signal.Signals) -> None:
+    (project / "app.py").write_text(
+        "import signal, zenmesh\n"
+        "def work(task): signal.pause()\n"
+        "if __name__ == '__main__':\n"
+        "    signal.signal(signal.SIGINT, signal.default_int_handler)\n"
+        "    with zenmesh.LocalFederation('one') as mesh:\n"
+        "        mesh['one'].lend('work', work, env='TEST_RUN')\n"
+        "        task = mesh['one'].submit('work')\n"
+        "        print(mesh.directory, flush=True)\n"
+        "        task.result()\n"
+    )
+    environment = {**os.environ, "TEST_RUN": str(tmp_path)}
+    with subprocess.Popen([sys.executable, "app.py"], env=environment, stdout=subprocess.PIPE, text=True) as program:
+        directory = Path(program.stdout.readline().strip())
+        started = processes_with(f"TEST_RUN={tmp_path}")
+        program.send_signal(how)
+    assert len(started) >= 4  # the program, the helper, the node and the agent
+    assert any(not processes_with(f"TEST_RUN={tmp_path}") for _ in patiently(60))
+    assert not directory.exists()
+
+
+def test_a_started_node_joins_with_a_ticket_and_runs_until_stopped(project: Path, tmp_path: Path) -> None:
+    home, options = tmp_path / "home", {"swarm": "server", "listen": "/ip4/127.0.0.1/tcp/0", "mdns": False}
+    with zenmesh.LocalFederation("shop") as mesh:
+        try:
+            with pytest.raises(zenmesh.UsageError, match="ticket"):
+                zenmesh.start_node(home, ticket="mistyped", **options)
+            with zenmesh.start_node(home, ticket=mesh["shop"].call("invite")["ticket"], **options) as node:
+                node.lend("version", "workers:version", closed=False)
+                pid = node.status()["pid"]
+            assert any(mesh["shop"].agents()["offers"] for _ in patiently(60))
+            assert mesh["shop"].submit("version").result(60) == "v1"
+            with zenmesh.start_node(home) as node:
+                assert node.status()["pid"] == pid
+        finally:
+            stopped = home.exists() and zenmesh.stop_node(home)
+    assert stopped

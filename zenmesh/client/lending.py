@@ -1,0 +1,63 @@
+"""Translates the arguments of `Client.lend` into a request for the helper process."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+from zenmesh.agent import Agent
+from zenmesh.client.helper import Helper
+from zenmesh.errors import UsageError
+
+Worker = str | Callable[..., object] | Agent | Sequence[str]
+
+
+def change_pool(
+    home: Path | None, helper: Helper | None, type: str, settings: Mapping[str, object] | None
+) -> dict[str, Any]:
+    """Add or update a pool, or remove it if `settings` is None. Without a `helper`, start one for this request."""
+    if home is None:
+        raise UsageError("lending edits the node's config.toml, so it requires a client for a home on this machine")
+    if helper is None:
+        with closing(Helper()) as helper:
+            return change_pool(home, helper, type, settings)
+    if settings is None:
+        return helper.call("stop_lending", home=home, type_=type)
+    search = [os.path.abspath(directory) for directory in sys.path]
+    return helper.call("lend", home=home, type_=type, given=settings, cwd=os.getcwd(), search=search)
+
+
+def command_of(worker: Worker) -> Sequence[str]:
+    """Return a worker as the CLI accepts it: a command, or a single `module:function`. Raises UsageError."""
+    if isinstance(worker, str):
+        return [worker]
+    if isinstance(worker, Sequence):
+        return worker
+    function = worker.work if isinstance(worker, Agent) else worker
+    module, name = getattr(function, "__module__", ""), getattr(function, "__qualname__", "")
+    namespace = vars(sys.modules[module]) if module in sys.modules else {}
+    if module == "__main__":
+        if not os.path.isfile(file := namespace.get("__file__", "")):
+            raise UsageError(
+                f"{name} is defined in a notebook or an interactive session, where a worker process cannot import it:"
+                f' save it in a file such as workers.py, and lend "workers:{name}"'
+            )
+        module = spec.name if (spec := namespace.get("__spec__")) else Path(file).stem
+    # `agent(...)(function)` may be bound to a different name than the function.
+    names = [key for key, value in namespace.items() if value is worker]
+    if not names:
+        raise UsageError(
+            f"a worker process cannot import {name or worker!r}: define the function at the top level of a module"
+        )
+    return [f"{module}:{name if name in names else names[0]}"]
+
+
+def as_list(value: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] | None) -> list[str] | None:
+    """Return a list option as the CLI passes it on, where [""] means an empty list."""
+    if value is None:
+        return None
+    return [os.fspath(one) for one in ([value] if isinstance(value, str | os.PathLike) else value)] or [""]
