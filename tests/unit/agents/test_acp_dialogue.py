@@ -238,7 +238,11 @@ def test_an_agent_that_died_between_two_turns_is_started_again(adapter, tmp_path
 
 @pytest.mark.long
 def test_an_agent_says_what_it_cannot_do(adapter, plain, tmp_path):
-    assert adapter.begin(tmp_path, "a", model="huge").answer().endswith("model huge is not available; choose small or large")
+    assert (
+        adapter.begin(tmp_path, "a", model="huge")
+        .answer()
+        .endswith("model huge for this agent: expected small or large")
+    )
     assert plain.begin(tmp_path, "a", plan=True).answer() == "error: this agent does not support plan mode"
     assert (
         plain.begin(tmp_path, "a", effort="low")

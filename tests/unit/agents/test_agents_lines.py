@@ -175,7 +175,7 @@ for line in heard():
 """
     async with working(tmp_path, speaker(code)) as driver:
         for value in ("NaN", "half"):
-            assert (await driver.work("test-1", value)).error.startswith("its result is not valid JSON")
+            assert (await driver.work("test-1", value)).error.startswith("the agent's result is not valid JSON")
         assert (
             await driver.work("test-1", "1e999")
         ).error == "the agent's result contains a number that is out of range"
@@ -250,7 +250,7 @@ async def test_an_agent_that_never_says_that_it_is_ready_has_a_problem(
         assert 'set mode = "once"' in (await driver.heard(AgentGone)).reason
     monkeypatch.setattr("mesh.agents.run.lines.LOAD_S", 0.1)
     async with working(tmp_path, python("print('hello', flush=True); input()", mode=Mode.LINES)) as driver:
-        assert '"ready"} for 0 s' in (await driver.heard(AgentGone)).reason
+        assert '"ready"} after 0 s' in (await driver.heard(AgentGone)).reason
 
 
 async def test_an_input_cannot_speak_for_the_node(tmp_path: Path) -> None:
@@ -349,7 +349,7 @@ for line in heard():
 """
     async with working(tmp_path, speaker(code, memory_mib=100)) as driver:
         ended = await driver.work("test-1")
-    assert (ended.error, ended.lost) == ("the task exceeded the memory limit of 100 MiB", True)
+    assert (ended.error, ended.lost) == ("it used more than 100 MiB of memory", True)
 
 
 async def test_an_order_of_an_earlier_owner_is_refused(tmp_path: Path) -> None:

@@ -104,7 +104,7 @@ async def test_a_check_gets_a_fresh_set_up_of_the_agents_dependencies(work):
     ended = await work("echo 2 > deps.lock; touch mine.o deps/own", setup=setup, check="ls deps *.o")
     assert (ended.check.output.split(), ended.check.tree.beside) == (["mine.o", "deps:", "2"], ("mine.o",))
     assert "running the setup again because of changes in deps.lock" in ended.log
-    assert "has replaced deps," in ended.log
+    assert "setup replaced deps," in ended.log
     added = await work("echo 3 > new.lock", changes=ended.files, setup=setup, check="ls deps")
     assert (added.check.output.split(), added.log.count("running the setup again")) == (["2", "3"], 1)
 

@@ -57,7 +57,7 @@ def test_each_turn_has_the_tools_of_its_own_prefix(lent, tmp_path):
     [url], _ = servers(adapter, tmp_path, memory_prefix="a/")
     assert servers(adapter, tmp_path, memory_prefix="a/")[0] == [url], "the agent stays warm"
     [url], history = servers(adapter, tmp_path, memory_prefix="b/")
-    assert (history.count("begin with a/"), history.count("begin with b/")) == (1, 1)
+    assert (history.count("start with a/"), history.count("start with b/")) == (1, 1)
     assert use(url, "list").startswith("Your keys must start with b/")
     assert node.asked[-1].prefix == "b/"
     assert "b/" not in str(ask(url, "tools/list")), "Claude Code keeps the first descriptions of a conversation"

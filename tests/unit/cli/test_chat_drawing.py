@@ -152,8 +152,8 @@ def test_each_step_of_a_turn_is_named() -> None:
     )
     wait = {"kind": "wait", "over": False}
     for event, words in [
-        ({**wait, "what": "setup"}, "Waiting for the set-up"),
-        ({"kind": "stdout"}, "Waiting for the set-up"),
+        ({**wait, "what": "setup"}, "Waiting for the setup"),
+        ({"kind": "stdout"}, "Waiting for the setup"),
         ({**wait, "what": "setup", "over": True}, "Starting the agent at alice"),
         ({**wait, "what": "model"}, "Waiting for the model"),
         ({**wait, "what": "model", "over": True}, "Working"),

@@ -85,9 +85,9 @@ def test_a_run_for_people_tells_how_far_it_is_and_what_came_of_it() -> None:
     assert ran.code == 0
     lines = ran.out.splitlines()
     assert lines[0] == "1 of 5 s of faults"
-    assert [line.split()[0] for line in lines[-4:]] == ["took", "agreed", "digest", "held"]
+    assert [line.split()[0] for line in lines[-4:]] == ["took", "converged", "digest", "passed"]
     assert re.search(r"^tasks +5 submitted, 5 done, \d lent", ran.out, re.MULTILINE)
-    assert re.fullmatch(r"agreed +\d+\.\d s after the core hosts were repaired", lines[-3])
+    assert re.fullmatch(r"converged +\d+\.\d s after the core hosts were repaired", lines[-3])
 
 
 def test_a_run_that_breaks_an_invariant_is_exit_1(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -95,7 +95,7 @@ def test_a_run_that_breaks_an_invariant_is_exit_1(monkeypatch: pytest.MonkeyPatc
     result = result_of("run", "happy-path", *QUICK, code=1)
     assert [violation["checker"] for violation in result["violations"]] == ["ZeroDivisionError"]
     ran = chaos("run", "happy-path", *QUICK)
-    assert (ran.code, ran.out.splitlines()[-1]) == (1, f"again     {result['command']}")
+    assert (ran.code, ran.out.splitlines()[-1]) == (1, f"replay      {result['command']}")
 
 
 @pytest.mark.long
@@ -111,7 +111,7 @@ def test_a_run_is_saved_to_be_edited(tmp_path: Path) -> None:
     ("arguments", "said"),
     [
         (["run", "no-such"], "unknown scenario 'no-such'"),
-        (["run", "partition", "--swarms", "1"], "from 2"),
+        (["run", "partition", "--swarms", "1"], "between 2 and"),
         (["run", "partition", "--for", "soon"], "--for soon: invalid duration"),
         (["run", "partition", "--for", "0s"], "out of range"),
         (["run", "partition", "--seed", "x"], "--seed"),
@@ -149,7 +149,7 @@ def test_a_replay_that_breaks_an_invariant_ends_with_the_command_that_does_it_ag
     ran = chaos("replay", str(hasty))
     assert ran.code == 1
     assert violation["what"] in ran.out
-    last = ran.out.splitlines()[-1].removeprefix("again").strip()
+    last = ran.out.splitlines()[-1].removeprefix("replay").strip()
     assert typed(last) == ran
 
 
@@ -273,7 +273,7 @@ def test_a_seed_that_fails_is_written_with_its_commands(tmp_path: Path, monkeypa
     assert typed(failure["minimize"]).code == 0
     ran = chaos(*fuzz)
     assert ran.code == 1
-    assert typed(ran.out.splitlines()[-1].removeprefix("again").strip()).code == 1
+    assert typed(ran.out.splitlines()[-1].removeprefix("replay").strip()).code == 1
 
 
 # canaries

@@ -112,7 +112,9 @@ def test_what_is_rejected_ends_with_six(alpha: Machine) -> None:
 def test_what_was_approved_and_changed_nothing_ends_with_six_and_says_why(alpha: Machine, beta: Machine) -> None:
     ran = alpha("reinstate", swarm_of(beta), "--reason", "it is fine", "--wait")
     assert ran.code == FailureKind.REJECTED
-    assert "void      the decision had no effect: only a member that was suspended, quarantined or expelled" in ran.out
+    assert (
+        "void      the decision had no effect: only a member that was suspended, quarantined or expelled" in ran.out
+    )
 
 
 def swarm_of(machine: Machine) -> str:
@@ -195,7 +197,7 @@ def test_a_decision_is_printed_or_written_once(alpha: Machine, beta: Machine, tm
         (("vote", "f" * 33, "approve"), "invalid proposal ID"),
         (("vote", "ffff", "approve"), "no open proposal has an ID starting with 'ffff'"),
         (("vote", "ffff", "perhaps"), "vote: CHOICE: 'perhaps' is not one of"),
-        (("vote", "ffff", "approve", "--reason", "x" * 513), "reason has 513 bytes, and the limit is 512"),
+        (("vote", "ffff", "approve", "--reason", "x" * 513), "reason is 513 bytes, which exceeds the limit of 512"),
         (("decisions", "--id", "ffff"), "no stored decision has an ID starting with 'ffff'"),
         (("decisions", "--output", "file"), "--output requires --id"),
         (("decisions", "--since", "-1"), "decisions: --since: "),
@@ -396,7 +398,7 @@ def test_the_root_key_renews_a_certificate(sim: SimFederation, alpha: Machine, t
     renewed = alpha.json("renew", "--root-key", file, "--expires", "1d")
     assert renewed["swarm"] == "alpha"
     assert renewed["expires_ms"] == ends + 1, "none ends before the one that it replaces"
-    assert "The certificate of alpha in term 1 holds until" in alpha("renew", "--root-key", file).out
+    assert "The certificate of alpha (term 1) is valid until" in alpha("renew", "--root-key", file).out
     assert "later than --expires requested" in alpha("renew", "--root-key", file, "--expires", "1d").out
     (row,) = [row for row in alpha.json("members")["members"] if row["swarm"] == "alpha"]
     assert row["expires_ms"] > ends + 1
@@ -408,5 +410,5 @@ def test_another_swarms_root_key_renews_nothing(sim: SimFederation, alpha: Machi
 
 
 def test_members_shows_what_soon_ends(capsys: pytest.CaptureFixture[str], alpha: Machine) -> None:
-    _show_members({**alpha.json("members"), "warnings": ["the certificate of beta ends in 3 day(s)"]})
-    assert "warning: the certificate of beta ends in 3 day(s)\n" in capsys.readouterr().out
+    _show_members({**alpha.json("members"), "warnings": ["the certificate of beta expires in 3 day(s)"]})
+    assert "warning: the certificate of beta expires in 3 day(s)\n" in capsys.readouterr().out

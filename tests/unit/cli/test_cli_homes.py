@@ -107,7 +107,9 @@ def test_create_gives_up_a_join_that_waits(alpha: Machine) -> None:
 def test_create_needs_a_name_and_the_root_key(alpha: Machine) -> None:
     assert "federation = 'Ac me': a name must be" in alpha("federation", "create", "--name", "Ac me").err
     (alpha.home.keys / ROOT.file).rename(alpha.home.path.parent / "root.key")
-    assert "root.key is missing: this operation requires the root key" in alpha("federation", "create", "--name", "acme").error(2)
+    assert "root.key is missing: this operation requires the root key" in alpha(
+        "federation", "create", "--name", "acme"
+    ).error(2)
 
 
 def test_genesis_is_handed_out_without_a_node(alpha: Machine, tmp_path: Path) -> None:

@@ -153,7 +153,7 @@ def test_what_is_missing_is_named_with_its_remedy(home, tmp_path, monkeypatch):
     cat = shutil.which("cat")
     monkeypatch.setenv("PATH", str(tmp_path))
     claude = ("lend", "coder", "--preset", "claude", "--key-file", "key")
-    assert "Node.js 22 or newer, and it is not installed" in command(*claude).err
+    assert "Node.js 22 or newer, but it is not installed" in command(*claude).err
     script(tmp_path / "node", "/bin/sh\necho v20.1.0")
     assert "this is v20.1.0. Install it (with nvm" in command(*claude).err
     script(tmp_path / "node", "/bin/sh\necho v24.1.0")

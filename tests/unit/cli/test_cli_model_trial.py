@@ -57,7 +57,10 @@ def test_a_trial_says_what_it_cost_and_doctor_what_has_broken_since(home, model)
 @pytest.mark.parametrize(
     ("answer", "said"),
     [
-        (failure(400, "anthropic-workspace-id is required"), 'is required". To fix it: name it with --model-header'),
+        (
+            failure(400, "anthropic-workspace-id is required"),
+            'is required". To fix this: specify it with --model-header',
+        ),
         (Say("half", "cut"), "the model's answer reached its length limit"),
     ],
 )

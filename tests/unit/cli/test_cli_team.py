@@ -105,7 +105,7 @@ def test_a_laptop_that_asks_is_admitted_without_a_vote(tmp_path: Path, type_: Ty
     with serving_sim(sim, tmp_path, *voters) as machines:
         for machine in machines:
             sim.world.run(20 * SECOND)  # the newcomer asks again meanwhile
-            assert "`zenmesh federation admit ana`. For a laptop, add `--no-vote`" in machine("status").out
+            assert "`zenmesh federation admit ana` to approve. For a laptop, add `--no-vote`" in machine("status").out
             type_("n\n")
             told = machine("federation", "admit", "ana")
             assert told.code == 0
@@ -127,7 +127,7 @@ def test_a_member_gets_a_vote_only_if_it_always_runs(tmp_path: Path, type_: Type
 def test_the_only_voter_expels_and_reinstates_with_one_command(tmp_path: Path, type_: Type) -> None:
     sim = team()
     with serving_sim(sim, tmp_path, "server") as (server,):
-        assert server("expel", "ana", "--reason", "lost", "--yes").out.startswith("ana is expelled.")
+        assert server("expel", "ana", "--reason", "lost", "--yes").out.startswith("Expelled ana.")
         assert sim.node("server").context.chain.member_by_name("ana") is None
         type_("")
         assert server("reinstate", "ana", "--reason", "found").out == "Reinstated ana.\n"
@@ -154,7 +154,7 @@ def test_an_expulsion_asks_before_it_deletes_a_waiting_change(tmp_path: Path, ty
         type_("\ny\n")
         ran = server("expel", "ana", "--reason", "gone")
         assert (ran.code, "This deletes 1 change of ana" in ran.out, proposals(sim, "server")) == (6, True, [])
-        assert "ana is expelled" in server("expel", "ana", "--reason", "gone").out
+        assert "Expelled ana" in server("expel", "ana", "--reason", "gone").out
 
 
 def test_a_laptop_reads_that_the_server_is_offline(tmp_path: Path) -> None:

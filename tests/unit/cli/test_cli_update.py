@@ -82,8 +82,8 @@ def test_one_command_brings_the_price_and_the_agent_of_a_new_model(home, tmp_pat
     publish_prices(tmp_path / "genai-prices", "90.0", NEW_MODEL)
     ran = command("lent", "update")
     assert ran.code == 0, ran.out
-    assert "ballad costs $2 in, $10 out" in ran.out
-    assert "opencode-ai 1.0.0 is now 90.0.0" in ran.out
+    assert "ballad costs $2 for input, $10 for output" in ran.out
+    assert "updated opencode-ai 1.0.0 to 90.0.0" in ran.out
     (pool,) = home.config().agents
     assert (pool.command[-2:], "/1.0.0/" in str(pool)) == (("acp", "--plain"), False)
     with (
@@ -121,4 +121,4 @@ def test_a_copy_that_came_incomplete_is_fetched_anew(home, tmp_path):
     assert "failed its test" in command("lent", "update", "--agent", "2.0.0").out
     shutil.rmtree(tmp_path / "2.0.0")
     publish_agent(tmp_path, "2.0.0", WITH_A_SHELL)
-    assert "is now 2.0.0" in command("lent", "update", "--agent", "2.0.0").out
+    assert "to 2.0.0" in command("lent", "update", "--agent", "2.0.0").out

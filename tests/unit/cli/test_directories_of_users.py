@@ -69,7 +69,7 @@ def test_what_the_node_does_not_have_is_said(client: Client, tmp_path: Path) -> 
     [
         ("files/put", b"", "a chunk must be 1 to"),
         ("files/get", b"short", "a chunk hash must be 32 bytes, got 5"),
-        ("files/missing", b"short", "have 32 bytes each"),
+        ("files/missing", b"short", "list of 32-byte chunk hashes"),
     ],
 )
 def test_a_bad_request_is_a_usage_failure(client: Client, operation: str, body: bytes, says: str) -> None:

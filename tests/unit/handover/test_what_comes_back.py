@@ -115,7 +115,7 @@ def test_a_history_that_is_missing_foreign_empty_or_huge_is_refused(lent, monkey
     claude_file(lent / ".claude")
     for error, arguments in {
         "has no history": {"agent_history": None},
-        "not with Claude Code or Codex": {"preset": "gemini"},
+        "only conversations with Claude Code or Codex": {"preset": "gemini"},
         "has no messages": {},
     }.items():
         with pytest.raises(UsageError, match=error):

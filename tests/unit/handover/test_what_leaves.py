@@ -96,7 +96,7 @@ def test_the_newest_conversation_of_this_directory_is_taken_or_the_named_one(sho
     assert leaving(shop) == ["below"]
     for id_, error in (
         ("aaaa", f'several .*{OTHER} "new"'),
-        ("../x", 'no .* conversation .* b "below"'),
+        ("../x", 'no conversation with ID .* b "below"'),
         ("c", "no mess"),
     ):
         with pytest.raises(UsageError, match=error):
@@ -104,7 +104,7 @@ def test_the_newest_conversation_of_this_directory_is_taken_or_the_named_one(sho
 
 
 @pytest.mark.parametrize(
-    ("source", "error"), [("gemini", "only between claude and codex"), ("claude:", "the ID is missing")]
+    ("source", "error"), [("gemini", "between claude and codex"), ("claude:", "the ID is missing")]
 )
 def test_a_wrong_source_is_refused(shop, source, error):
     with pytest.raises(UsageError, match=error):
@@ -151,7 +151,7 @@ def test_a_rewind_to_before_the_first_turn_keeps_the_messages(shop, monkeypatch)
 
 def test_codex_takes_over_if_no_claude_is_on_offer(shop, monkeypatch):
     assert agreed(shop, monkeypatch, "y\n", "gemini", "codex").first["handover"].preset == "codex"
-    with pytest.raises(Rejected, match="and not: gemini-coder"):
+    with pytest.raises(Rejected, match="own files. Available types: gemini-coder"):
         agreed(shop, monkeypatch, "y\n", "gemini")
 
 

@@ -20,8 +20,8 @@ WANTED = {("swarm:bob:notes", "k"): "v"}
     ("make", "file", "change", "named"),
     [
         (claude_flow, HIVE, "ALTER TABLE agents RENAME type TO kind", "agents is missing the column.* type"),
-        (claude_flow, HIVE, "DROP TABLE swarms", "no table swarms"),
-        (claude_flow, MEMORY, "CREATE TABLE patterns (id, type)", "no column pattern_data"),
+        (claude_flow, HIVE, "DROP TABLE swarms", "table swarms is missing"),
+        (claude_flow, MEMORY, "CREATE TABLE patterns (id, type)", "missing the column.* pattern_data"),
         (claude_flow, ".hive-mind/config.json", {"version": "4.0"}, "version 4.0"),
         (claude_flow, "memory/memory-store.json", {"version": 2}, "Expected `array`"),
         (ruflo, MEMORY, "ALTER TABLE memory_entries RENAME content TO body", "missing the column.* content"),

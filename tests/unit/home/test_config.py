@@ -75,7 +75,10 @@ def test_what_is_rendered_reads_back(voting: dict[str, object]) -> None:
         ({"announce": ["/dns/example.org/tcp/1", "/ip6/::/tcp/4150"]}, "'/ip6/::/tcp/4150': a wildcard address"),
         ({"govern": 1}, "govern = 1: expected true or false"),
         ({"gouvern": True}, "gouvern = True: no such field; did you mean govern?"),
-        ({"voting": {"default": "maybe"}}, "voting.default = 'maybe': expected one of: approve, reject, abstain, ask"),
+        (
+            {"voting": {"default": "maybe"}},
+            "voting.default = 'maybe': expected one of: approve, reject, abstain, ask",
+        ),
         ({"voting": {"default": True}}, "voting.default = True: expected one of: approve, reject, abstain, ask"),
         ({"voting": {"rules": "approve"}}, "voting.rules = 'approve': expected a table"),
         (
@@ -89,9 +92,18 @@ def test_what_is_rendered_reads_back(voting: dict[str, object]) -> None:
         ),
         ({"voting": {"rule": {"expel": "ask"}}}, "no such field; did you mean voting.rules?"),
         ({"MDNS": True}, "MDNS = True: no such field; did you mean mdns?"),
-        ({"limits": {"listen": []}}, "limits.listen = []: no such field; listen must appear before the first [table]"),
-        ({"agents": [{"profile": "wan"}]}, "agents[1].profile = 'wan': no such field; profile must appear before the"),
-        ({"voting": {"hook": "judge"}}, "voting.hook = 'judge': expected a list of at most 64 strings: a program and its arg"),
+        (
+            {"limits": {"listen": []}},
+            "limits.listen = []: no such field; listen must appear before the first [table]",
+        ),
+        (
+            {"agents": [{"profile": "wan"}]},
+            "agents[1].profile = 'wan': no such field; profile must appear before the",
+        ),
+        (
+            {"voting": {"hook": "judge"}},
+            "voting.hook = 'judge': expected a list of at most 64 strings: a program and its arg",
+        ),
         ({"voting": {"hook": [""]}}, "voting.hook = ['']: the first item must be a program"),
         ({"voting": {"hook": ["judge\0"]}}, "the first item must be a program"),
         ({"voting": {"hook_timeout_s": 0}}, "voting.hook_timeout_s = 0: expected an integer from 1 to 3600"),
@@ -160,7 +172,10 @@ def test_the_example_that_a_new_home_shows_is_one() -> None:
     ("table", "says"),
     [
         ({"type": "Big One"}, "agents[Big One].type = 'Big One': expected 1 to 56 characters"),
-        ({"command": None}, "agents[indexer].command is missing: expected a list of at most 64 strings: a program and its arg"),
+        (
+            {"command": None},
+            "agents[indexer].command is missing: expected a list of at most 64 strings: a program and its arg",
+        ),
         ({"command": []}, "agents[indexer].command = []: expected a program and its arguments, such as ["),
         ({"count": 0}, "agents[indexer].count = 0: expected an integer from 1 to 1000"),
         ({"mode": "line"}, "agents[indexer].mode = 'line': expected one of: once, lines"),
@@ -184,7 +199,10 @@ def test_what_is_wrong_with_agents_names_the_pool_the_field_and_the_rule(table: 
 def test_agents_need_a_type_of_their_own_and_a_command() -> None:
     table = {"type": "indexer", "command": ["true"]}
     for agents, says in (
-        ([{"type": "indexer"}], "agents[indexer].command is missing: expected a list of at most 64 strings: a program"),
+        (
+            [{"type": "indexer"}],
+            "agents[indexer].command is missing: expected a list of at most 64 strings: a program",
+        ),
         ([{"command": ["true"]}], "agents[1].type is missing: 1 to 56 of a-z"),
         ([table, table], "agents.type = 'indexer': duplicate type"),
         ({"type": "indexer"}, "one [[agents]] table per agent type"),

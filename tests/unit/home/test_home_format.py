@@ -31,7 +31,9 @@ def test_a_downgrade_is_refused_with_a_sentence(tmp_path: Path, arguments: tuple
     before = contents(home.path)
     ran = Machine(home)(*arguments)
     assert ran.code == 2
-    known = f"this home was created by a newer zenmesh (this version supports formats up to {FORMAT}); upgrade zenmesh"
+    known = (
+        f"this home was created by a newer zenmesh (this version supports formats up to {FORMAT}); upgrade zenmesh"
+    )
     assert f"format is {FORMAT + 1}: {known}" in ran.err
     assert contents(home.path) == before
     assert list(tmp_path.iterdir()) == [home.path]

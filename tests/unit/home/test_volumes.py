@@ -96,7 +96,9 @@ def test_the_config_takes_precedence_over_the_first_options(volume: Path) -> Non
     assert (home.config().swarm, home.config().profile, home.config().mdns) == ("alpha", "lan", True)
 
 
-@pytest.mark.parametrize(("text", "error"), [('swarm = "beta"', "says 'beta'"), ("mnds = true", "did you mean mdns")])
+@pytest.mark.parametrize(
+    ("text", "error"), [('swarm = "beta"', "sets it to 'beta'"), ("mnds = true", "did you mean mdns")]
+)
 def test_a_config_that_does_not_fit_leaves_the_volume_as_it_was(
     volume: Path, make: Make, text: str, error: str
 ) -> None:
