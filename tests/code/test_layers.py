@@ -18,13 +18,13 @@ CONTRACTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["import
 INTERPRETERS = ("mesh.runtime", "mesh.agents", "mesh.api", "bootstrap", "frontends", "zenmesh")
 
 
-def test_every_package_has_its_floor() -> None:
+def test_every_package_is_assigned_to_a_layer() -> None:
     floors = {part.strip() for layer in CONTRACTS[0]["layers"] for part in layer.split("|")}
     folders = {Path(source.path).parts[: 2 if source.within("mesh") else 1] for source in modules(*PACKAGES)}
     assert {".".join(parts) for parts in folders if parts != ("mesh", "__init__.py")} == floors
 
 
-def test_every_package_but_the_interpreters_is_kept_from_trio() -> None:
+def test_only_the_interpreter_packages_may_import_trio() -> None:
     trio = next(contract for contract in CONTRACTS if contract["name"].startswith("trio"))
     everyone = {part.strip() for layer in CONTRACTS[0]["layers"] for part in layer.split("|")}
     assert set(trio["source_modules"]) == everyone - set(INTERPRETERS)
@@ -70,11 +70,11 @@ def test_a_node_starts_without_the_code_that_few_nodes_need() -> None:
 
 
 @pytest.mark.parametrize("folder", PURE)
-def test_a_pure_package_drags_in_neither_trio_nor_libp2p(folder: str) -> None:
+def test_pure_packages_import_neither_trio_nor_libp2p(folder: str) -> None:
     inside = [source.module for source in modules(folder)]
     assert len(inside) > 3
     assert not loaded_by(", ".join(inside)) & {"trio", "libp2p", "asyncio"}
 
 
-def test_the_command_line_answers_without_libp2p() -> None:
+def test_cli_runs_without_importing_libp2p() -> None:
     assert "libp2p" not in loaded_by("frontends.cli.main")

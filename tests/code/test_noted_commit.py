@@ -51,7 +51,7 @@ def test_an_archive_names_its_commit(source: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_wheel_names_its_commit_and_admits_changes(source: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wheel_records_its_commit_and_uncommitted_changes(source: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     head = committed(source)
     (source / "README.md").write_text("changed")
     monkeypatch.chdir(source)

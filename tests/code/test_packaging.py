@@ -75,7 +75,7 @@ def test_nothing_in_a_lock_needs_a_compiler(lock: str) -> None:
     assert PLACEHOLDERS.isdisjoint(pins(lock))
 
 
-def test_every_declared_range_has_both_ends() -> None:
+def test_every_dependency_has_lower_and_upper_bounds() -> None:
     for text in PROJECT["dependencies"] + PROJECT["optional-dependencies"]["dev"]:
         if not text.startswith("certifi>="):  # its versions are dates, and the newest certificates are the right ones
             assert re.fullmatch(r"[\w.\[\]-]+(>=[\w.]+,<|==)[\w.]+", text), text
@@ -112,7 +112,7 @@ def imported(*folders: str) -> set[str]:
 @pytest.mark.parametrize(
     ("folders", "extras"), [(PACKAGES, ()), (("tests", "benchmarks"), ("dev",))], ids=["the product", "its tests"]
 )
-def test_what_is_imported_is_declared(folders: tuple[str, ...], extras: tuple[str, ...]) -> None:
+def test_every_imported_dependency_is_declared(folders: tuple[str, ...], extras: tuple[str, ...]) -> None:
     distributions = packages_distributions()
     ours = {*PACKAGES, "zenmesh_launcher", "tests", "benchmarks"}
     foreign = imported(*folders) - ours - sys.stdlib_module_names
@@ -121,7 +121,7 @@ def test_what_is_imported_is_declared(folders: tuple[str, ...], extras: tuple[st
     assert undeclared == set()
 
 
-def test_what_is_declared_is_imported() -> None:
+def test_every_declared_dependency_is_imported() -> None:
     distributions = packages_distributions()
     used = {normal(one) for name in imported(*PACKAGES) for one in distributions.get(name, ())}
     assert declared() - used == {"pip"}  # mirrors/names.py runs one of its files

@@ -22,7 +22,7 @@ def assigned(commit: str, path: str) -> dict[str, str]:
 
 @pytest.mark.history
 @pytest.mark.parametrize("release", COMMITS)
-def test_a_release_had_what_is_said_of_it(release: str) -> None:
+def test_release_table_matches_the_released_code(release: str) -> None:
     so_far = list(COMMITS)[: list(COMMITS).index(release) + 1]
     features = set(assigned(COMMITS[release], "mesh/protocol/features.py").values())
     assert features == {one.value for one in Feature if one.since in so_far}

@@ -12,7 +12,7 @@ from tests.code.sources import all_sources, modules
 
 
 @pytest.mark.parametrize("name", RULES)
-def test_the_code_keeps_the_rule(name: str) -> None:
+def test_code_follows_the_style_rule(name: str) -> None:
     rule = RULES[name]
     judged = [source for source in all_sources() if rule.judges(source)]
     assert judged, "the rule judges nothing"
@@ -20,7 +20,7 @@ def test_the_code_keeps_the_rule(name: str) -> None:
     assert not findings, "\n" + "\n".join(findings)
 
 
-def test_test_files_have_names_of_their_own() -> None:
+def test_test_file_names_are_unique() -> None:
     names = Counter(PurePosixPath(source.path).name for source in modules("tests"))
     twice = {name: count for name, count in names.items() if count > 1 and name.startswith("test_")}
     assert not twice

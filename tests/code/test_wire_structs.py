@@ -84,7 +84,7 @@ def all_structs() -> list[type[Struct]]:
 
 
 @pytest.mark.parametrize("struct", all_structs(), ids=lambda struct: f"{struct.__module__}.{struct.__name__}")
-def test_a_message_has_one_spelling(struct: type[Struct]) -> None:
+def test_each_message_has_a_canonical_encoding(struct: type[Struct]) -> None:
     config = struct.__struct_config__
     assert config.array_like, "fields go by position: array_like=True"
     assert config.frozen or struct.__module__ in KEPT, "messages are values: frozen=True"

@@ -107,7 +107,7 @@ def test_a_code_fits_into_a_message():
     assert max(map(len, Code)) <= 32
 
 
-def test_old_sentences_are_recognised_and_can_be_written_again():
+def test_old_sentences_are_recognized_and_can_be_regenerated():
     for place, sentence, code in OLD:
         assert recognise(place, sentence) == code, sentence
     assert {(place, code) for place, _, code in OLD} == {
@@ -136,7 +136,7 @@ def test_a_code_in_a_row_counts_and_not_its_sentence():
 @pytest.mark.parametrize(
     ("message", "code"), [(Coded("of_a_later_version", "no"), "of_a_later_version"), ("no", "rejected")]
 )
-def test_a_code_travels_from_the_node_to_the_exception_and_to_json(message, code, capsys):
+def test_code_propagates_from_the_node_to_the_exception_and_json(message, code, capsys):
     client = zenmesh.Client(Node(*routes.answer(Failure(kind=FailureKind.REJECTED, message=message))))
     with pytest.raises(zenmesh.Rejected, match=r"^no$") as raised:
         client.call("status")
@@ -145,7 +145,7 @@ def test_a_code_travels_from_the_node_to_the_exception_and_to_json(message, code
     assert json.loads(capsys.readouterr().out)["error"]["error_code"] == code
 
 
-def test_a_command_that_adds_words_to_an_error_keeps_its_code():
+def test_command_that_extends_an_error_message_keeps_its_code():
     def branch(*given, **options):
         raise DirectoryError(Coded(Code.BRANCH_TAKEN, "no"))
 
@@ -186,7 +186,7 @@ def test_a_task_of_an_old_home_has_codes():
     assert task.own_warnings == ["second"]
 
 
-def test_the_manual_lists_no_code_that_nothing_gives():
+def test_manual_lists_no_unused_code():
     packages = "zenmesh", "wire", "mesh", "bootstrap", "frontends"
     source = "".join(path.read_text() for name in packages for path in (ROOT / name).rglob("*.py"))
     assert set(Code.__members__) - set(re.findall(r"\bCode\.(\w+)", source)) == set()

@@ -10,7 +10,7 @@ import pytest
 from zenmesh.common import own_files
 
 
-def test_a_glance_skips_the_files_until_one_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_quick_check_skips_the_files_until_one_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     module = tmp_path / "mesh" / "runtime" / "loop.py"
     module.parent.mkdir(parents=True)
     module.write_text("old")

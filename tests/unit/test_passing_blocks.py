@@ -20,7 +20,7 @@ def test_an_older_node_and_the_socket_of_a_task_get_the_fields_that_they_know(st
     assert option_fields(session, options) == {"swarm": "beta"}
 
 
-def test_the_page_passes_a_block_with_its_form_and_not_with_the_settings_file(monkeypatch):
+def test_web_ui_bypasses_a_block_through_its_form_but_not_the_settings_file(monkeypatch):
     monkeypatch.setattr(settings, "restrictions", lambda **_: {"to": "beta"})
     session = Mock(retry={"agents": CODER, "status": {"blocked": ["beta"]}}.get)
     assert settings.restricted_request(session, {"type": "coder"})["despite_block"] == ()

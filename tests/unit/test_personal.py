@@ -1,4 +1,4 @@
-"""The user's settings file, the offer of the first chat, and what travels of his personal files."""
+"""The user's settings file, the offer made in the first chat, and which personal files are sent."""
 
 import os
 import tomllib
@@ -76,7 +76,7 @@ def test_the_file_is_read_as_editors_save_it(home, encoding):
         ('[personal]\nskills = ""', "must be a quoted path"),
     ],
 )
-def test_a_slip_in_the_file_is_named(home, text, error):
+def test_mistake_in_the_file_is_reported(home, text, error):
     with pytest.raises(UsageError, match=error):
         settings_of(home, text)
 
@@ -117,7 +117,7 @@ def test_the_first_chat_asks_once_and_keeps_the_other_lines(home, monkeypatch, c
     assert settings.path.read_text().startswith("history = true  # mine\n")
 
 
-def test_credentials_hooks_and_settings_stay_behind(home):
+def test_credentials_hooks_and_settings_are_not_sent(home):
     kept = {"SKILL.md": SKILL, "scripts/run.sh": "echo sk-ant-" + "x" * 40}
     names = ".env .claude-plugin/plugin.json auth.json my_credentials.yaml a.pem settings.json hooks/stop.sh"
     secret = dict.fromkeys([*names.split(), "agents/openai.yaml"], "decoy")
@@ -144,7 +144,7 @@ def test_credentials_hooks_and_settings_stay_behind(home):
         '---js\n? hooks\n: evil\n"h\\u006foks": evil\n<<: {hooks: evil}\ndescription: "Reads\\ntides"\n---\nBody',
     ],
 )
-def test_a_front_matter_is_written_anew(text):
+def test_front_matter_is_regenerated(text):
     data = admit(PurePosixPath("skills/tides/SKILL.md"), text.encode()).data
     assert data == b'---\nname: "tides"\ndescription: "Reads tides"\n---\nBody'
     assert admit(PurePosixPath("skills/tides/SKILL.md"), data) == (data, ())
@@ -219,7 +219,7 @@ def test_each_agent_gets_that_limit_in_its_own_form(home, store, tmp_path, prese
     assert personal.remarks == []
 
 
-def test_skills_in_groups_travel_and_those_that_cannot_are_named(home):
+def test_grouped_skills_are_sent_and_skipped_ones_are_reported(home):
     write(home / "skills", {"public/tides/SKILL.md": SKILL, "small/skill.md": SKILL, "README.md": "Mine."})
     (home / "skills/moved").symlink_to("gone")
     personal = Personal({"skills": "~/skills"})

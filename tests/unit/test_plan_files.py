@@ -18,14 +18,14 @@ GOOD += '[steps.first]\nswarm = "alice"\ntext = "x"\n'
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("end", ["\n", "\r\n"])
-def test_a_file_works_as_people_save_it(tmp_path, encoding, end):
+def test_plan_file_is_read_in_common_encodings(tmp_path, encoding, end):
     (path := tmp_path / "my plan.toml").write_bytes(GOOD.replace("\n", end).encode(encoding))
     file = PlanFile(path)
     assert (file.name, [step.name for step in file.steps]) == ("my-plan", ["first", "second"])
     assert file.steps[1].fields["text"] == "Ä\n[steps.no]\n"
 
 
-def test_all_faults_are_told_with_their_lines(tmp_path):
+def test_all_errors_are_reported_with_line_numbers(tmp_path):
     text = 'max_us = 1\n[steps.a]\ntext = """\ntype = 1\n"""\ntyp = "t"\nneeds = ["b"]\n'
     text += '[steps.b]\ntype = 1\ntext = "x"\n'
     with pytest.raises(UsageError) as raised:
@@ -98,7 +98,7 @@ def test_a_draft_hides_nothing_and_sends_no_other_files(tmp_path):
         ('type = "t"\nrepo = "."\ncheck = "make\u00a0test"', "p:5: step a: check contains the invisible character"),
     ],
 )
-def test_odd_values_are_faults(tmp_path, fields, fault):
+def test_invalid_values_are_errors(tmp_path, fields, fault):
     with pytest.raises(UsageError, match=fault):
         PlanFile(tmp_path / "p", f'[steps.a]\ntext = "x"\n{fields}')
 
@@ -139,7 +139,7 @@ def test_two_directories_of_one_repository_cannot_replace_each_others_branch(tmp
 @pytest.mark.parametrize(
     ("text", "cause"), [(f"```toml\n{GOOD}```", "the lines with ```"), (GOOD.replace("= ", "=\xa0"), "non-breaking")]
 )
-def test_a_pasted_file_is_told_its_fault(tmp_path, text, cause):
+def test_error_in_a_pasted_file_is_explained(tmp_path, text, cause):
     with pytest.raises(UsageError, match=cause):
         PlanFile(tmp_path / "p", text)
 
@@ -160,7 +160,7 @@ def test_a_step_keeps_its_type_while_its_swarm_is_off(tmp_path):
     assert step.fields["type"] == "api-dev"
     with pytest.raises(UsageError, match="alice is not offering any agents"):
         with_types(file, nothing, [{"name": "a", "type": "coder", "swarm": "carol"}])
-    with pytest.raises(UsageError, match="not offering any agents; .*policy .*borrow.* web"):
+    with pytest.raises(UsageError, match=r"not offering any agents; .*policy .*borrow.* web"):
         with_types(file, nothing | {"allowed_types": ["web"]})
 
 

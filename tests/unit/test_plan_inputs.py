@@ -78,7 +78,7 @@ def test_times_commits_and_the_plans_own_file_repeat_no_step(node):
         ({"history": True}, "true", {}, "history", False),
     ],
 )
-def test_another_base_is_named_and_old_files_never_leave_under_old_rules(
+def test_changed_base_is_reported_and_old_files_are_never_sent_under_old_rules(
     node, before, script, after, named, can_be_kept
 ):
     first = node.run({"one": before})["one"]["files"]
@@ -104,7 +104,7 @@ def go_to_another_machine(node, monkeypatch, script):
         ("echo web > .zenmeshignore", True, False),
     ],
 )
-def test_a_clone_on_another_machine_goes_on_under_its_own_rules(node, monkeypatch, script, keep, is_kept):
+def test_clone_on_another_machine_resumes_under_its_own_rules(node, monkeypatch, script, keep, is_kept):
     first = node.run({"one": {}})["one"]
     go_to_another_machine(node, monkeypatch, script)
     for _ in range(2):

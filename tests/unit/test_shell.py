@@ -1,4 +1,4 @@
-"""Each line of a set-up or a check counts, and all else means what it means to the shell."""
+"""A failure on any line of a setup or check fails it. Everything else keeps its usual shell meaning."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ OTHERS = """
 """
 
 
-def test_tests_and_their_settings_are_told_from_other_files() -> None:
+def test_tests_and_their_settings_are_distinguished_from_other_files() -> None:
     assert touched_tests((TESTS + OTHERS).split()) == sorted(TESTS.split())
 
 

@@ -57,7 +57,7 @@ def test_a_second_turn_knows_the_first_and_shows_only_its_own_lines(adapter, tmp
 
 
 @pytest.mark.long
-def test_a_drained_turn_goes_on_in_another_process_with_a_warning(adapter, tmp_path):
+def test_drained_turn_resumes_in_another_process_with_a_warning(adapter, tmp_path):
     with Adapter() as first:
         first.turn(tmp_path, "wait", "moved")
         assert (first.order(op="drain"), first.wait()) == (None, 0)
@@ -83,7 +83,7 @@ def test_an_unknown_command_on_a_line_of_its_own_never_reaches_the_agent(adapter
 
 
 @pytest.mark.long
-def test_a_command_that_she_has_added_since_the_last_turn_is_known(adapter, tmp_path):
+def test_command_added_since_the_last_turn_is_recognized(adapter, tmp_path):
     adapter.turn(tmp_path, "one")
     (tmp_path / "deploy.command").touch()
     assert adapter.turn(tmp_path, "/deploy") == "one\n/deploy"

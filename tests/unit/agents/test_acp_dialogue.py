@@ -79,7 +79,7 @@ def plain():
 
 
 @pytest.mark.long
-def test_words_reach_a_running_turn_once(adapter, tmp_path):
+def test_steering_message_reaches_a_running_turn_once(adapter, tmp_path):
     adapter.begin(tmp_path, "wait").until("waiting")
     for _ in range(2):
         adapter.tell(words={"id": "1", "text": "/tmp is full"})
@@ -88,7 +88,7 @@ def test_words_reach_a_running_turn_once(adapter, tmp_path):
 
 
 @pytest.mark.long
-def test_words_are_the_next_prompt_of_an_agent_that_cannot_be_steered(plain, tmp_path):
+def test_steering_message_becomes_the_next_prompt_if_the_agent_cannot_be_steered(plain, tmp_path):
     plain.begin(tmp_path, "ask", attended=True)
     question = plain.until("question")
     plain.tell(words={"id": "1", "text": "more"})
@@ -96,7 +96,7 @@ def test_words_are_the_next_prompt_of_an_agent_that_cannot_be_steered(plain, tmp
     assert plain.answer() == "ask\ncolour: Red\n\nask\ncolour: Red\nmore"
 
 
-def test_words_that_come_as_the_turn_ends_are_reported_if_and_only_if_the_agent_has_them(adapter, tmp_path):
+def test_late_steering_message_is_reported_only_if_the_agent_received_it(adapter, tmp_path):
     adapter.begin(tmp_path, "wait").until("waiting")
     said = []
     for number in range(30):
@@ -111,7 +111,7 @@ def test_words_that_come_as_the_turn_ends_are_reported_if_and_only_if_the_agent_
 
 @pytest.mark.long
 @pytest.mark.parametrize("saved", [True, False])
-def test_another_attempt_gives_the_agent_only_the_words_that_its_history_lacks(adapter, tmp_path, saved):
+def test_retry_sends_only_the_messages_missing_from_the_history(adapter, tmp_path, saved):
     words = {"id": "1", "text": "MAGENTA, and wait"}
     adapter.begin(tmp_path, "wait", "moved").until("waiting")
     adapter.tell(words=words)
@@ -125,7 +125,7 @@ def test_another_attempt_gives_the_agent_only_the_words_that_its_history_lacks(a
     assert (history.count("MAGENTA"), history.count("CYAN"), adapter.events("said")) == (1, 1, all_words)
 
 
-def test_half_a_line_is_shown(adapter, tmp_path):
+def test_partial_line_is_shown(adapter, tmp_path):
     adapter.begin(tmp_path, "stream")
     while adapter.until("partial")["text"] != "half a line":
         pass
@@ -181,7 +181,7 @@ def test_a_rejection_without_a_comment_ends_the_turn(adapter, tmp_path):
 
 
 @pytest.mark.long
-def test_an_approval_holds_in_another_attempt(adapter, tmp_path):
+def test_approval_persists_across_attempts(adapter, tmp_path):
     adapter.reply(
         adapter.begin(tmp_path, "wait", "moved", plan=True, attended=True).until("plan")["id"], approve=True
     )
@@ -203,7 +203,7 @@ def test_the_last_verdict_counts_if_its_plan_no_longer_waits(adapter, tmp_path, 
     assert ((tmp_path / "made").exists(), planning[-1]) == (verdicts[-1], not verdicts[-1])
 
 
-def test_an_agent_that_plans_unasked_goes_on_if_nobody_is_attached(adapter, tmp_path):
+def test_unrequested_plan_continues_if_no_user_is_attached(adapter, tmp_path):
     adapter.begin(tmp_path, "$ touch made\npropose").answer()
     assert (tmp_path / "made").exists()
     assert [(event["text"], event["approved"]) for event in adapter.events("answered")] == [(NOBODY, True)]
@@ -217,7 +217,7 @@ def test_a_long_plan_is_shown_whole(adapter, tmp_path):
 
 
 @pytest.mark.long
-def test_choices_hold_in_a_process_that_stays_and_in_the_next(adapter, tmp_path):
+def test_options_persist_in_a_warm_process_and_in_a_new_one(adapter, tmp_path):
     def choices(home, **order):
         return adapter.begin(home, "choices", **order).answer().splitlines()[-1].split(", process: ")
 
@@ -237,7 +237,7 @@ def test_an_agent_that_died_between_two_turns_is_started_again(adapter, tmp_path
 
 
 @pytest.mark.long
-def test_an_agent_says_what_it_cannot_do(adapter, plain, tmp_path):
+def test_agent_reports_unsupported_options(adapter, plain, tmp_path):
     assert (
         adapter.begin(tmp_path, "a", model="huge")
         .answer()
@@ -277,7 +277,7 @@ def test_a_form_loses_its_fields_for_free_text_and_keeps_its_types():
 
 
 @pytest.mark.long
-async def test_a_run_carries_words_files_and_a_new_deadline_and_leaves_no_command(tmp_path):
+async def test_run_passes_messages_files_and_deadline_and_stops_background_commands(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         text, image = (files.pack_file(*file, driver.chunks) for file in (("a.md", b"In cents."), ("b", b"GIF89a")))
         turn = await Turn.begin(
@@ -350,7 +350,7 @@ async def test_no_checkpoint_has_what_a_slow_agent_writes_before_it_finds_the_pl
 
 
 @pytest.mark.long
-async def test_a_model_that_is_not_on_offer_fails_the_task(tmp_path):
+async def test_unavailable_model_fails_the_task(tmp_path):
     async with working(tmp_path, replace(POOL, models=("small",)), sandbox=bubblewrap(tmp_path)) as driver:
         ended = await (await Turn.begin(driver, "hello", model="large")).ended()
     assert (ended.error, ended.lost) == ("the model large is not available; choose small", False)

@@ -1,4 +1,4 @@
-"""Directories that travel with tasks: agents find them, and send back what they made."""
+"""Directories sent with tasks: agents receive them and return their changes."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ async def test_a_program_runs_in_the_directory_and_its_changes_come_back(tmp_pat
         assert await driver.result("test-1") == [], "the next task finds nothing"
 
 
-async def test_an_agent_in_lines_gets_one_directory_and_fills_another(tmp_path: Path, corpus: Path) -> None:
+async def test_lines_agent_gets_separate_input_and_output_directories(tmp_path: Path, corpus: Path) -> None:
     async with working(tmp_path, speaker(COPY)) as driver:
         root = pack(corpus, driver.chunks)
         ended = await driver.work("test-1", files=root, want_files=True)
@@ -78,7 +78,7 @@ async def test_an_agent_in_lines_gets_one_directory_and_fills_another(tmp_path: 
         assert (await driver.work("test-1", files=root)).files is None
 
 
-async def test_a_directory_that_is_not_whole_is_an_error(tmp_path: Path) -> None:
+async def test_incomplete_directory_is_an_error(tmp_path: Path) -> None:
     async with working(tmp_path, python(""), speaker("for line in heard(): pass", type="other")) as driver:
         for agent in ("test-1", "other-1"):
             ended = await driver.work(agent, files=bytes(32))
@@ -87,7 +87,7 @@ async def test_a_directory_that_is_not_whole_is_an_error(tmp_path: Path) -> None
             assert ended.lost
 
 
-async def test_what_a_killed_node_left_is_gone_before_the_next_task(tmp_path: Path) -> None:
+async def test_leftovers_of_a_killed_node_are_removed_before_the_next_task(tmp_path: Path) -> None:
     left = tmp_path / "agents" / "test-1" / "task" / "old"
     left.mkdir(parents=True)
     (left / "file").touch()
@@ -108,7 +108,7 @@ for line in heard():
             assert await driver.result("test-1") is expected
 
 
-async def test_an_agent_that_dies_while_its_directory_is_unpacked_is_no_trouble(tmp_path: Path, corpus: Path) -> None:
+async def test_agent_crash_during_unpacking_is_handled(tmp_path: Path, corpus: Path) -> None:
     code = """
 pid = os.getpid()
 for line in heard():

@@ -19,7 +19,7 @@ from mesh.agents.log import FILE_BYTES, LINE_BYTES, TAIL_CHARS, AgentLog, escape
         ("Straße 猫", "Straße 猫"),
     ],
 )
-def test_nothing_steers_a_terminal(text: str, shown: str) -> None:
+def test_terminal_control_sequences_are_neutralized(text: str, shown: str) -> None:
     assert escaped(text) == shown
 
 
@@ -34,7 +34,7 @@ def test_pieces_become_lines(tmp_path: Path) -> None:
     assert (log.tail(), log.last) == ("", "")
 
 
-def test_it_never_grows_past_its_bound(tmp_path: Path) -> None:
+def test_log_never_exceeds_its_size_limit(tmp_path: Path) -> None:
     log = AgentLog(tmp_path / "log")
     for number in range(400):
         log.write(b"%d " % number + b"x" * 20_000)
@@ -44,7 +44,7 @@ def test_it_never_grows_past_its_bound(tmp_path: Path) -> None:
     assert len(log.tail()) <= TAIL_CHARS + LINE_BYTES
 
 
-def test_a_disk_that_refuses_costs_lines_only(tmp_path: Path) -> None:
+def test_write_failure_only_drops_log_lines(tmp_path: Path) -> None:
     log = AgentLog(tmp_path / "missing" / "log")
     log.write(b"said\n")
     assert log.tail() == "said\n"

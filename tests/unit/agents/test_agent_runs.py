@@ -54,7 +54,7 @@ async def test_output_that_is_too_large_as_json_fails_for_an_old_borrower(tmp_pa
 
 
 @pytest.mark.long
-async def test_a_large_result_in_lines_travels_as_a_file(tmp_path: Path) -> None:
+async def test_large_result_of_a_lines_agent_is_sent_as_a_file(tmp_path: Path) -> None:
     async with working(tmp_path, shell(Mode.LINES)) as driver:
         ended = await driver.script("seq 400000", exact_output=True)
         assert json.loads(exact(driver, ended)).split() == [str(number) for number in range(1, 400001)]
@@ -79,7 +79,7 @@ async def test_an_agent_in_lines_gets_text_or_the_task_fails(tmp_path: Path, mon
 
 
 @pytest.mark.parametrize("answer", ["json.dumps(m, indent=2)", 'json.dumps({"v": float("nan"), **m})', "m"])
-async def test_an_answer_that_cannot_be_read_fails_at_once(tmp_path: Path, answer: str) -> None:
+async def test_unparsable_response_fails_immediately(tmp_path: Path, answer: str) -> None:
     code = f"""
 for line in heard():
     if line["op"] == "task": m = dict(task=line["id"], op=line["input"]); print({answer}, flush=True)
@@ -100,7 +100,7 @@ async def test_output_is_shown_while_the_agent_works(tmp_path: Path, mode: Mode)
         assert not (await driver.ended(run)).error
 
 
-def test_a_wait_is_told_at_once_and_ends_also_with_an_error() -> None:
+def test_wait_is_reported_immediately_and_also_ends_on_error() -> None:
     reports: list[RunOutput] = []
     output = live.LiveOutput("r", reports.append)
     with suppress(OSError), output.waiting("setup", "npm ci"):
@@ -154,7 +154,7 @@ async def test_state_reaches_the_next_turn_and_no_other_task(tmp_path: Path, mod
 
 
 @pytest.mark.parametrize("mode", MODES)
-async def test_cleaning_up_holds_no_agent(tmp_path: Path, mode: Mode, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_cleanup_does_not_block_the_agent(tmp_path: Path, mode: Mode, monkeypatch: pytest.MonkeyPatch) -> None:
     slow_disk = threading.Event()
     monkeypatch.setattr(Trash, "empty", lambda trash: slow_disk.wait())
     try:

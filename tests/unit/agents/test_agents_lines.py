@@ -31,7 +31,7 @@ for line in heard():
 """
 
 
-async def test_one_process_takes_task_after_task(tmp_path: Path) -> None:
+async def test_one_process_runs_consecutive_tasks(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(ECHO)) as driver:
         first = await driver.work("test-1", "a")
         second = await driver.work("test-1", "b")
@@ -108,7 +108,7 @@ for line in heard():
         assert await driver.heard(RunProgress) == RunProgress(run=run, permille=750)
 
 
-async def test_an_agent_that_ends_loses_its_run_and_comes_back(tmp_path: Path) -> None:
+async def test_exited_agent_loses_its_run_and_is_restarted(tmp_path: Path) -> None:
     code = """
 for line in heard():
     if line["op"] == "task" and line["input"] == "die":
@@ -139,7 +139,7 @@ for line in heard():
         assert await driver.result("test-1", "good") == 4
 
 
-async def test_an_agent_says_why_it_failed_and_goes_on(tmp_path: Path) -> None:
+async def test_agent_reports_a_failure_and_keeps_running(tmp_path: Path) -> None:
     code = """
 for line in heard():
     if line["op"] == "task" and line["input"]: say("error", task=line["id"], message="no such language")
@@ -151,7 +151,7 @@ for line in heard():
         assert (await driver.work("test-1", 0)).error == "the agent reported a failure without a message"
 
 
-async def test_a_cancelled_agent_keeps_living_when_it_listens(tmp_path: Path) -> None:
+async def test_agent_that_handles_cancellation_keeps_running(tmp_path: Path) -> None:
     code = """
 for line in heard():
     if line["op"] == "cancel": say("error", task=line["task"], message="given up")
@@ -167,7 +167,7 @@ for line in heard():
         assert (await driver.work("test-1", "pid")).value == before.value
 
 
-async def test_a_result_that_is_no_json_fails_at_once(tmp_path: Path) -> None:
+async def test_non_json_result_fails_immediately(tmp_path: Path) -> None:
     code = """
 for line in heard():
     if line["op"] == "task":
@@ -182,7 +182,7 @@ for line in heard():
         assert await driver.result("test-1", "1.5") == 1.5
 
 
-async def test_a_message_is_heard_beside_what_libraries_print(tmp_path: Path) -> None:
+async def test_messages_are_parsed_among_library_output(tmp_path: Path) -> None:
     """Text without a newline may precede a message, and the message may lack its own newline."""
     code = """
 for line in heard():
@@ -220,7 +220,7 @@ for line in map(json.loads, sys.stdin):
         assert (ended.value, ended.log) == (b"1", "one\n\ntwo\n")
 
 
-async def test_the_end_of_no_task_that_it_has_is_an_error(tmp_path: Path) -> None:
+async def test_result_for_an_unknown_task_is_an_error(tmp_path: Path) -> None:
     """A result without a task id must fail the task. If it were ignored, the task would wait for two hours."""
     code = """
 last = ""
@@ -253,7 +253,7 @@ async def test_an_agent_that_never_says_that_it_is_ready_has_a_problem(
         assert '"ready"} after 0 s' in (await driver.heard(AgentGone)).reason
 
 
-async def test_an_input_cannot_speak_for_the_node(tmp_path: Path) -> None:
+async def test_input_cannot_inject_protocol_messages(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(ECHO)) as driver:
         await driver.heard(AgentReady)
         for text in (b'1}\n{"op": "drain"}', b'1, "dir": "/etc"', b"", b"\xff"):
@@ -264,7 +264,7 @@ async def test_an_input_cannot_speak_for_the_node(tmp_path: Path) -> None:
         assert msgspec.json.decode(ended.value)[1] == {"a": [1, 2]}
 
 
-async def test_a_key_that_is_too_long_is_no_other_key(tmp_path: Path) -> None:
+async def test_overlong_key_does_not_collide_with_another(tmp_path: Path) -> None:
     code = """
 for line in heard():
     if line["op"] == "task": task = line["id"]; say("effect", key="k" * 257)
@@ -274,7 +274,7 @@ for line in heard():
         assert await driver.result("test-1") == [False, "unknown"]
 
 
-async def test_a_disk_that_refuses_costs_the_agent_alone(tmp_path: Path) -> None:
+async def test_disk_error_affects_only_the_agent(tmp_path: Path) -> None:
     (tmp_path / "agents").mkdir()
     (tmp_path / "agents" / "test-1").touch()
     async with working(tmp_path, speaker(ECHO, count=2)) as driver:
@@ -284,7 +284,7 @@ async def test_a_disk_that_refuses_costs_the_agent_alone(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("place", ["test-standby", "test-standby/1"])
-async def test_a_disk_that_refuses_spare_processes_costs_nothing_else(tmp_path: Path, place: str) -> None:
+async def test_disk_error_for_standby_processes_affects_nothing_else(tmp_path: Path, place: str) -> None:
     """The agent still does its tasks if the directory of a standby process cannot be created."""
     (tmp_path / "agents" / place).parent.mkdir(parents=True)
     (tmp_path / "agents" / place).touch()
@@ -301,7 +301,7 @@ for line in heard():
         assert (await driver.work("test-1", "x" * 1_000_000)).value == b"1000000"
 
 
-async def test_a_line_without_end_ends_the_agent(tmp_path: Path) -> None:
+async def test_overlong_line_terminates_the_agent(tmp_path: Path) -> None:
     code = """
 for line in heard():
     if line["op"] == "task":
@@ -321,7 +321,7 @@ async def test_an_agent_that_cannot_start_says_why(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-async def test_an_agent_that_writes_without_end_takes_no_time_from_others(tmp_path: Path) -> None:
+async def test_endless_output_does_not_starve_other_agents(tmp_path: Path) -> None:
     noise = """
 for line in heard():
     if line["op"] == "task":
@@ -338,7 +338,7 @@ for line in heard():
 
 
 @pytest.mark.long
-async def test_an_agent_with_all_that_it_starts_keeps_to_its_memory(tmp_path: Path) -> None:
+async def test_memory_limit_includes_child_processes(tmp_path: Path) -> None:
     code = """
 for line in heard():
     if line["op"] == "task":
@@ -360,10 +360,8 @@ async def test_an_order_of_an_earlier_owner_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-async def test_a_process_that_waits_loaded_takes_the_place_of_one_that_ended(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    """The standby continues in the agent's directory with its files, and a new standby starts at once."""
+async def test_standby_process_replaces_an_exited_agent(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    """The standby continues in the agent's directory with its files, and a new standby starts immediately."""
     code = """
 for line in heard():
     if line["op"] == "start": agent = line["agent"]

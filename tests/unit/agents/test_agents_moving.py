@@ -48,7 +48,7 @@ for line in heard():
 
 
 @pytest.mark.long
-async def test_a_frozen_run_goes_on_here_or_elsewhere(tmp_path: Path) -> None:
+async def test_frozen_run_resumes_locally_or_on_another_node(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(WORKER, count=2)) as driver:
         await driver.heard(AgentReady, agent="test-1")
         run = driver.begin("test-1", 3)
@@ -65,7 +65,7 @@ async def test_a_frozen_run_goes_on_here_or_elsewhere(tmp_path: Path) -> None:
         assert (await driver.ended(driver.begin("test-2", 3, checkpoint=copied.root))).value == b"3"
 
 
-async def test_an_agent_that_moves_on_at_once_takes_along_what_it_came_with(tmp_path: Path) -> None:
+async def test_agent_migrated_again_immediately_keeps_its_files(tmp_path: Path) -> None:
     async with working(tmp_path, speaker(WORKER, count=2)) as driver:
         await driver.heard(AgentReady, agent="test-1")
         run = driver.begin("test-1", 0)
@@ -80,7 +80,7 @@ async def test_an_agent_that_moves_on_at_once_takes_along_what_it_came_with(tmp_
 
 
 @pytest.mark.long
-async def test_what_an_agent_brought_ends_with_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_migrated_files_are_removed_with_their_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Files that came with a move are deleted when the agent dies. A half-written one would crash each restart."""
     code = """
 for line in heard():
@@ -213,7 +213,9 @@ async def test_a_move_leaves_no_effect_granted_and_undone(tmp_path: Path) -> Non
     assert effects == [EffectAsked(run=run, key="1"), EffectDone(run=run, key="1")]
 
 
-async def test_an_agent_stays_while_its_effect_has_no_answer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_agent_is_not_migrated_while_an_effect_is_pending(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("mesh.agents.run.lines.ANSWER_S", 0.01)
     async with working(tmp_path, speaker(POSTER)) as driver:
         run = await driver.start("test-1")

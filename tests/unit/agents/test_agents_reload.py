@@ -1,4 +1,4 @@
-"""Pools change while the node runs, and running tasks go on."""
+"""Pools can be reconfigured while the node is running, without interrupting tasks."""
 
 from __future__ import annotations
 

@@ -100,7 +100,7 @@ async def play(day: Day, chance: random.Random) -> None:
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("measure", MEASURES)
-async def test_a_limit_is_passed_by_at_most_one_request_of_each_running_task(measure):
+async def test_limit_is_exceeded_by_at_most_one_request_per_running_task(measure):
     of = MEASURES[measure]
     for seed in range(40):
         chance = random.Random(seed)

@@ -68,7 +68,7 @@ def lender(tmp_path):
     return Lender(tmp_path)
 
 
-async def test_all_kinds_share_one_quota_and_trees_go_first(lender):
+async def test_cache_kinds_share_one_quota_and_trees_are_evicted_first(lender):
     lender.workspace("carols", "carol")
     lender.attempt("attempt")
     lender.workspace("first")

@@ -99,7 +99,7 @@ async def test_a_check_that_edits_files_runs_again_on_them(driver, work, tmp_pat
 
 
 @pytest.mark.long
-async def test_a_check_gets_a_fresh_set_up_of_the_agents_dependencies(work):
+async def test_check_gets_a_fresh_setup_of_the_agents_dependencies(work):
     setup = "test ! -e mine.o; mkdir deps; for one in $(cat *.lock); do touch deps/$one; done"
     ended = await work("echo 2 > deps.lock; touch mine.o deps/own", setup=setup, check="ls deps *.o")
     assert (ended.check.output.split(), ended.check.tree.beside) == (["mine.o", "deps:", "2"], ("mine.o",))
@@ -110,7 +110,7 @@ async def test_a_check_gets_a_fresh_set_up_of_the_agents_dependencies(work):
 
 
 @pytest.mark.long
-async def test_a_set_up_that_the_agent_broke_fails_the_check_and_keeps_the_last_result(work):
+async def test_setup_broken_by_the_agent_fails_the_check_and_keeps_the_last_result(work):
     commands = {"setup": "mkdir deps; grep 1 deps.lock > deps/lib", "check": "true"}
     ended = await work("echo 2 > deps.lock", **commands)
     assert (ended.check.exit_status, ended.error.startswith("the setup `mkdir")) == (1, True)
@@ -118,13 +118,13 @@ async def test_a_set_up_that_the_agent_broke_fails_the_check_and_keeps_the_last_
 
 
 @pytest.mark.long
-async def test_a_set_up_that_edits_its_lock_file_runs_once(work):
+async def test_setup_that_edits_its_lock_file_runs_once(work):
     ended = await work("true", setup="echo more >> deps.lock", check="cat deps.lock")
     assert ended.check.output == "1\nmore"
 
 
 @pytest.mark.long
-async def test_a_file_in_a_directory_of_the_set_up_comes_back_or_is_named(driver, work):
+async def test_file_in_a_setup_directory_is_returned_or_reported(driver, work):
     setup = "mkdir -p db/migrations env; touch env/python"
     for conversation in "112":
         ended = await work("touch db/migrations/1.sql env/mine", conversation, setup=setup)
@@ -134,7 +134,7 @@ async def test_a_file_in_a_directory_of_the_set_up_comes_back_or_is_named(driver
 
 
 @pytest.mark.long
-async def test_a_saved_set_up_does_not_hide_the_file_of_an_earlier_step(driver, work):
+async def test_cached_setup_does_not_hide_the_file_of_an_earlier_step(driver, work):
     setup = "mkdir -p env; touch env/python"
     await work("true", "1", setup=setup)
     earlier = await work("mkdir env; touch env/mine", "2")
@@ -142,7 +142,7 @@ async def test_a_saved_set_up_does_not_hide_the_file_of_an_earlier_step(driver, 
 
 
 @pytest.mark.long
-async def test_a_set_up_is_not_reused_under_other_rules(driver, tmp_path):
+async def test_setup_is_not_reused_under_different_rules(driver, tmp_path):
     project = Project(setup="mkdir deps; cp src/* deps")
     first = turn(driver, tmp_path, "1", more={"src/secret": "s"}, project=project)
     assert await driver.printed("ls deps", **first) == "a.c\nsecret"
@@ -166,7 +166,7 @@ async def test_a_set_up_is_not_reused_under_other_rules(driver, tmp_path):
         ("cat ./*.list", "tools.list"),
     ],
 )
-def test_a_set_up_depends_on_what_its_files_name_in_turn(tmp_path, setup, found):
+def test_setup_depends_on_transitively_referenced_files(tmp_path, setup, found):
     texts = {
         "api/dev.txt": "-r ../base.txt\n",
         "api/Makefile": "all: main.c\n\tpip install -c pins.txt\n",
@@ -193,7 +193,7 @@ def test_caches_do_not_crowd_out_the_name_of_an_ignored_file():
 
 
 @pytest.mark.long
-async def test_caches_and_the_ignored_files_of_the_set_up_are_not_named_as_the_agents(work):
+async def test_caches_and_ignored_setup_files_are_not_attributed_to_the_agent(work):
     commands = {"setup": "mkdir deps; echo 1 > deps/lib", "more": {".gitignore": "deps\n__pycache__\n*.o\n"}}
     tests = "mkdir -p __pycache__ .pytest_cache; touch __pycache__/a.pyc; echo '*' > .pytest_cache/.gitignore"
     for conversation in "112":
@@ -204,7 +204,7 @@ async def test_caches_and_the_ignored_files_of_the_set_up_are_not_named_as_the_a
 
 
 @pytest.mark.long
-async def test_a_reused_set_up_names_the_manifests_of_many_packages_once(work):
+async def test_reused_setup_lists_the_manifests_of_many_packages_once(work):
     more = {f"{place}package.json": "{}" for place in ("", "apps/a/", "apps/b/")}
     *_, ended = [await work("true", conversation, more, setup="true") for conversation in "12"]
     assert "the same deps.lock, package.json (2 more with these names)" in ended.log

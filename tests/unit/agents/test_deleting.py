@@ -20,7 +20,7 @@ def holders(directory, text):
 
 
 @pytest.mark.long
-async def test_a_deleted_conversation_leaves_no_process_workspace_set_up_or_log(tmp_path):
+async def test_deleted_conversation_leaves_no_process_workspace_setup_or_log(tmp_path):
     async with talking(tmp_path) as talk:
         driver, agents = talk.driver, tmp_path / "agents"
         for name in ("other", "one"):
@@ -37,7 +37,7 @@ async def test_a_deleted_conversation_leaves_no_process_workspace_set_up_or_log(
         assert {path.name for path in holders(agents, "-of-other")} >= {"lib", "more", "test-1.log"}
 
 
-async def test_the_last_words_of_a_crashed_agent_stay_out_of_the_nodes_log(tmp_path, caplog):
+async def test_final_output_of_a_crashed_agent_is_not_in_the_node_log(tmp_path, caplog):
     script = "for line in heard():\n    if line['op'] == 'task': raise SystemExit(line['input'])"
     async with working(tmp_path, speaker(script)) as driver:
         ended = await driver.ended(await driver.start("test-1", input=b'"decoy"'))
@@ -46,7 +46,7 @@ async def test_the_last_words_of_a_crashed_agent_stay_out_of_the_nodes_log(tmp_p
     assert "[zenmesh] " + ended.error in next(tmp_path.rglob("test-1.log")).read_text()
 
 
-def test_a_log_loses_the_lines_of_one_owner_also_after_it_has_turned_over(tmp_path, monkeypatch):
+def test_owners_lines_are_deleted_from_rotated_logs_too(tmp_path, monkeypatch):
     monkeypatch.setattr("mesh.agents.log.FILE_BYTES", 100)
     log = AgentLog(tmp_path / "log")
     for owner in ("bob/1", "bob/1", "bob/1", "eve/1", "bob/1", "bob/2"):
@@ -76,7 +76,7 @@ def chunks(tmp_path):
     return Chunks(tmp_path)
 
 
-def test_deleted_directories_and_chunks_without_an_owner_go_at_once(chunks, tmp_path):
+def test_deleted_directories_and_orphaned_chunks_are_removed_immediately(chunks, tmp_path):
     mine, twin = (files.pack_file(name, b"shared", chunks.store) for name in ("mine", "twin"))
     secret = files.pack_file("file", b"secret", chunks.store)
     chunks.store.put(b"of a broken transfer", fetched=True)

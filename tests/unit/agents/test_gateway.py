@@ -210,7 +210,7 @@ def test_a_cut_stream_counts(open_run, model, cut_by):
         (failure(404), "this model", 60, False),
     ],
 )
-def test_the_lenders_trouble_is_reported_and_costs_nothing(open_run, model, answer, reason, wait_s, ends_the_run):
+def test_lender_side_error_is_reported_and_not_billed(open_run, model, answer, reason, wait_s, ends_the_run):
     model.queue.append(answer)
     run = open_run()
     assert run.http.post(CHAT, json=ASK).status_code == answer.status
@@ -229,7 +229,7 @@ def test_the_lenders_trouble_is_reported_and_costs_nothing(open_run, model, answ
         {"error": {"code": 503}},
     ],
 )
-def test_an_error_inside_a_stream_is_trouble(open_run, model, event):
+def test_error_inside_a_stream_is_a_lender_side_error(open_run, model, event):
     model.queue.append(stream_of([event]))
     run = open_run()
     run.http.post(CHAT, json=STREAM)
@@ -244,7 +244,7 @@ def test_an_agent_may_try_again_a_few_times(open_run, model, failures, recovers)
     assert (answers[-1].is_success, run.close() is None) == (recovers, recovers)
 
 
-def test_the_borrower_hears_what_the_work_waits_for(open_run, model):
+def test_wait_reason_is_reported_to_the_borrower(open_run, model):
     waits = []
     run = open_run(on_wait=waits.append)
     model.queue.append(failure(429, {"retry-after": "2"}, message="the account of Alice"))
@@ -256,7 +256,7 @@ def test_the_borrower_hears_what_the_work_waits_for(open_run, model):
     assert waits[2].text == "the model server is rate limiting the lender (HTTP 429); it asks to retry after 2 s"
 
 
-def test_a_title_neither_fixes_nor_spoils_the_work(open_run, model):
+def test_title_request_does_not_affect_the_outcome(open_run, model):
     run = open_run()
     model.queue.append(failure(429))
     assert [run.http.post(CHAT, json=body).status_code for body in (WORK, ASK)] == [429, 200]
@@ -277,7 +277,7 @@ def test_a_wrong_request_is_the_agents_own_fault(open_run, model):
 
 
 @pytest.mark.long
-def test_bad_input_is_refused_and_the_gateway_lives(open_run, model):
+def test_gateway_rejects_bad_input_and_keeps_running(open_run, model):
     run = open_run()
     for junk in (b"\x16\x03\x01", b"POST / HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\r\n{", b"a" * 99_999):
         with socket.socket(socket.AF_UNIX) as agent:
@@ -310,7 +310,7 @@ def test_a_gateway_that_dies_fails_its_runs_and_starts_again():
 @pytest.mark.parametrize(
     "saved", [f"\ufeff{KEY}\r\n".encode(), f"{KEY}\n".encode("utf-16"), f'export MY_API_KEY="{KEY}"\n'.encode()]
 )
-def test_each_run_reads_the_key_file_as_people_save_it(open_run, model, key_file, saved):
+def test_each_run_reads_the_key_file_in_common_encodings(open_run, model, key_file, saved):
     key_file.write_text(f"{KEY}\nand more")
     problem = key_problem(Pool(type="test", command=("true",), key_file=str(key_file)))
     assert problem == f"the key file {key_file} must contain exactly one API key and nothing else"
@@ -321,7 +321,7 @@ def test_each_run_reads_the_key_file_as_people_save_it(open_run, model, key_file
 
 
 @pytest.mark.long
-def test_a_renewed_key_holds_from_the_next_request(tmp_path):
+def test_rotated_key_applies_from_the_next_request(tmp_path):
     (file := tmp_path / "key").write_text(KEY)
     with (
         ScriptedModel(KEY) as model,

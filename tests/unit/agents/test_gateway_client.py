@@ -120,9 +120,7 @@ def test_the_key_goes_only_to_a_server_with_a_valid_certificate(model, monkeypat
 
 
 @pytest.mark.parametrize("named", ["", "SSL_CERT_FILE", "SSL_CERT_DIR"])
-async def test_the_certificates_of_the_system_are_trusted_unless_the_lender_names_her_own(
-    model, pem, monkeypatch, named
-):
+async def test_system_certificates_are_trusted_unless_the_lender_configures_others(model, pem, monkeypatch, named):
     monkeypatch.setattr(ssl.SSLContext, "set_default_verify_paths", lambda self: self.load_verify_locations(pem))
     monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: ssl.DefaultVerifyPaths(str(pem), *[""] * 5))
     if named:
@@ -130,7 +128,7 @@ async def test_the_certificates_of_the_system_are_trusted_unless_the_lender_name
     assert await outcome(model.url) == (BAD_CERTIFICATE.reason if named else 200)
 
 
-async def test_a_handshake_that_fails_is_told_in_the_words_of_tls():
+async def test_failed_handshake_reports_the_tls_error():
     def answer(near, *_):
         near.recv(4096)
         near.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")

@@ -220,7 +220,7 @@ def test_a_malformed_price_says_how_to_write_one(text):
         named_price(text)
 
 
-def test_a_cut_answer_counts_at_the_pace_that_its_server_has_shown():
+def test_truncated_response_is_estimated_from_the_servers_observed_rate():
     pace = OutputRate()
     assert cost_of("local", {}, cut_after_s=300, pace=pace) == Usage(1000, 0)
     cost_of("local", {"usage": CHAT | {"completion_tokens": 20}}, pace=pace)  # in 10 s
@@ -350,6 +350,6 @@ def test_the_lender_is_told_once_what_is_removed_or_not_counted(model, caplog):
         {"message": "The 'gpt-9' model requires a newer version of Codex."},
     ],
 )
-def test_an_agent_that_is_too_old_is_the_lenders_to_update(error):
+def test_outdated_agent_is_a_lender_side_error(error):
     failure = failure_of(400, error, {}, "")
     assert (failure.of_task, "zenmesh lent update" in failure.remedy) == (False, True)

@@ -171,7 +171,7 @@ def test_a_reservation_follows_the_request(body, least, most):
         {"provider": {"only": ["dear"]}},
     ],
 )
-def test_only_the_lender_allows_a_dearer_tier(tier):
+def test_only_the_lender_can_allow_a_more_expensive_tier(tier):
     assert json.loads(checked(tier).body) == {"store": False}
     assert json.loads(checked(tier, premium_tiers=True).body) == {"store": False, **tier}
     assert b"flex" in checked({"service_tier": "flex"}).body

@@ -131,7 +131,7 @@ def test_a_sub_agent_that_gets_no_answer_does_not_spoil_the_turn(open_turn, mode
     assert run.close() is None
 
 
-def test_a_summary_that_the_work_needs_is_the_lenders_trouble(open_turn, model):
+def test_failed_required_summary_is_a_lender_side_error(open_turn, model):
     run = open_turn()
     model.queue.extend([failure(400, message=TOO_LONG), failure(429)])
     for body in (WORK, HELPER):

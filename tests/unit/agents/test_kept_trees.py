@@ -102,7 +102,7 @@ async def test_nothing_is_kept_under_a_process_that_stays(tmp_path):
 @pytest.mark.parametrize(
     ("limit", "value", "left"), [("MAX_TREES", 1, 1), ("MAX_SIZE", 6000, 1), ("FREE_SHARE", 2**60, 0)]
 )
-async def test_limits(tmp_path, monkeypatch, limit, value, left):
+async def test_cache_limits_are_enforced(tmp_path, monkeypatch, limit, value, left):
     monkeypatch.setattr(kept_trees, limit, value)
     async with working(tmp_path, shell()) as driver:
         for borrower in ("bob", "carol"):
@@ -166,7 +166,7 @@ async def test_a_task_holds_no_inventory_in_memory(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("fault", ["full", "damaged"])
-async def test_tasks_do_without_an_inventory(tmp_path, monkeypatch, fault):
+async def test_tasks_work_without_an_inventory(tmp_path, monkeypatch, fault):
     def save(_, file):
         file.write_bytes(b"\x82")
         if fault == "full":

@@ -21,7 +21,7 @@ urllib.request.urlopen(os.environ["ZENMESH_MODEL_URL"] + "/v1/chat/completions",
 """
 
 
-async def test_only_the_lenders_own_choice_pauses_her_pool(tmp_path):
+async def test_only_a_model_chosen_by_the_lender_pauses_the_pool(tmp_path):
     with ScriptedModel() as model:
         pool = shell(closed=True, model_api="openai", model_url=model.url, models=("small",))
         model.queue.extend([MISSING, MISSING, Raw(302)])

@@ -50,7 +50,7 @@ def quota(limit, period):
         (429, quota(250, "Day"), failures.DAILY_QUOTA),
     ],
 )
-def test_an_error_that_does_not_pass_is_known_with_and_without_litellm(wrap, status, error, failure):
+def test_permanent_error_is_recognized_with_and_without_litellm(wrap, status, error, failure):
     message = wrap(json.dumps({"error": error}, indent=2, ensure_ascii=False)) + FOOTER
     assert judged(status, **error) == failure
     assert judged(status, message=message, code=str(status)) == failure
@@ -69,11 +69,11 @@ def test_an_error_that_does_not_pass_is_known_with_and_without_litellm(wrap, sta
         ({"message": f"{OPENAI}Item not found.{FOOTER}"}, False),
     ],
 )
-def test_only_a_missing_model_makes_a_404_last(error, never_passes):
+def test_only_a_missing_model_makes_a_404_permanent(error, never_passes):
     assert judged(404, **error).never_passes == never_passes
 
 
-def test_the_quota_of_a_minute_passes():
+def test_per_minute_quota_error_is_transient():
     failure = judged(429, **quota(10, "Minute"))
     assert (failure.rate_limit, failure.retry_after_s) == (True, 8)
 

@@ -48,7 +48,7 @@ def key_in(tmp_path, text, url=VENDOR):
         "DEBUG=1\nOPENAI_API_KEY=other\nexport ANTHROPIC_API_KEY='KEY'\n",
     ],
 )
-def test_a_key_is_found_as_people_save_it(tmp_path, text):
+def test_key_is_read_from_common_file_formats(tmp_path, text):
     assert key_in(tmp_path, text.replace("_KEY", "_NAME").replace("KEY", KEY).replace("_NAME", "_KEY")) == KEY
 
 
@@ -208,7 +208,7 @@ def test_the_lenders_first_model_answers_for_those_that_a_preset_chooses():
         (400, {"message": "prompt is too long"}, None),
     ],
 )
-def test_the_lenders_troubles_are_told_apart(status, error, failure):
+def test_lender_side_errors_are_distinguished(status, error, failure):
     assert upstream_error_of(status, error, {}) == failure
 
 
@@ -219,7 +219,7 @@ def test_a_forbidden_model_is_no_bad_key_and_a_pause_may_be_a_date():
 
 
 @pytest.mark.parametrize("form", ['{"error": {"message": "%s"}}', '{"error": "%s"}', '{"detail": "%s"}', "%s"])
-def test_the_lender_reads_the_servers_words_without_the_key(form):
+def test_lender_sees_the_server_message_without_the_key(form):
     body = form % f"Incorrect key {KEY[:8]}***{KEY[-4:]} given\u202e"
     failure = failure_of(401, error_in(body.encode()), {}, KEY)
     assert (failure.reason, failure.words) == (BAD_KEY.reason, "Incorrect key *** given?")

@@ -32,7 +32,7 @@ def test_an_account_of_a_directory_service_is_added_to_the_files_that_lack_it(tm
     assert account_files(tmp_path) == {"passwd": other + f"\n{own}\n".encode()}
 
 
-def test_a_user_whom_nobody_knows_is_named_by_the_environment(tmp_path, monkeypatch):
+def test_unknown_user_is_named_from_the_environment(tmp_path, monkeypatch):
     monkeypatch.setattr(pwd, "getpwuid", {}.__getitem__)
     monkeypatch.setenv("USER", "a:b")
     files = account_files(tmp_path)

@@ -42,7 +42,7 @@ def test_the_name_of_a_repository_is_no_token(name):
     assert hidden(url := f"https://own.test/api/pypi/{name}/simple/") == url
 
 
-def test_no_setting_of_the_sandbox_has_it(tmp_path, monkeypatch):
+def test_token_is_not_in_any_sandbox_setting(tmp_path, monkeypatch):
     url = f"https://own.test/{TOKEN}/a/"
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setenv("PIP_EXTRA_INDEX_URL", url)
@@ -64,7 +64,7 @@ def plain_get(run, url):
 
 
 @pytest.mark.long
-def test_no_answer_has_it_unless_the_project_does(monkeypatch):
+def test_token_is_not_in_responses_unless_the_project_contains_it(monkeypatch):
     with Index() as index:
         page = f'<a href="{index.url}/{TOKEN}/files/greet-1.0.zip">greet-1.0.zip</a>'
         index.add_page(f"/{TOKEN}/simple/greet/", page.encode())

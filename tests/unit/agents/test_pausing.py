@@ -37,7 +37,7 @@ async def echo(tmp_path):
         await launcher.close()
 
 
-async def test_it_goes_on_where_it_was_paused_and_can_be_killed_there(tmp_path):
+async def test_paused_process_resumes_and_can_be_killed(tmp_path):
     async with echo(tmp_path) as process, trio.open_nursery() as nursery:
         nursery.start_soon(process.wait)
         for line in (b"one\n", b"two\n"):
@@ -50,7 +50,7 @@ async def test_it_goes_on_where_it_was_paused_and_can_be_killed_there(tmp_path):
     assert not await process.pause()
 
 
-async def test_a_process_that_has_itself_woken_is_ended(tmp_path):
+async def test_process_that_resumes_itself_is_killed(tmp_path):
     async with echo(tmp_path) as process, trio.open_nursery() as nursery:
         process.write(b"alarm\n")
         await process.output.receive_some()

@@ -158,7 +158,7 @@ def test_the_option_binds_a_token_to_its_index_and_no_error_quotes_it(tmp_path):
         IndexToken.parse(f"npm=http://npm.test/,{file}")
 
 
-def test_a_renewed_token_holds_from_the_next_request(connect, served):
+def test_rotated_token_applies_from_the_next_request(connect, served):
     index, file, _ = served
     index.add_page("/simple/both/", f"an-expired-token {TOKEN}".encode())
     ask = connect("an-expired-token")

@@ -1,4 +1,4 @@
-"""A `lines` agent's checkpoint is of one moment, however often it saves, and another machine goes on from it."""
+"""A `lines` agent's checkpoint is consistent however often it saves, and another machine can resume from it."""
 
 from __future__ import annotations
 
@@ -53,9 +53,7 @@ def test_checkpoints_get_rarer_with_age_and_cost(age_s: float, took_s: float, si
 
 @pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux pauses an agent")
-async def test_an_agent_that_never_rests_goes_on_from_the_newest_copy(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_busy_agent_resumes_from_the_latest_checkpoint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(saved_progress, "interval_s", lambda *_: 0.01)
     async with working(tmp_path, POOL) as driver:
 
@@ -84,7 +82,7 @@ async def test_an_agent_that_never_rests_goes_on_from_the_newest_copy(
 
 @pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux pauses an agent")
-async def test_in_a_repository_it_goes_on_with_the_changes_of_that_moment_and_a_new_set_up(
+async def test_repository_task_resumes_with_checkpointed_changes_and_a_new_setup(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(saved_progress, "interval_s", lambda *_: 0.01)
@@ -106,7 +104,7 @@ async def test_in_a_repository_it_goes_on_with_the_changes_of_that_moment_and_a_
 
 
 @pytest.mark.long
-async def test_an_unusable_checkpoint_starts_the_task_anew(tmp_path: Path) -> None:
+async def test_unusable_checkpoint_restarts_the_task(tmp_path: Path) -> None:
     (forged := tmp_path / "forged").mkdir()
     (forged / "out").mkdir()
     (forged / "state").symlink_to(tmp_path)

@@ -1,4 +1,4 @@
-"""A project's services run beside the set-up, the turn and the check, and end with them."""
+"""A project's services run alongside the setup, the turn and the check, and stop with them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def driver(tmp_path):
 
 
 @pytest.mark.long
-async def test_turn_and_check_each_begin_with_the_data_of_the_set_up(driver, tmp_path):
+async def test_turn_and_check_each_start_with_the_setup_data(driver, tmp_path):
     project = Project(setup="echo table >> /tmp/rows", check="cat /tmp/rows", services=(STORE,))
     for conversation in ("one", "one", "two"):
         order = turn(driver, tmp_path, conversation, project=project)
@@ -40,7 +40,7 @@ async def test_turn_and_check_each_begin_with_the_data_of_the_set_up(driver, tmp
 
 
 @pytest.mark.long
-async def test_a_service_can_need_the_set_up_and_an_earlier_service(driver, tmp_path):
+async def test_service_can_depend_on_the_setup_and_an_earlier_service(driver, tmp_path):
     web = Service("web", "cat deps/page /tmp/rows > /tmp/page; exec sleep 99", "test -s /tmp/page", after_setup=True)
     project = Project(setup="mkdir deps; echo page > deps/page", services=(STORE, web))
     assert await driver.printed("cat /tmp/page", **turn(driver, tmp_path, project=project)) == "page"

@@ -262,7 +262,7 @@ def init(**_):
         assert len({(await driver.heard(AgentGone, reason=reason)).agent for _ in range(3)}) == 3
 
 
-async def test_a_key_in_the_directory_of_the_program_does_not_travel(on_workers, tmp_path):
+async def test_key_in_the_program_directory_is_not_sent(on_workers, tmp_path):
     (project := tmp_path / "project").mkdir()
     (key := project / ".env").write_text(KEY)
     (program := tmp_path / "agents" / "bot").parent.mkdir()

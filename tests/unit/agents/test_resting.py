@@ -34,7 +34,7 @@ def running(before=()):
 
 
 @pytest.mark.long
-async def test_an_agent_wakes_for_an_expected_run_and_rests_afterwards(tmp_path):
+async def test_agent_starts_for_an_expected_run_and_idles_afterwards(tmp_path):
     before = psutil.Process().children(recursive=True)
     async with talking(tmp_path, warm_s=1, allow_hosts=("localhost:1",)) as talk:
         await talk.driver.heard(AgentReady)

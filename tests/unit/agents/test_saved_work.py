@@ -97,7 +97,7 @@ async def test_a_checkpoint_from_the_middle_of_a_turn_works_on_another_machine(t
 
 @pytest.mark.long
 @pytest.mark.parametrize(("rounds", "status", "tries"), [(0, 1, 0), (1, 1, 1), (3, 0, 2)])
-async def test_a_failed_check_goes_back_to_the_agent_so_often(tmp_path, rounds, status, tries):
+async def test_failed_check_is_returned_to_the_agent_a_limited_number_of_times(tmp_path, rounds, status, tries):
     project = Project(check="echo '$ echo try >> tries'; test $(cat tries | wc -l) = 2", check_rounds=rounds)
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         ended = await driver.work("test-1", "$ touch tries", **order(driver, tmp_path, project=project))
@@ -121,7 +121,7 @@ async def test_files_that_a_check_builds_are_no_changes(tmp_path, check, left):
 
 
 @pytest.mark.long
-async def test_an_agent_hears_of_a_set_up_that_fails_in_a_later_turn(tmp_path):
+async def test_agent_is_told_of_a_setup_failure_in_a_later_turn(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         first = await driver.work("test-1", "hello", **order(driver, tmp_path))
         project = Project(setup="echo '``` broken lock file'; false")
@@ -139,7 +139,7 @@ async def test_an_agent_is_told_if_its_workspace_is_not_that_of_its_last_turn(tm
 
 
 @pytest.mark.long
-async def test_what_a_set_up_made_is_no_change_in_the_turn_after_a_move(tmp_path):
+async def test_setup_output_is_not_a_change_after_a_migration(tmp_path):
     project = Project(setup="mkdir env; touch env/python")
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         moved = await driver.freeze(run := await begun(driver, tmp_path, project=project))

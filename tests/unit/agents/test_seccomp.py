@@ -47,7 +47,7 @@ def test_only_the_families_that_a_network_namespace_confines_are_allowed(process
     assert error_of(arch, connect, VSOCK) == 0, "there it is a file descriptor"
 
 
-def test_the_second_ways_to_a_socket_on_x86_are_closed():
+def test_alternative_socket_syscalls_on_x86_are_blocked():
     socketcall, x32_socket = 102, 0x40000000 | 41
     assert [call for call in range(1, 21) if error_of(I386, socketcall, call)] == [1, 8]
     assert error_of(CALLS["x86-64"][0], x32_socket, VSOCK) == errno.ENOSYS

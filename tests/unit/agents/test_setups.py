@@ -1,4 +1,4 @@
-"""A saved set-up is what a new run would give, and a failed one says why."""
+"""A cached setup matches what a new run would produce, and a failed setup reports its cause."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ async def work(tmp_path):
 
 
 @pytest.mark.long
-async def test_it_runs_again_when_what_it_has_read_changes(work):
+async def test_setup_reruns_when_its_inputs_change(work):
     setup = f"{NEW_ID}; cp -r src deps"
     trees = {}, {"README": "new"}, {"src/a.c": "b"}, {"src/a.c": "b"}, {"src/a.c": "b", "src/new/b.c": ""}
     ids = [(await work("cat deps/id", str(at), tree, setup=setup)).value for at, tree in enumerate(trees)]
@@ -42,14 +42,14 @@ async def test_it_runs_again_when_what_it_has_read_changes(work):
 
 
 @pytest.mark.long
-async def test_it_follows_the_commit_that_it_has_read(work):
+async def test_setup_depends_on_the_commit_that_it_read(work):
     setup = "mkdir deps; git rev-parse HEAD > deps/commit"
     for name in "ab":
         assert not (await work("git rev-parse HEAD | cmp - deps/commit", name, {name: ""}, setup=setup)).error
 
 
 @pytest.mark.long
-async def test_what_it_writes_to_git_is_there_in_each_turn(work):
+async def test_git_changes_of_the_setup_are_present_in_each_turn(work):
     setup = f"{NEW_ID}; git config a.b c; mkdir -p .git/hooks; echo 'echo d' > .git/hooks/x; chmod +x .git/hooks/x"
     script = "echo $(git config a.b; .git/hooks/x; cat deps/id)"
     (seen,) = {(await work(script, name, setup=setup)).value for name in "aab"}
@@ -61,7 +61,7 @@ async def test_what_it_writes_to_git_is_there_in_each_turn(work):
 @pytest.mark.parametrize(
     ("line", "runs"), [("curl a | sh", 3), ('sh -c "$(curl a)"', 3), ("until curl a; do touch /tmp/up; done", 1)]
 )
-async def test_it_is_not_kept_after_a_failed_download(work, line, runs):
+async def test_setup_is_not_cached_after_a_failed_download(work, line, runs):
     ends = [await work("cat deps/id", name, setup=f"{line}; {NEW_ID}") for name in "aab"]
     assert len({ended.value for ended in ends}) == runs
     assert ("`curl a` failed" in ends[0].warning) == (runs > 1)
@@ -74,7 +74,7 @@ def test_a_failure_has_its_cause_and_a_remedy():
     assert "`image`" in cause_of("E: List directory /var/lib/apt/lists/partial is missing.", [])
 
 
-def test_a_project_opens_no_address_to_its_own_check_but_her_mirror_serves_it(monkeypatch):
+def test_project_cannot_allow_hosts_for_its_check_but_the_mirror_serves_it(monkeypatch):
     monkeypatch.setenv("PIP_INDEX_URL", "https://mirror.test/simple/")
     hosts = PYPI, "packages.test", "localhost:8080", "127.0.0.1:8080", "192.0.2.1", "0x7f.1"
     pool = equipped(POOL, Project(hosts=hosts))

@@ -20,7 +20,7 @@ from mesh.agents.gateway.waits import NOTICE_S, SLOW, Waits
 from mesh.protocol.task_events import Wait
 
 
-async def test_only_a_long_silence_during_a_request_is_told(autojump_clock, nursery):
+async def test_only_a_long_silence_during_a_request_is_reported(autojump_clock, nursery):
     told = []
     waits = Waits(told.append)
     nursery.start_soon(waits.watch)

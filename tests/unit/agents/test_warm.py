@@ -85,7 +85,8 @@ async def test_the_next_turns_get_the_same_process_with_the_edits_of_both_sides(
         assert await talk.turn() == "4 person agent lib mine"
         assert [entry.path for entry in files.entries_of(talk.last[1].files, talk.driver.chunks)] == [b"seen"]
         git(talk.source, "commit", "-qam", "hers")
-        assert (await talk.turn()).startswith("5 person agent lib The files")  # her commit replaces the agent's
+        # The user's commit replaces the agent's.
+        assert (await talk.turn()).startswith("5 person agent lib The files")
         assert OTHER_COMMIT in talk.last[1].value.decode()
         (talk.source / "CLAUDE.md").write_text("Be brief.\n")
         assert (await talk.turn()).startswith("1 ")  # only a new process reads them
@@ -96,7 +97,7 @@ async def test_the_next_turns_get_the_same_process_with_the_edits_of_both_sides(
 
 
 @pytest.mark.long
-async def test_a_repository_that_git_cannot_update_is_made_anew(tmp_path):
+async def test_repository_that_git_cannot_update_is_recreated(tmp_path):
     async with talking(tmp_path) as talk:
         await talk.turn(f"{BEGIN}\n$ echo damaged > .git/index")
         (talk.source / "b").write_text("b\n")
@@ -182,7 +183,7 @@ async def test_a_tree_does_not_stay_for_a_task_that_lacks_room_beside_it(tmp_pat
 
 
 @pytest.mark.long
-async def test_a_turn_from_an_older_checkpoint_or_on_another_agent_starts_anew(tmp_path):
+async def test_turn_from_an_older_checkpoint_or_on_another_agent_starts_cold(tmp_path):
     async with talking(tmp_path, count=2) as talk:
         await talk.turn(BEGIN)
         first = talk.last
@@ -194,7 +195,7 @@ async def test_a_turn_from_an_older_checkpoint_or_on_another_agent_starts_anew(t
 
 
 @pytest.mark.long
-async def test_a_warm_process_gives_way_and_nothing_is_lost(tmp_path):
+async def test_warm_process_is_evicted_without_data_loss(tmp_path):
     async def is_kept():
         await eventually(lambda: glob.glob(f"{tmp_path}/agents/.private/workspaces/*/*/task/deps/lib"))
         assert not paused()

@@ -172,7 +172,7 @@ async def test_without_a_password_a_tunnel_carries_any_protocol(asked):
 
 
 @pytest.mark.parametrize("host", ["public.test", "unknown.test"])
-async def test_a_name_that_the_proxy_resolves_anew_must_prove_itself_on_each_connection(asked, host):
+async def test_name_resolved_by_the_proxy_is_verified_on_each_connection(asked, host):
     proxy = Proxy(HOSTS, pytest.fail)
     assert (await ask("GET /first", proxy=proxy, through=f"{host}:443")).startswith("HTTP/1.1 200 ")
     asked.misleads = True
@@ -182,7 +182,7 @@ async def test_a_name_that_the_proxy_resolves_anew_must_prove_itself_on_each_con
 
 
 @pytest.mark.usefixtures("no_password")
-async def test_what_cannot_be_proved_goes_to_the_checked_address(asked):
+async def test_unverifiable_connection_uses_the_checked_address(asked):
     asked.misleads = True
     await ask("GET http://public.test/a")
     await (await Proxy(HOSTS, pytest.fail).open("public.test", 443)).stream.aclose()
@@ -288,7 +288,7 @@ async def test_doctor_sees_a_refusal_inside_of_the_tunnel(asked, status):
     assert [f"proxy returned HTTP {status}" in one.problem for one in found] == [True, True]
 
 
-async def test_a_refusal_of_the_proxy_is_called_that(asked):
+async def test_proxy_refusal_is_reported_as_such(asked):
     asked.refuses = 403
     assert "proxy returned HTTP 403" in await ask("GET /", through="public.test:443")
     with pytest.raises(Refused, match="proxy returned HTTP 403"):

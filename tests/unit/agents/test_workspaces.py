@@ -1,4 +1,4 @@
-"""A conversation keeps its ignored files, and a set-up runs once. Neither reaches another borrower."""
+"""A conversation keeps its ignored files, and a setup runs once. Neither is shared with another borrower."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ async def test_a_later_turn_finds_unedited_files_with_their_own_times(tmp_path, 
 
 
 @pytest.mark.long
-async def test_the_oldest_workspaces_of_one_borrower_go_at_its_quota(tmp_path):
+async def test_oldest_workspaces_are_evicted_at_the_borrowers_quota(tmp_path):
     fill = "mkdir -p deps; ls deps; head -c 1200000 /dev/urandom > deps/big"
     async with working(tmp_path, replace(POOL, keep_mib=4), sandbox=bubblewrap(tmp_path)) as driver:
         for borrower, conversation in (("carol", "c"), ("bob", "1"), ("bob", "2"), ("bob", "3")):
@@ -96,7 +96,7 @@ async def test_the_oldest_workspaces_of_one_borrower_go_at_its_quota(tmp_path):
 
 
 @pytest.mark.long
-async def test_a_set_up_runs_once_for_a_lock_file_and_a_borrower(tmp_path):
+async def test_setup_runs_once_per_lock_file_and_borrower(tmp_path):
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
 
         async def installed(*who, then="true", **more):
@@ -118,7 +118,7 @@ async def test_a_set_up_runs_once_for_a_lock_file_and_a_borrower(tmp_path):
 
 
 @pytest.mark.long
-async def test_setup_files_say_what_a_set_up_depends_on(tmp_path):
+async def test_setup_files_determine_the_setup_dependencies(tmp_path):
     project = Project(setup=INSTALL.setup, setup_files=("src/*.c",))
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         found = [
@@ -129,7 +129,7 @@ async def test_setup_files_say_what_a_set_up_depends_on(tmp_path):
 
 
 @pytest.mark.long
-async def test_what_a_set_up_makes_is_no_change_even_if_git_does_not_ignore_it(tmp_path):
+async def test_setup_output_is_not_a_change_even_if_git_does_not_ignore_it(tmp_path):
     project = Project(setup="mkdir 'my env'; touch 'my env/python'")
     script = "test -e 'my env/python' && touch new && git status -s"
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
@@ -139,7 +139,7 @@ async def test_what_a_set_up_makes_is_no_change_even_if_git_does_not_ignore_it(t
         assert not any("that git ignores" in one.log for one in ends)
 
 
-async def test_a_set_up_that_fails_ends_the_task_and_is_not_kept(tmp_path):
+async def test_failed_setup_ends_the_task_and_is_not_cached(tmp_path):
     project = Project(setup="mkdir deps\necho no such package >&2\nexit 3\n")
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         for conversation in "12":
@@ -195,7 +195,7 @@ async def test_a_state_from_elsewhere_brings_no_programs_to_a_pool_that_runs_no_
         (Project(setup="true", setup_files=("./web/", "src/**/*.c")), ["src/a.c", "web/requirements/dev.txt"]),
     ],
 )
-def test_a_set_up_depends_on_its_patterns_and_on_the_files_that_it_names(project, found):
+def test_setup_depends_on_its_patterns_and_referenced_files(project, found):
     paths = b"Makefile bin/setup patches/a.patch src/a.c uv.lock web/requirements/dev.txt".split()
     assert [path.decode() for path in setup_files.chosen(project, paths)] == found
     assert setup_files.unmatched(Project(setup_files=("uv.lock", "vu.lock")), paths) == ["vu.lock"]
@@ -226,7 +226,7 @@ async def test_a_line_that_fails_ends_a_command(tmp_path):
     assert (ended.check.exit_status, ended.check.output) == (1, "")
 
 
-async def test_a_set_up_that_was_stopped_is_not_saved_whatever_its_status(tmp_path):
+async def test_stopped_setup_is_not_cached_regardless_of_its_status(tmp_path):
     project = Project(setup="trap 'exit 0' TERM; touch begun; tail -f /dev/null & wait")
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         run = await driver.start("test-1", input=b"true", raw=True, **turn(driver, tmp_path, "", project=project))
@@ -236,7 +236,7 @@ async def test_a_set_up_that_was_stopped_is_not_saved_whatever_its_status(tmp_pa
 
 
 @pytest.mark.long
-async def test_thousands_of_files_of_a_set_up_are_no_change_whatever_the_rules(tmp_path):
+async def test_thousands_of_setup_files_are_not_changes_under_any_rules(tmp_path):
     fields = {"project": Project(setup="cd src; seq -f %g.py 3000 | xargs touch"), "more": {".gitignore": "!*.py\n"}}
     async with working(tmp_path, POOL, sandbox=bubblewrap(tmp_path)) as driver:
         assert changed(driver, await driver.script("touch new", **turn(driver, tmp_path, **fields))) == ["new"]

@@ -111,12 +111,12 @@ REFUSED = [
 
 
 @pytest.mark.parametrize(("name", "body", "operation"), ACCEPTED, ids=[f"{n} {b[:30]!r}" for n, b, _ in ACCEPTED])
-def test_accepted(name: str, body: bytes, operation: object) -> None:
+def test_valid_request_is_accepted(name: str, body: bytes, operation: object) -> None:
     assert routes.parse(name, body) == operation
 
 
 @pytest.mark.parametrize(("name", "body", "reason"), REFUSED, ids=[f"{n} {b[:40]!r}" for n, b, _ in REFUSED])
-def test_refused(name: str, body: bytes, reason: str) -> None:
+def test_invalid_request_is_rejected(name: str, body: bytes, reason: str) -> None:
     with pytest.raises(routes.BadRequest, match=reason):
         routes.parse(name, body)
 
@@ -156,14 +156,14 @@ def test_answers() -> None:
     }
 
 
-def test_what_changes_nothing_and_has_no_fields_may_be_asked_for_by_get() -> None:
+def test_read_only_operations_without_fields_accept_get() -> None:
     by_get = [name for name in routes.OPERATIONS if routes.by_get(name)]
     assert by_get == [
         "status", "peers", "members", "proposals", "takeover/request", "task/list", "agents", "leases"
     ]  # fmt: skip
 
 
-def test_a_client_that_waits_for_a_decision_is_given_the_time_that_it_may_take() -> None:
+def test_timeout_allows_for_waiting_on_a_decision() -> None:
     proposal = Propose(subject="PRIORITY_CHANGE", action="set_priority", details={}, deadline_s=600, wait=True)
     assert routes.patience_s(proposal) > 600
     assert routes.patience_s(GetStatus()) == 0

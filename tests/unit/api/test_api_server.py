@@ -111,7 +111,7 @@ async def test_paths(control: FakeControl, path: Path, method: str, target: str,
         (b"DELETE /v1/status", b"GET, POST"),
     ],
 )
-async def test_a_method_that_does_not_fit_hears_which_do(
+async def test_unsupported_method_lists_the_allowed_methods(
     control: FakeControl, path: Path, head: bytes, allowed: bytes
 ) -> None:
     async with serving(control, path):
@@ -148,7 +148,7 @@ async def test_whatever_a_swarm_has_stored_can_be_read(control: FakeControl, pat
         assert await call(path, "peers") == {"value": value}
 
 
-async def test_an_operation_that_fails_ends_nothing(control: FakeControl, path: Path) -> None:
+async def test_failed_operation_does_not_stop_the_server(control: FakeControl, path: Path) -> None:
     control.outcomes[GetPeers] = Success(result={"value": object()})  # a value that cannot be encoded
     async with serving(control, path):
         with pytest.raises(CallFailed, match="unexpected error") as caught:
@@ -176,7 +176,7 @@ GARBAGE = [
 
 
 @pytest.mark.parametrize(("data", "expected"), GARBAGE, ids=["binary", "header", "body", "length", "chunk"])
-async def test_garbage_is_answered_and_disturbs_nobody(
+async def test_malformed_request_gets_a_response_and_affects_no_other_client(
     control: FakeControl, path: Path, data: bytes, expected: bytes
 ) -> None:
     async with serving(control, path):
@@ -184,7 +184,7 @@ async def test_garbage_is_answered_and_disturbs_nobody(
         assert await call(path, "peers") == {"peers": []}
 
 
-async def test_a_client_that_vanishes_midway_disturbs_nobody(control: FakeControl, path: Path) -> None:
+async def test_client_disconnect_affects_no_other_client(control: FakeControl, path: Path) -> None:
     async with serving(control, path):
         for data in (b"", b"POST /v1/sta", b"POST /v1/peers HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n{"):
             stream = await trio.open_unix_socket(str(path))
@@ -203,7 +203,7 @@ async def test_one_connection_serves_many_requests(control: FakeControl, path: P
     assert control.asked == [GetPeers()] * 3
 
 
-async def test_a_waiting_curl_is_told_to_go_on(control: FakeControl, path: Path) -> None:
+async def test_expect_header_gets_100_continue(control: FakeControl, path: Path) -> None:
     async with serving(control, path):
         stream = await trio.open_unix_socket(str(path))
         async with stream:
@@ -216,7 +216,7 @@ async def test_a_waiting_curl_is_told_to_go_on(control: FakeControl, path: Path)
     assert control.asked == [Invite()]
 
 
-async def test_silence_and_slowness_end_with_patience(
+async def test_idle_and_slow_clients_time_out(
     control: FakeControl, path: Path, autojump_clock: trio.testing.MockClock
 ) -> None:
     limits = Limits(idle_s=5.0)
@@ -235,7 +235,7 @@ async def test_a_node_that_never_answers_is_reported(
     assert b"did not respond within 3 s" in answer
 
 
-async def test_more_than_the_bound_are_told_to_come_back(control: FakeControl, path: Path) -> None:
+async def test_connections_over_the_limit_are_told_to_retry(control: FakeControl, path: Path) -> None:
     async with serving(control, path, limits=Limits(connections=2)):
         inside = [await trio.open_unix_socket(str(path)) for _ in range(2)]
         for stream in inside:
@@ -249,7 +249,7 @@ async def test_more_than_the_bound_are_told_to_come_back(control: FakeControl, p
         assert b" 200 " in answer
 
 
-async def test_metrics_on_tcp_and_nothing_else_there(control: FakeControl, path: Path) -> None:
+async def test_tcp_port_serves_only_metrics_and_health(control: FakeControl, path: Path) -> None:
     async with serving(control, path, "127.0.0.1:0") as addresses:
         host, port = addresses[0].split(":")
 
@@ -293,7 +293,7 @@ async def test_idle_clients_of_the_metrics_port_make_room(control: FakeControl, 
         ("192.0.2.1:9464", Busy),
     ],
 )
-async def test_a_metrics_address_that_cannot_be_names_itself(
+async def test_invalid_metrics_address_is_named_in_the_error(
     control: FakeControl, path: Path, address: str, kind: type[ZenmeshError]
 ) -> None:
     with pytest.raises(ExceptionGroup) as caught:
@@ -302,7 +302,7 @@ async def test_a_metrics_address_that_cannot_be_names_itself(
     assert caught.group_contains(kind, match=address)
 
 
-async def test_the_socket_is_this_users_alone_and_goes_with_the_server(control: FakeControl, path: Path) -> None:
+async def test_socket_is_private_and_removed_on_shutdown(control: FakeControl, path: Path) -> None:
     async with serving(control, path):
         mode = path.stat().st_mode
         assert stat.S_ISSOCK(mode)
@@ -310,14 +310,12 @@ async def test_the_socket_is_this_users_alone_and_goes_with_the_server(control: 
     assert not path.exists()
 
 
-def test_the_kernel_names_the_other_side(path: Path) -> None:
+def test_peer_credentials_come_from_the_kernel(path: Path) -> None:
     with sockets.listen(path) as listener, sockets.connect(path, 1.0), listener.accept()[0] as accepted:
         assert sockets.peer_uid(accepted) == os.geteuid()
 
 
-async def test_another_user_is_shown_the_door(
-    control: FakeControl, path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_other_users_are_rejected(control: FakeControl, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sockets, "peer_uid", lambda _sock: 12345)
     async with serving(control, path):
         assert await raw(path, b"") == b""
@@ -341,7 +339,7 @@ async def test_a_living_server_and_foreign_files_are_left_alone(control: FakeCon
     assert path.read_text() == "precious"
 
 
-async def test_a_home_of_any_length(control: FakeControl, tmp_path: Path) -> None:
+async def test_long_home_path_is_supported(control: FakeControl, tmp_path: Path) -> None:
     deep = tmp_path / ("d" * 120) / ("e" * 120)
     deep.mkdir(parents=True)
     path = deep / "control.sock"
@@ -350,7 +348,7 @@ async def test_a_home_of_any_length(control: FakeControl, tmp_path: Path) -> Non
     assert not path.exists()
 
 
-def test_nobody_home(path: Path) -> None:
+def test_missing_node_is_reported(path: Path) -> None:
     with pytest.raises(NotRunning, match="zenmesh up"):
         Client(path).call("status")
 
@@ -381,7 +379,7 @@ async def test_a_server_that_dies_midway_is_reported(path: Path, answer: bytes, 
             await call(path, "status")
 
 
-async def test_a_socket_that_was_removed_is_opened_anew(control: FakeControl, tmp_path: Path) -> None:
+async def test_removed_socket_is_recreated(control: FakeControl, tmp_path: Path) -> None:
     """The server recreates its socket file if a temp-file cleaner removes it. Open connections keep working."""
     path = tmp_path / "place" / "control.sock"
     asked = [trio.Event(), trio.Event()]
@@ -420,7 +418,7 @@ def test_a_suspended_node_is_named(path: Path) -> None:
     assert raised.value.kind is FailureKind.BUSY
 
 
-def test_a_node_that_is_too_busy_is_not_called_gone(path: Path) -> None:
+def test_busy_node_is_not_reported_as_stopped(path: Path) -> None:
     with (
         contextlib.closing(sockets.listen(path)),
         pytest.raises(CallFailed, match="is running, but did not") as raised,

@@ -56,7 +56,7 @@ def test_each_command_in_their_messages_is_parsed():
 
 
 @pytest.mark.sandbox
-def test_lend_takes_what_init_advises_and_keeps_what_it_had(tmp_path, monkeypatch):
+def test_lend_accepts_options_suggested_by_init_and_keeps_existing_ones(tmp_path, monkeypatch):
     home = machine(tmp_path, "alice").home
     monkeypatch.setenv("ZENMESH_HOME", str(home.path))
     monkeypatch.setattr("frontends.cli.lending.lend_change.missing_programs", str)
@@ -73,7 +73,7 @@ def test_lend_takes_what_init_advises_and_keeps_what_it_had(tmp_path, monkeypatc
 
 @pytest.mark.sandbox
 @pytest.mark.long
-def test_lend_takes_the_users_own_index_once_she_allows_its_host(tmp_path, monkeypatch):
+def test_lend_uses_the_users_index_once_its_host_is_allowed(tmp_path, monkeypatch):
     home = machine(tmp_path, "alice").home
     monkeypatch.setenv("ZENMESH_HOME", str(home.path))
     monkeypatch.setenv("UV_DEFAULT_INDEX", "https://me:secret@mirror.test/simple/")
@@ -86,7 +86,7 @@ def test_lend_takes_the_users_own_index_once_she_allows_its_host(tmp_path, monke
     assert home.config().agents[0].indexes == ()
 
 
-def test_a_placeholder_of_npm_is_called_that(tmp_path, monkeypatch):
+def test_npm_placeholder_is_reported_as_such(tmp_path, monkeypatch):
     (tmp_path / "opencode").write_text("echo the install script has not run\n")
     (tmp_path / "opencode").chmod(0o755)
     monkeypatch.setenv("PATH", str(tmp_path))

@@ -1,4 +1,4 @@
-"""The words that `request` and `leases` print about bookings."""
+"""The text that `request` and `leases` print about bookings."""
 
 from frontends.cli.work.agents import _show_leases
 from frontends.cli.work.bookings import show_negotiation

@@ -81,7 +81,7 @@ def test_a_partial_line_is_replaced_and_kept_if_the_turn_ends_in_it() -> None:
     assert drawn(transcript.changing()) == drawn(transcript.close()) == "\n● One\n  Tw"
 
 
-def test_a_call_that_is_reported_late_is_no_sign_that_words_were_read() -> None:
+def test_late_tool_call_report_does_not_mark_messages_as_read() -> None:
     transcript = Transcript()
     turn: Any = {"words": [{"id": "a", "text": "stop", "said": True}]}
     transcript.take({"seq": 1, "kind": "said", "id": "a", "text": "stop"})
@@ -89,7 +89,7 @@ def test_a_call_that_is_reported_late_is_no_sign_that_words_were_read() -> None:
     assert transcript.unread(turn) == ["stop"]
 
 
-def test_words_are_unread_until_the_model_goes_on_after_the_running_call() -> None:
+def test_messages_are_unread_until_the_model_continues_after_the_call() -> None:
     transcript, call = Transcript(), {"seq": 1, "text": "pytest", "call": "1"}
     turn: Any = {"words": [{"id": "a", "text": "stop", "said": True}, {"id": "b", "text": "now", "said": False}]}
     transcript.take({**call, "kind": "tool_start"})
@@ -118,7 +118,7 @@ def test_links_show_their_targets_and_html_is_text(source: str, shown: str) -> N
 
 
 @pytest.mark.parametrize("width", [1, 12, 80])
-def test_no_event_or_patch_steers_the_terminal_or_leaves_its_width(width: int) -> None:
+def test_events_and_patches_cannot_control_or_overflow_the_terminal(width: int) -> None:
     text = f"{ESCAPES} [a](http://b/{ESCAPES}) 日本語\n# {ESCAPES}\n```{ESCAPES}\n{ESCAPES}\n```\n{'> - ' * 30}x"
     field = {"name": "a", "text": text, "options": [], "multiple": False}
     common = {"seq": 1, "text": text, "call": "1", "command": text, "path": text, "output": text, "lines": 9}
@@ -190,7 +190,7 @@ def test_the_reason_of_a_wait_is_whole_at_80_columns() -> None:
 
 
 @pytest.mark.parametrize("words", ["!rm -r src", "/apply"])
-def test_words_that_return_to_the_input_are_no_commands(words: str) -> None:
+def test_messages_restored_to_the_input_are_not_commands(words: str) -> None:
     assert escape_as_message(words) == f" {words}"
     assert not is_slash_command(escape_as_message(words))
 

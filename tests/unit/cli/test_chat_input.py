@@ -41,7 +41,7 @@ def test_a_file_after_an_at_is_found_among_punctuation(shop):
     assert not list(named_files(f"Mail bob@a.log about '{__file__}', @a.log.1, @{'x' * 5000} or @~\0", shop))
 
 
-def test_files_come_in_the_order_of_her_words(shop):
+def test_files_are_attached_in_prompt_order(shop):
     found = named_files(f"Explain '{shop}/scan.png' and @a.log", shop)
     assert [path.name for path, _ in found] == ["scan.png", "a.log"]
 
@@ -51,7 +51,7 @@ def test_tab_quotes_a_name_with_a_space(shop):
     assert (found.text, found.start_position) == ('"docs/to do.md"', -len("docs/t"))
 
 
-def test_only_a_screenshot_from_elsewhere_leaves_unasked(shop, tmp_path):
+def test_only_an_outside_screenshot_is_sent_without_confirmation(shop, tmp_path):
     (shot := tmp_path / "shot.png").touch()
     conversation = Conversation(Client(tmp_path), exclude="*.png")
     found = missing_files(conversation, shop, f"@src/shop/Cart.py, @a.log, '{shot}' and '{shop}/scan.png'")

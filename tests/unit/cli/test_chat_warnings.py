@@ -40,5 +40,5 @@ def test_only_a_command_repeats_a_warning_about_the_files() -> None:
     assert shown(ignored, secret, ignored, secret, COMMAND, ignored, secret) == once * 2
 
 
-def test_words_that_are_given_back_need_no_warning() -> None:
+def test_restored_messages_need_no_warning() -> None:
     assert shown(Coded(Code.WORDS_LOST, "any words", "1")) == []

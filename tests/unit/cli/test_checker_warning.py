@@ -27,7 +27,7 @@ def test_a_pool_keeps_the_tools_that_it_has(tmp_path):
     assert list(lacks_of(pool, "", "judge && jury")) == [f"--tool {tool}", "--tool jury"]
 
 
-def test_the_programs_of_services_count_unless_the_set_up_may_install_them():
+def test_service_programs_count_unless_the_setup_may_install_them():
     services = [{"command": "store-x", "ready": "ask-x"}, {"command": "web-x", "ready": "ask-x", "after_setup": True}]
     assert list(lacks_of(None, "true", "true", services)) == ["--tool store-x", "--tool ask-x"]
     assert list(lacks_of(None, "", "true", services))[2:] == ["--tool web-x"]

@@ -73,14 +73,14 @@ def hasty(tmp_path: Path) -> Path:
 
 
 @pytest.mark.long
-def test_a_run_that_holds() -> None:
+def test_passing_run_is_reported() -> None:
     result = result_of("run", "partition", *QUICK, "--seed", "7")
     assert (result["scenario"], result["seed"], result["swarms"], result["violations"]) == ("partition", 7, 3, [])
     assert result["virtual_s"] >= 5
     assert typed(result["command"] + " --json").json == result
 
 
-def test_a_run_for_people_tells_how_far_it_is_and_what_came_of_it() -> None:
+def test_text_output_shows_progress_and_result() -> None:
     ran = chaos("run", "happy-path", *QUICK)
     assert ran.code == 0
     lines = ran.out.splitlines()
@@ -127,7 +127,7 @@ def test_a_run_is_saved_to_be_edited(tmp_path: Path) -> None:
     ],
     ids=lambda value: " ".join(value) if isinstance(value, list) else "",
 )
-def test_a_misuse_is_exit_2(arguments: list[str], said: str) -> None:
+def test_usage_error_exits_with_2(arguments: list[str], said: str) -> None:
     ran = chaos(*arguments)
     assert (ran.code, ran.out) == (FailureKind.USAGE, "")
     assert said in ran.err
@@ -153,7 +153,7 @@ def test_a_replay_that_breaks_an_invariant_ends_with_the_command_that_does_it_ag
     assert typed(last) == ran
 
 
-def test_a_file_that_is_no_scenario_says_where(hasty: Path) -> None:
+def test_invalid_scenario_file_reports_the_location(hasty: Path) -> None:
     """tests/unit/chaos/test_generator.py has the other mistakes that a file can hold."""
     hasty.write_text(json.dumps(HASTY | {"swarm": 3}))
     error = chaos("replay", str(hasty)).error(FailureKind.USAGE)
@@ -162,7 +162,7 @@ def test_a_file_that_is_no_scenario_says_where(hasty: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["run", "replay"])
-def test_what_happened_is_written_as_a_page(hasty: Path, tmp_path: Path, name: str) -> None:
+def test_trace_is_written_as_html(hasty: Path, tmp_path: Path, name: str) -> None:
     page = tmp_path / "page.html"
     what = ["run", "happy-path", *QUICK] if name == "run" else ["replay", str(hasty)]
     result = result_of(*what, "--trace", str(page), code=int(name == "replay"))
@@ -177,7 +177,7 @@ def test_what_happened_is_written_as_a_page(hasty: Path, tmp_path: Path, name: s
 
 
 @pytest.mark.long
-def test_minimize_writes_what_is_left_and_it_replays_to_the_last_bit(hasty: Path) -> None:
+def test_minimized_scenario_is_written_and_replays_exactly(hasty: Path) -> None:
     result = result_of("minimize", str(hasty))
     assert (result["actions_before"], result["actions"], result["swarms"], result["least"]) == (5, 2, 2, True)
     assert result["file"] == str(hasty.with_name("hasty.min.json"))
@@ -188,7 +188,7 @@ def test_minimize_writes_what_is_left_and_it_replays_to_the_last_bit(hasty: Path
     assert again["trace_digest"] == again["recorded_digest"] == result["trace_digest"]
 
 
-def test_a_file_from_other_code_is_told(hasty: Path) -> None:
+def test_file_recorded_with_different_code_is_reported(hasty: Path) -> None:
     hasty.write_text(json.dumps(HASTY | {"digest": "0" * 32}))
     ran = chaos("replay", str(hasty))
     assert f"{'0' * 32}, recorded with different code" in ran.out
@@ -202,7 +202,7 @@ def test_minimize_overwrites_nothing(hasty: Path) -> None:
     assert result_of("minimize", str(hasty), "--out", str(elsewhere))["file"] == str(elsewhere)
 
 
-def test_what_holds_cannot_be_minimized(hasty: Path) -> None:
+def test_passing_scenario_cannot_be_minimized(hasty: Path) -> None:
     hasty.write_text(json.dumps(HASTY | {"settle_s": 60}))
     assert "does not fail" in chaos("minimize", str(hasty)).error(FailureKind.USAGE)
     assert list(hasty.parent.iterdir()) == [hasty]
@@ -216,7 +216,7 @@ def test_an_interrupted_search_keeps_what_it_has(hasty: Path, monkeypatch: pytes
 
 
 @pytest.mark.long
-def test_a_search_that_is_long_enough_keeps_what_it_has(hasty: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_search_that_reaches_its_limit_keeps_its_result(hasty: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("frontends.cli.chaos.scenarios.time.monotonic", itertools.count().__next__)
     result = result_of("minimize", str(hasty), "--time", "2s")
     assert (result["runs"], result["least"]) == (3, False)
@@ -252,7 +252,7 @@ def test_an_option_chooses_the_kind_of_governance(
 
 
 @pytest.mark.long
-def test_a_time_limit_ends_it() -> None:
+def test_time_limit_ends_fuzzing() -> None:
     assert result_of("fuzz", "--time", "1s", "--jobs", "1", *QUICK)["seeds"] >= 1
 
 
@@ -282,7 +282,7 @@ CANARY = next(iter(CANARIES))
 
 
 @pytest.mark.long
-def test_a_canary_is_caught_replayed_and_minimized(tmp_path: Path) -> None:
+def test_injected_bug_is_caught_replayed_and_minimized(tmp_path: Path) -> None:
     hunted = ["fuzz", "--canary", CANARY, "--swarms", "3", "--jobs", "1", "--out", str(tmp_path)]
     result = result_of(*hunted, code=1)
     assert result["canary"] == CANARY
@@ -296,7 +296,7 @@ def test_a_canary_is_caught_replayed_and_minimized(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_canary_is_planted_into_a_run_and_a_file(tmp_path: Path) -> None:
+def test_bug_is_injected_into_a_run_and_a_file(tmp_path: Path) -> None:
     file = str(tmp_path / "sane.json")
     sane = result_of("run", "happy-path", *QUICK, "--save", file)
     for arguments in (["run", "happy-path", *QUICK], ["replay", file]):
@@ -306,7 +306,7 @@ def test_a_canary_is_planted_into_a_run_and_a_file(tmp_path: Path) -> None:
         assert ran.json["trace_digest"] != sane["trace_digest"]
 
 
-def test_canaries_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_injected_bugs_are_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     catch = hunt(CANARIES[CANARY])
     assert catch is not None
     table = {"caught": CANARIES[CANARY], "sane": CANARIES[CANARY]}

@@ -80,14 +80,14 @@ def test_a_later_try_is_advised() -> None:
     assert failure_report(UsageError("never")).retry_after_s is None
 
 
-def test_an_unforeseen_error_is_raised_for_who_looks_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unexpected_error_is_raised_when_debugging(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(DEBUG, "1")
     with pytest.raises(KeyError, match="oops"):
         failure_report(KeyError("oops"))
 
 
 @pytest.mark.parametrize("kind", FailureKind, ids=lambda kind: kind.name)
-def test_what_the_node_says_becomes_the_exit_code(alpha: Machine, kind: FailureKind) -> None:
+def test_node_failure_determines_the_exit_code(alpha: Machine, kind: FailureKind) -> None:
     control = FakeControl({GetPeers: Failure(kind=kind, message="this, because of that: do so", retry_after_s=3.0)})
     with serving_in_thread(control, alpha.home.path / "control.sock"):
         text, as_json = alpha("peers"), alpha("peers", "--json")
@@ -132,7 +132,7 @@ MISUSES: list[tuple[tuple[str, ...], str]] = [
 
 
 @pytest.mark.parametrize(("arguments", "says"), MISUSES, ids=[" ".join(arguments) for arguments, _ in MISUSES])
-def test_misuse_is_told_in_our_words(arguments: tuple[str, ...], says: str) -> None:
+def test_usage_errors_use_zenmesh_messages(arguments: tuple[str, ...], says: str) -> None:
     ran = command(*arguments)
     assert (ran.code, ran.out) == (2, "")
     assert says in ran.err
@@ -169,7 +169,7 @@ def test_ctrl_c_is_no_error(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> 
     assert (ran.code, ran.out, ran.err) == (130, "", "")
 
 
-def test_an_empty_swarm_of_errors_never_shows_a_traceback(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exception_group_never_shows_a_traceback(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(*_: object, **__: object) -> None:
         raise AssertionError("seq went back")
 
@@ -193,7 +193,7 @@ def test_a_put_that_too_few_confirmed_is_exit_5(alpha: Machine) -> None:
 @pytest.mark.parametrize(
     "arguments", [("version",), ("version", "--json"), ("status", "--home", "/nowhere", "--json")]
 )
-def test_output_that_nobody_takes_is_no_traceback(arguments: tuple[str, ...], held_back: str) -> None:
+def test_closed_output_shows_no_traceback(arguments: tuple[str, ...], held_back: str) -> None:
     """The disk is full, or a pager or `head` has closed the pipe."""
     command = [sys.executable, "-m", "frontends.cli", *arguments]
     environment = {**os.environ, "PYTHONUNBUFFERED": held_back}
@@ -228,7 +228,7 @@ def test_a_user_who_asks_by_sudo_is_led_to_the_home(tmp_path: Path, monkeypatch:
 
 
 @pytest.mark.skipif(not Path("/proc/locks").exists(), reason="only Linux tells who holds a lock")
-def test_a_node_that_starts_is_not_called_absent(alpha: Machine) -> None:
+def test_starting_node_is_not_reported_as_absent(alpha: Machine) -> None:
     """A node with a long history takes some seconds to start, and serves no socket meanwhile."""
     with alpha.home.lock():
         ran = alpha("status")

@@ -53,7 +53,9 @@ def test_a_printed_secret_works_as_a_shell_saves_it(tmp_path: Path, capsys, enco
         ("good", ["--secret-file", "FILE", "--join", "-"], "--join cannot be used with --secret-file"),
     ],
 )
-def test_a_wrong_line_is_refused_before_a_home_is_made(tmp_path: Path, capsys, content, options, said) -> None:
+def test_invalid_command_line_is_rejected_before_a_home_is_created(
+    tmp_path: Path, capsys, content, options, said
+) -> None:
     file = tmp_path / "secret"
     if content == "good":
         main(["federation", "secret", str(file)])
@@ -83,7 +85,7 @@ def test_a_seed_host_is_read_as_people_write_it(typed: str, multiaddr: str) -> N
 
 
 @pytest.mark.parametrize("typed", ["", "a b", "seed:0", "seed:70000", "192.0.2.300", "/dnsaddr/seed", "[seed]"])
-def test_what_names_no_host_is_refused(typed: str) -> None:
+def test_invalid_seed_host_is_rejected(typed: str) -> None:
     with pytest.raises(ValueError, match=r"HOST|port|address"):
         seed_host(typed)
 

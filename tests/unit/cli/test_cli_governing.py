@@ -77,7 +77,7 @@ def test_propose_waits_for_the_decision_and_prints_what_proves_it(alpha: Machine
     assert "weight    2 approve, 0 reject, 0 abstain, of 3\n" in told.out
 
 
-def test_what_holds_for_a_swarm_is_asked_for_by_its_name(alpha: Machine, beta: Machine) -> None:
+def test_swarm_in_a_proposal_is_specified_by_name(alpha: Machine, beta: Machine) -> None:
     details = {"kind": "swarm", "target": "beta", "priority": "high"}
     options = ("propose", "PRIORITY_CHANGE", "--action", "set_priority", "--wait", "--details")
     assert alpha.json(*options, json.dumps(details))["details"]["target"] == swarm_of(beta)
@@ -86,7 +86,7 @@ def test_what_holds_for_a_swarm_is_asked_for_by_its_name(alpha: Machine, beta: M
     assert (ran.code, "swarm 'betty' not found" in ran.err) == (FailureKind.USAGE, True)
 
 
-def test_whom_a_certificate_is_for_is_shown_by_name(alpha: Machine, sim: SimFederation) -> None:
+def test_certificate_is_shown_by_its_swarm_name(alpha: Machine, sim: SimFederation) -> None:
     certificate = sim.swarms["beta"].certify(sim.node("alpha").context.federation).hex()
     assert details_text({"certificate": certificate}, {}, short=True) == "certificate=beta (project demo)"
     for garbage in ("ab", "no hex"):
@@ -101,7 +101,7 @@ def test_propose_takes_its_subject_in_any_case_and_its_details_from_stdin(
     assert asked["status"] == "OPEN"
 
 
-def test_what_is_rejected_ends_with_six(alpha: Machine) -> None:
+def test_rejected_proposal_exits_with_6(alpha: Machine) -> None:
     options = ("propose", "FEDERATION_POLICY", "--action", "set_policy", "--details", '{"swarm": "beta"}', "--wait")
     ran = alpha(*options)
     assert (ran.code, ran.err) == (FailureKind.REJECTED, "")
@@ -109,7 +109,7 @@ def test_what_is_rejected_ends_with_six(alpha: Machine) -> None:
     assert json.loads(alpha(*options, "--json").out)["status"] == "REJECTED"
 
 
-def test_what_was_approved_and_changed_nothing_ends_with_six_and_says_why(alpha: Machine, beta: Machine) -> None:
+def test_approved_proposal_without_effect_exits_with_6_and_says_why(alpha: Machine, beta: Machine) -> None:
     ran = alpha("reinstate", swarm_of(beta), "--reason", "it is fine", "--wait")
     assert ran.code == FailureKind.REJECTED
     assert (
@@ -121,14 +121,14 @@ def swarm_of(machine: Machine) -> str:
     return str(machine.json("status")["swarm_id"])
 
 
-def test_what_nobody_answers_expires(sim: SimFederation, alpha: Machine) -> None:
+def test_proposal_without_votes_expires(sim: SimFederation, alpha: Machine) -> None:
     details = json.dumps({"swarm": "gamma", "weight": 3})
     options = ("--action", "set_weight", "--details", details, "--deadline", "2s", "--wait")
     ran = alpha("propose", "FEDERATION_POLICY", *options)
     assert (ran.code, "status    EXPIRED" in ran.out) == (FailureKind.REJECTED, True)
 
 
-def test_operators_vote_on_what_is_open(sim: SimFederation, alpha: Machine, beta: Machine) -> None:
+def test_operators_vote_on_open_proposals(sim: SimFederation, alpha: Machine, beta: Machine) -> None:
     proposal = weigh(sim, alpha)
     row = beta.json("proposals")["proposals"][-1]
     assert (row["proposal"], row["proposer"], row["ballots"]) == (proposal, "alpha", {})
@@ -154,7 +154,7 @@ def test_decisions_are_listed_from_a_height_on(alpha: Machine, beta: Machine) ->
     assert beta("decisions", "--since", "9999").out == "no decisions since height 9999\n"
 
 
-def test_a_terminal_shows_the_beginning_of_ids_and_of_what_is_long(
+def test_terminal_truncates_ids_and_long_values(
     sim: SimFederation, alpha: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     long = alpha.json("expel", "gamma", "--reason", "x" * 400, "--deadline", "1s", "--wait")["proposal"]
@@ -169,7 +169,7 @@ def test_a_terminal_shows_the_beginning_of_ids_and_of_what_is_long(
         assert "x" * 50 not in told
 
 
-def test_nothing_is_open_where_nothing_was_asked(tmp_path: Path) -> None:
+def test_empty_proposal_and_decision_lists_are_reported(tmp_path: Path) -> None:
     with serving_sim(sim_of(1), tmp_path, "alpha") as (alone,):
         assert alone("proposals").out == "no open proposals\n"
         assert alone("decisions").out == "no decisions\n"
@@ -224,14 +224,14 @@ def test_a_decision_is_printed_or_written_once(alpha: Machine, beta: Machine, tm
     ],
     ids=lambda value: " ".join(value)[:50] if isinstance(value, tuple) else None,
 )
-def test_what_cannot_be_is_refused_with_a_sentence(alpha: Machine, arguments: tuple[str, ...], says: str) -> None:
+def test_invalid_arguments_are_rejected_with_a_message(alpha: Machine, arguments: tuple[str, ...], says: str) -> None:
     ran = alpha(*arguments)
     assert (ran.code, ran.out) == (2, "")
     assert says in ran.err
     assert ran.err.count("\n") == 1
 
 
-def test_one_alone_is_refused_with_five_and_told_what_would_fix_it(tmp_path: Path) -> None:
+def test_missing_quorum_exits_with_5_and_suggests_a_fix(tmp_path: Path) -> None:
     sim = sim_of(3)
     sim.world.partition([sim["alpha"], sim["beta"]], [sim["gamma"]])
     sim.world.run(10_000_000)
@@ -311,7 +311,7 @@ class Asleep(Client):
     ],
     ids=["nobody closes it", "it fails", "the node goes"],
 )
-def test_a_user_who_waits_in_vain_is_told_where_to_look(
+def test_wait_timeout_says_where_to_check(
     failure: Exception, raised: type[Exception], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(deciding, "GRACE_S", 0.0)
@@ -359,7 +359,7 @@ def test_members_come_and_go(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("others_know", "then"), [(True, "can now stop its node"), (False, "Keep it running until")])
-def test_a_user_who_left_hears_whether_its_node_may_be_stopped(
+def test_leave_reports_whether_the_node_can_be_stopped(
     others_know: bool, then: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     _show_leave({"swarm": "delta", "height": 7, "others_know": others_know})
@@ -409,6 +409,6 @@ def test_another_swarms_root_key_renews_nothing(sim: SimFederation, alpha: Machi
     assert "not the root key of alpha" in alpha("renew", "--root-key", str(tmp_path / ROOT.file)).error(2)
 
 
-def test_members_shows_what_soon_ends(capsys: pytest.CaptureFixture[str], alpha: Machine) -> None:
+def test_members_shows_certificates_that_expire_soon(capsys: pytest.CaptureFixture[str], alpha: Machine) -> None:
     _show_members({**alpha.json("members"), "warnings": ["the certificate of beta expires in 3 day(s)"]})
     assert "warning: the certificate of beta expires in 3 day(s)\n" in capsys.readouterr().out

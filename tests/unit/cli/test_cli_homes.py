@@ -31,7 +31,7 @@ def test_init_makes_a_home_with_three_keys(tmp_path: Path) -> None:
     assert home.config().profile == "wan"
 
 
-def test_init_says_where_the_root_key_lies_and_where_it_belongs(tmp_path: Path) -> None:
+def test_init_says_where_the_root_key_is_and_where_to_keep_it(tmp_path: Path) -> None:
     ran = Machine(Home(tmp_path / "new"))("init", "--swarm", "alpha", "--project", "demo")
     assert str(tmp_path / "new" / "keys" / "root.key") in ran.out
     assert "move the key offline" in ran.out
@@ -84,21 +84,21 @@ def test_create_founds_a_federation_of_one(alpha: Machine, admission: str) -> No
     assert [member.name for member in genesis.members] == ["alpha"]
 
 
-def test_a_federation_keeps_the_pace_of_its_creator(tmp_path: Path) -> None:
+def test_federation_uses_the_timing_of_its_creator(tmp_path: Path) -> None:
     alpha = Machine(Home(tmp_path / "alpha"))
     alpha.json("init", "--swarm", "alpha", "--project", "demo", "--profile", "wan")
     alpha.json("federation", "create", "--name", "acme")
     assert parse_genesis(alpha.home.genesis() or b"").params.profile == "wan"
 
 
-def test_one_home_one_federation(alpha: Machine) -> None:
+def test_home_belongs_to_only_one_federation(alpha: Machine) -> None:
     alpha.json("federation", "create", "--name", "acme")
     before = alpha.home.genesis()
     assert "'acme' already" in alpha("federation", "create", "--name", "other").error(6)
     assert alpha.home.genesis() == before
 
 
-def test_create_gives_up_a_join_that_waits(alpha: Machine) -> None:
+def test_create_abandons_a_pending_join(alpha: Machine) -> None:
     alpha.json("join", "--lan")
     alpha.json("federation", "create", "--name", "acme")
     assert alpha.home.pending_join() is None
@@ -138,7 +138,7 @@ def test_without_a_federation_there_is_no_genesis(alpha: Machine) -> None:
 # archives
 
 
-def test_a_home_goes_into_an_archive_and_comes_back(alpha: Machine, tmp_path: Path) -> None:
+def test_home_round_trips_through_an_archive(alpha: Machine, tmp_path: Path) -> None:
     archive = tmp_path / "alpha.tar"
     exported = alpha.json("home", "export", str(archive))
     assert exported["with_root_key"] is False

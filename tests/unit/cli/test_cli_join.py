@@ -78,7 +78,7 @@ def test_a_copied_home_joins_nothing_under_the_keys_of_the_other(
     ],
     ids=["lan", "lan of one", "peer", "peer of one"],
 )
-def test_every_way_in_is_kept(beta: Machine, arguments: tuple[str, ...], kept: dict[str, str]) -> None:
+def test_every_join_method_is_saved(beta: Machine, arguments: tuple[str, ...], kept: dict[str, str]) -> None:
     assert "zenmesh up" in beta("join", *arguments).out
     assert beta.home.pending_join() == kept
 
@@ -119,12 +119,12 @@ def test_a_later_join_replaces_an_earlier_one(beta: Machine, ticket: str) -> Non
     ],
     ids=["none", "two", "ticket and lan", "not a ticket", "cut", "host:port", "no peer", "udp", "federation"],
 )
-def test_what_cannot_be_asked_is_refused(beta: Machine, arguments: tuple[str, ...], says: str) -> None:
+def test_invalid_join_arguments_are_rejected(beta: Machine, arguments: tuple[str, ...], says: str) -> None:
     assert says in beta("join", *arguments).error(2)
     assert beta.home.pending_join() is None
 
 
-def test_an_expired_ticket_is_rejected_at_once(beta: Machine, ticket: str, wall: list[int]) -> None:
+def test_expired_ticket_is_rejected_immediately(beta: Machine, ticket: str, wall: list[int]) -> None:
     wall[0] += 25 * 3600 * 1000
     assert "expired" in beta("join", ticket).error(6)
     assert beta.home.pending_join() is None
@@ -154,7 +154,7 @@ def test_an_offer_that_nobody_answers_is_declined(count: int, monkeypatch: pytes
         assert pairing.offer([member] * count) is None
 
 
-def test_a_member_with_company_joins_nothing_else(tmp_path: Path, ticket: str) -> None:
+def test_member_with_peers_cannot_join_another_federation(tmp_path: Path, ticket: str) -> None:
     (tmp_path / "street").mkdir()
     with street(tmp_path / "street", "alpha", "beta") as (alpha, _):
         alpha.json("federation", "create", "--name", "meadow")
@@ -168,7 +168,7 @@ def test_joining_needs_the_root_key(beta: Machine, ticket: str, way: str) -> Non
     assert "root.key is missing" in beta("join", ticket if way == "ticket" else "--lan").error(2)
 
 
-def test_once_the_certificate_is_made_the_root_key_may_lie_elsewhere(beta: Machine, ticket: str) -> None:
+def test_root_key_is_not_needed_once_the_certificate_exists(beta: Machine, ticket: str) -> None:
     beta.json("join", ticket)
     before = load_membership(beta.home, lambda: WALL_START_MS)
     (beta.home.keys / ROOT.file).unlink()
@@ -187,9 +187,7 @@ def test_once_the_certificate_is_made_the_root_key_may_lie_elsewhere(beta: Machi
         pytest.param(b"x", "member.cert = 'damaged'", id="the certificate is none"),
     ],
 )
-def test_without_root_key_and_certificate_nobody_knows_whose_home_it_is(
-    beta: Machine, held: bytes | None, says: str
-) -> None:
+def test_join_requires_a_root_key_or_certificate(beta: Machine, held: bytes | None, says: str) -> None:
     (beta.home.keys / ROOT.file).unlink()
     if held is not None:
         beta.home.write_certificate(held)
@@ -207,14 +205,14 @@ def asking(tmp_path: Path) -> Iterator[tuple[Machine, SimFederation]]:
         yield beta, sim
 
 
-def test_a_running_node_is_admitted_at_once(asking: tuple[Machine, SimFederation]) -> None:
+def test_running_node_is_admitted_immediately(asking: tuple[Machine, SimFederation]) -> None:
     beta, sim = asking
     joined = beta.json("join", sim.ticket("alpha"))
     assert (joined["state"], joined["reason"]) == ("admitted", "a member of 'meadow'")
     assert sim.node("alpha").context.chain.member_by_name("beta") is not None
 
 
-def test_a_join_that_waits_says_for_what(asking: tuple[Machine, SimFederation]) -> None:
+def test_pending_join_reports_its_reason(asking: tuple[Machine, SimFederation]) -> None:
     beta, sim = asking
     address = f"{sim['alpha'].address}/p2p/{sim['alpha'].peer}"
     joined = beta.json("join", "--peer", address)
@@ -249,7 +247,7 @@ def test_a_refusal_is_exit_6(beta: Machine, ticket: str) -> None:
     assert control.asked[0] == Join(ticket=ticket)
 
 
-def test_what_the_node_says_is_passed_on(beta: Machine, ticket: str) -> None:
+def test_node_error_is_passed_through(beta: Machine, ticket: str) -> None:
     no = Failure(kind=FailureKind.REJECTED, message="this node is a member already")
     with serving_in_thread(FakeControl({Join: no}), beta.home.path / "control.sock"):
         ran = beta("join", ticket, "--json")

@@ -149,7 +149,7 @@ def test_a_mistake_is_named_and_changes_nothing(home, line, said):
     assert home.config_file.read_bytes() == before
 
 
-def test_what_is_missing_is_named_with_its_remedy(home, tmp_path, monkeypatch):
+def test_missing_requirement_is_reported_with_its_fix(home, tmp_path, monkeypatch):
     cat = shutil.which("cat")
     monkeypatch.setenv("PATH", str(tmp_path))
     claude = ("lend", "coder", "--preset", "claude", "--key-file", "key")
@@ -206,7 +206,7 @@ def test_the_known_copy_follows_the_project_and_has_no_secrets(tmp_path):
 
 
 @pytest.mark.long
-def test_the_known_copy_loses_what_a_task_would_keep_at_home(tmp_path):
+def test_known_copy_omits_files_that_a_task_would_not_send(tmp_path):
     project = repository(tmp_path / "shop", dict.fromkeys(("a", "salaries", "settings", "vault"), "old"))
     update_copy(project, copy := tmp_path / "copy")
     sh(project, "echo salaries > .zenmeshignore; git update-index --skip-worktree settings")
@@ -335,7 +335,7 @@ def test_a_borrower_is_removed_although_the_agent_is_broken(home, tmp_path):
     assert lend("a", "--remove", "bob")["lost"] == ["bob"]
 
 
-def test_a_block_holds_for_every_pool_and_leaves_no_trace(home):
+def test_block_applies_to_every_pool_and_leaves_no_trace(home):
     home.config_file.write_text(BY_HAND)
     before = home.config()
     conforms(command("lent", "block", "bob", "--json").json, "lent-block")

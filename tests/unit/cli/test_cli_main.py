@@ -46,7 +46,7 @@ def test_every_command_has_help_json_and_a_schema(path: str) -> None:
 
 
 @pytest.mark.parametrize("path", ["", *GROUPS])
-def test_a_list_of_commands_says_of_each_a_whole_sentence(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_list_has_a_full_sentence_for_each_command(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "80")
     told = listed_commands("help", *path.split(), "--all")
     assert told
@@ -133,7 +133,7 @@ def test_a_former_name_of_a_command_works_and_no_help_lists_it(former: str, name
     assert f"\n  {verb} " not in command("help", *group, "--all").out
 
 
-def test_every_schema_is_of_a_command() -> None:
+def test_every_schema_belongs_to_a_command() -> None:
     names = {path.name.removesuffix(".json") for path in SCHEMAS.iterdir()}
     assert names == {path.replace(" ", "-") for path in (*COMMANDS, *FORMER_NAMES)} | {"error"}
 
@@ -229,7 +229,7 @@ def test_the_version_is_that_of_the_package() -> None:
         assert tomllib.load(file)["project"]["version"] == VERSION
 
 
-def test_the_version_is_told_whichever_way_it_is_asked_for() -> None:
+def test_every_way_of_requesting_the_version_works() -> None:
     for told in ([], ["--json"]):
         assert command("--version", *told) == command("version", *told)
 
@@ -283,7 +283,7 @@ def test_a_home_of_any_length_is_served(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("encoding", ["ascii", "utf-8", "latin-1"])
-def test_what_a_terminal_cannot_show_is_no_error(tmp_path: Path, encoding: str) -> None:
+def test_unencodable_output_is_not_an_error(tmp_path: Path, encoding: str) -> None:
     """A path with non-text bytes gives one error line, or one JSON object with `--json`, in any terminal encoding."""
     strange = os.fsencode(tmp_path) + b"/h\xff\xc3\xbc"
     for options in (["--json"], []):

@@ -114,7 +114,7 @@ def test_rm_removes_a_key_of_its_own(alpha: Machine) -> None:
     ],
     ids=lambda value: " ".join(value)[:40] if isinstance(value, tuple) else None,
 )
-def test_what_cannot_be_is_refused_with_a_sentence(
+def test_invalid_arguments_are_rejected_with_a_message(
     alpha: Machine, arguments: tuple[str, ...], code: int, says: str
 ) -> None:
     ran = alpha(*arguments)

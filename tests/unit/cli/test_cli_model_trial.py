@@ -39,7 +39,7 @@ def failure(status, message):
 
 
 @pytest.mark.long
-def test_a_trial_says_what_it_cost_and_doctor_what_has_broken_since(home, model):
+def test_trial_reports_its_cost_and_doctor_reports_later_failures(home, model):
     server = ("--model-url", model.url, "--model-header", "x-team: 7", "--price", "small=1000,0")
     ran = command("lend", "x", "--try", "--json", *server, *PLAIN)
     conforms(ran.json, "lend")

@@ -18,18 +18,18 @@ def test_durations(text: str, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "s", "90", "-1s", "1 h", "1h30m", "1e3s", "٣s", "1w", "9999999999s", "1S"])
-def test_what_is_no_duration(text: str) -> None:
+def test_invalid_duration_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="a number and a unit"):
         duration(text)
 
 
 @pytest.mark.parametrize("text", ["1s", "1h", "24h"])
-def test_bounds_belong(text: str) -> None:
+def test_bounds_are_inclusive(text: str) -> None:
     assert between("--expires", text, "1s", "24h") == duration(text)
 
 
 @pytest.mark.parametrize("text", ["999ms", "25h"])
-def test_what_is_out_of_bounds_is_told_with_the_bounds(text: str) -> None:
+def test_out_of_range_error_includes_the_bounds(text: str) -> None:
     with pytest.raises(UsageError, match=f"--expires {text}: out of range: must be between 1s and 24h"):
         between("--expires", text, "1s", "24h")
 
@@ -38,5 +38,5 @@ def test_what_is_out_of_bounds_is_told_with_the_bounds(text: str) -> None:
     ("seconds", "text"),
     [(0, "0 s"), (59, "59 s"), (60, "1 min"), (3_725, "1 h 2 min"), (86_400, "1 d"), (90_061, "1 d 1 h")],
 )
-def test_time_for_people(seconds: int, text: str) -> None:
+def test_times_are_formatted_for_humans(seconds: int, text: str) -> None:
     assert duration_text(seconds) == text

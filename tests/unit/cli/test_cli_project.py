@@ -213,7 +213,7 @@ def test_a_trial_says_why_its_lender_has_no_offer(monkeypatch, connected, reason
         ({"package-lock.json": ""}, {"packageManager": "npm@10.9.2+sha512.ab"}, "npm@10.9.2"),
     ],
 )
-def test_the_set_up_installs_the_projects_version_of_its_manager(tmp_path, lock, manifest, package):
+def test_setup_installs_the_projects_package_manager_version(tmp_path, lock, manifest, package):
     assert f"npm install -g {package} && " in proposed(tmp_path, {**lock, "package.json": json.dumps(manifest)}).text
 
 

@@ -89,7 +89,7 @@ def test_the_next_term_has_its_own_key_and_certificate(alpha: Machine) -> None:
     assert (certificate.term, certificate.name) == (2, "alpha")
 
 
-def test_asked_twice_the_second_time_changes_nothing(alpha: Machine) -> None:
+def test_repeated_recovery_is_idempotent(alpha: Machine) -> None:
     alpha.json("recover", "--new-term")
     before = alpha.home.certificate()
     again = alpha.json("recover", "--new-term")
@@ -147,7 +147,7 @@ def test_a_restored_home_reuses_no_key_of_an_interrupted_try(alpha: Machine) -> 
     assert restored.json("recover", "--new-term")["term"] == 3
 
 
-def test_an_interrupted_try_is_taken_up(alpha: Machine) -> None:
+def test_interrupted_attempt_is_resumed(alpha: Machine) -> None:
     left = SigningKey(b"q" * 32)
     write_key(alpha.home.keys, queen(2), left)
     assert alpha.json("recover", "--new-term")["term"] == 2
@@ -166,7 +166,7 @@ def _damage(home: Home) -> None:
 
 
 @pytest.mark.parametrize("harm", [_lose, _damage], ids=["lost", "damaged"])
-def test_a_certificate_that_is_gone_is_made_anew(alpha: Machine, harm: Callable[[Home], None]) -> None:
+def test_missing_certificate_is_recreated(alpha: Machine, harm: Callable[[Home], None]) -> None:
     alpha.json("recover", "--new-term")
     order_term(alpha.home)
     harm(alpha.home)
@@ -199,7 +199,7 @@ def test_a_node_that_knows_another_member_begins_no_term_alone(alpha: Machine, t
     assert alpha.json("recover", "--new-term")["confirmable"]
 
 
-def test_a_home_without_a_past_knows_no_term_that_is_over(alpha: Machine, tmp_path: Path) -> None:
+def test_home_without_history_cannot_determine_the_previous_term(alpha: Machine, tmp_path: Path) -> None:
     """A home without a chain cannot know its swarm's last term. It must join, so that the members report it."""
     made = machine(tmp_path, "anew")
     (made.home.keys / ROOT.file).write_bytes((alpha.home.keys / ROOT.file).read_bytes())

@@ -151,7 +151,7 @@ ENDS: list[tuple[BaseException, int, str]] = [
 
 @pytest.mark.parametrize(("error", "code", "says"), ENDS, ids=[type(error).__name__ for error, _, _ in ENDS])
 @pytest.mark.parametrize("as_json", [False, True], ids=["text", "json"])
-def test_every_end_has_an_exit_code_and_a_sentence(
+def test_every_exit_has_a_code_and_a_message(
     ends_with: Ending, capsys: pytest.CaptureFixture[str], error: BaseException, code: int, says: str, as_json: bool
 ) -> None:
     assert ends_with(error, *(["--json"] if as_json else [])) == code
@@ -161,7 +161,7 @@ def test_every_end_has_an_exit_code_and_a_sentence(
         conforms(json.loads(told.out), "error")
 
 
-def test_a_mistake_of_ours_is_kept_and_not_shown(
+def test_internal_error_is_saved_instead_of_shown(
     alpha: Machine, ends_with: Ending, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert ends_with(ExceptionGroup("tasks", [KeyError("seq")])) == 1
@@ -172,7 +172,7 @@ def test_a_mistake_of_ours_is_kept_and_not_shown(
     assert "Traceback" not in told
 
 
-def test_a_mistake_of_ours_that_cannot_be_kept_is_shown(
+def test_internal_error_is_shown_if_it_cannot_be_saved(
     alpha: Machine, ends_with: Ending, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (alpha.home.path / "crash.txt").mkdir()
@@ -182,7 +182,7 @@ def test_a_mistake_of_ours_that_cannot_be_kept_is_shown(
     assert "crash.txt: Is a directory" in json.loads(told.out)["error"]["message"]
 
 
-def test_a_terminal_without_unicode_gets_the_story(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_start_screen_works_on_a_terminal_without_unicode(alpha: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     """The node prints from its own thread, which an encoding error would end."""
     order = order_of(alpha)
     written = io.BytesIO()

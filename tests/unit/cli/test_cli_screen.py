@@ -88,13 +88,13 @@ STEPS: list[tuple[dict[str, Any], list[str]]] = [
 ]
 
 
-def test_the_story_says_everything_once() -> None:
+def test_start_screen_reports_each_change_once() -> None:
     story = StatusDiffer()
     assert [list(story.news(step)) for step, _ in STEPS] == [lines for _, lines in STEPS]
 
 
 @pytest.mark.parametrize(("role", "count"), [("queen", 1), ("backup", 0), ("applicant", 0)])
-def test_a_queen_prints_the_line_to_join_once_with_her_best_address(role: str, count: int) -> None:
+def test_queen_prints_the_join_command_once_with_its_best_address(role: str, count: int) -> None:
     addresses = [f"/ip4/{host}/tcp/4150/p2p/{PEER}" for host in ("127.0.0.1", "192.0.2.1", "10.0.0.1")]
     story, now = StatusDiffer(), member(role=role, addresses=addresses)
     lines = [line.partition(": ")[2] for line in (*story.news(now), *story.news(now)) if "--bootstrap" in line]
@@ -138,7 +138,7 @@ def test_lines_carry_no_control_characters(capsys: pytest.CaptureFixture[str]) -
     assert "INIT: the name?[2J is?taken\n" in capsys.readouterr().out
 
 
-def test_live_goes_on_for_life_and_gives_the_terminal_back() -> None:
+def test_live_screen_keeps_running_and_restores_the_terminal() -> None:
     out = io.StringIO()
     view = Live(terminal(out))
     pauses = [view.tell(step) for step, _ in STEPS]
@@ -153,7 +153,7 @@ def test_live_goes_on_for_life_and_gives_the_terminal_back() -> None:
 @pytest.mark.parametrize(
     ("sync", "bar"), [({"received": 0, "expected": 0}, False), ({"received": 1, "expected": 2}, True)]
 )
-def test_live_draws_a_bar_once_it_knows_how_far(sync: dict[str, int], bar: bool) -> None:
+def test_live_screen_draws_a_bar_once_the_total_is_known(sync: dict[str, int], bar: bool) -> None:
     out = io.StringIO()
     view = Live(terminal(out))
     view.tell(status(**SYNCING, sync=sync))
@@ -187,11 +187,11 @@ def shown(directory: Path, *, as_json: bool = False, log_format: LogFormat | Non
     return out.getvalue()
 
 
-def test_without_a_terminal_it_is_lines(tmp_path: Path) -> None:
+def test_output_without_a_terminal_is_plain_lines(tmp_path: Path) -> None:
     assert shown(tmp_path).splitlines()[-2:] == [f"listening on {ADDRESS}", "OPERATIONAL: in step"]
 
 
-def test_for_programs_it_is_one_object(tmp_path: Path) -> None:
+def test_json_output_is_one_object(tmp_path: Path) -> None:
     told = json.loads(shown(tmp_path, as_json=True))
     conforms(told, "run")
     assert told["addresses"] == [ADDRESS]
@@ -216,7 +216,7 @@ def test_on_a_terminal_the_screen_replaces_the_log(tmp_path: Path, monkeypatch: 
             assert screen.replaces_log
 
 
-def test_a_reader_that_left_ends_the_story(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closed_output_ends_the_start_screen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def gone(*_: object, **__: object) -> None:
         raise BrokenPipeError
 

@@ -93,7 +93,7 @@ def test_a_home_without_a_service_says_so(tmp_path):
     assert "no service is installed" in alpha("service", "logs").err
 
 
-def test_the_log_cannot_steer_the_terminal(tmp_path, programs):
+def test_log_cannot_control_the_terminal(tmp_path, programs):
     programs("journalctl", r"printf 'a\033[2Jb\n'")
     alpha = machine(tmp_path, "alpha")
     assert alpha("service", "logs").out == alpha("service", "logs", "--follow").out == "a?[2Jb\n"
@@ -166,7 +166,7 @@ DISK = "/dev/sda / ext4 rw 0 0\n"
         ),
     ],
 )
-def test_doctor_says_what_holds_on_this_platform(tmp_path, programs, files, said):
+def test_doctor_reports_platform_specific_findings(tmp_path, programs, files, said):
     programs("bwrap", "echo No permissions to create a namespace >&2; exit 1")
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)

@@ -30,7 +30,7 @@ def test_the_last_writer_wins(members: tuple[Machine, Machine]) -> None:
     assert "key 'plan' not found" in beta("memory", "get", "plan", "--shared").err
 
 
-def test_a_set_and_a_count_of_both(members: tuple[Machine, Machine]) -> None:
+def test_shared_set_and_counter_merge_across_swarms(members: tuple[Machine, Machine]) -> None:
     alpha, beta = members
     alpha.json("memory", "add", "found", "a text")
     alpha.json("memory", "add", "found", "-5", "--replicated")
@@ -60,7 +60,7 @@ def test_a_set_and_a_count_of_both(members: tuple[Machine, Machine]) -> None:
     ],
     ids=lambda value: " ".join(value)[:20] if isinstance(value, list) else None,
 )
-def test_what_cannot_be_is_said(members: tuple[Machine, Machine], line: list[str], said: str) -> None:
+def test_invalid_arguments_are_rejected(members: tuple[Machine, Machine], line: list[str], said: str) -> None:
     ran = members[0]("memory", *line)
     assert (ran.code, ran.out) == (2, "")
     assert said in ran.err

@@ -1,4 +1,4 @@
-"""`zenmesh takeover request|sign|submit` on simulated nodes. Files travel between machines, but root keys do not."""
+"""`zenmesh takeover request|sign|submit` on simulated nodes. Files are copied between machines; root keys are not."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_the_members_take_over_by_files(machines: list[Machine], roots: Mapping[
 
 
 @pytest.mark.long
-def test_what_is_signed_is_said_before_and_after(
+def test_takeover_is_described_before_and_after_signing(
     machines: list[Machine], roots: Mapping[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -98,7 +98,7 @@ def test_what_is_signed_is_said_before_and_after(
     assert submitted.out == f"The queens of beta, delta, gamma govern the federation as of height {height + 1}.\n"
 
 
-def test_sign_is_told_as_published(machines: list[Machine], roots: Mapping[str, str], tmp_path: Path) -> None:
+def test_sign_output_matches_its_schema(machines: list[Machine], roots: Mapping[str, str], tmp_path: Path) -> None:
     told = machines[0].json("takeover", "request", "--output", str(tmp_path / "request"))
     output = ("--output", str(tmp_path / "signed"))
     beta = machines[0].json("takeover", "sign", str(tmp_path / "request"), "--root-key", roots["beta"], *output)
@@ -113,7 +113,7 @@ def test_unreachable_members_are_asked_first(sim: SimFederation, machines: list[
     assert "delta may have a newer block from alpha: " in asked.out
 
 
-def test_the_root_key_of_the_home_will_do(machines: list[Machine], tmp_path: Path) -> None:
+def test_root_key_in_the_home_is_sufficient(machines: list[Machine], tmp_path: Path) -> None:
     """`sign` uses the home's root key by default. Here that key belongs to no member, so it is refused."""
     ran = machines[0]("takeover", "sign", requested(machines[0], tmp_path))
     assert "this is not the root key of a member of meadow: nothing was signed" in ran.error(FailureKind.USAGE)

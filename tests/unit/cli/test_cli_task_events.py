@@ -59,7 +59,7 @@ def test_one_line_is_not_hidden_behind_its_count_and_the_draft_of_a_plan_is_not_
     assert shown(view, start("2", "Write"), draft, end("2", "Write", lines=0)) == ["", "● Write"]
 
 
-def test_a_wait_is_said_once_and_is_in_the_status_while_it_lasts():
+def test_wait_is_printed_once_and_shown_in_the_status_while_it_lasts():
     view, wait = EventView(styled=False), event("wait", "npm ci", what="setup", over=False)
     cost = event("cost", input_tokens=1000, output_tokens=50, usd=0.25)
     assert shown(view, cost, wait) == ["[wait] waiting for the set-up: npm ci"]
@@ -74,7 +74,7 @@ def test_a_note_of_the_lender_stays_on_a_terminal_and_other_output_does_not():
     ]
 
 
-def test_no_text_steers_the_terminal_or_is_read_as_markup():
+def test_text_cannot_control_the_terminal_or_be_read_as_markup():
     sly = "\x1b]8;;http://x\x07[link=http://x]\r\u202e"
     events = [
         event("text", sly),
@@ -98,7 +98,7 @@ def test_a_task_that_fails_its_check_shows_the_end_of_the_output_as_text(capsys)
     assert said.count("early") == 18
 
 
-def test_the_last_words_are_the_answer_after_the_last_failed_check():
+def test_answer_is_the_text_after_the_last_failed_check():
     words, check = LatestResponse(), event("wait", "make test", what="check", over=False)
     for one in (event("text", "Done."), check, event("text", "Now"), event("text", "it is."), check):
         words.take(one)
@@ -110,7 +110,7 @@ def field(*labels, multiple=False):
     return {"name": "size", "text": "Size?", "options": options, "multiple": multiple}
 
 
-def test_a_dialogue_is_shown_and_steers_no_terminal():
+def test_dialogue_is_shown_without_terminal_control_sequences():
     question = event("question", "Before I begin\x1b[2J", id="q", fields=[field("small", "\x1b]0;large")])
     answered, receipt = event("answered", "small", id="q", approved=None), event("said", id="q")
     assert shown(EventView(styled=False), question, answered, receipt, event("answered", id="p", approved=False)) == [

@@ -40,7 +40,7 @@ def test_a_result_is_printed(machines: tuple[Machine, Machine, SimulatedAgents])
     assert agents.runs[-1].order.input == b'{"lang": "de"}'
 
 
-def test_a_failure_is_told_with_exit_code_6(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
+def test_failed_task_exits_with_6(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
     alpha, _, _ = machines
     ran = alpha("task", "submit", "--type", "indexer", "--input", '"lost"', "--wait")
     assert (ran.code, ran.out) == (6, "")
@@ -73,7 +73,7 @@ def test_a_task_is_cancelled(machines: tuple[Machine, Machine, SimulatedAgents])
     agents.takes = before
 
 
-def test_a_script_hears_why_its_task_waits(
+def test_wait_reason_is_printed_without_a_terminal(
     machines: tuple[Machine, Machine, SimulatedAgents], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     alpha, beta, _ = machines
@@ -148,7 +148,7 @@ def test_a_drained_node_is_waited_for(
     assert not beta.json("drain", "--undo")["draining"]
 
 
-def test_what_cannot_be_is_said(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
+def test_invalid_arguments_are_rejected(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
     alpha, _, _ = machines
     assert "there are: indexer" in alpha("task", "submit", "--type", "painter").err
     assert "no federation member is named 'gamma'" in alpha("request", "indexer", "--to", "gamma").err

@@ -54,7 +54,7 @@ def as_older(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     )
 
 
-def test_the_list_has_what_can_still_admit_also_after_a_crash(tmp_path: Path) -> None:
+def test_list_shows_valid_tickets_even_after_a_crash(tmp_path: Path) -> None:
     sim = federation("server", "second")
     with serving_sim(sim, tmp_path, "server") as (server,):
         used, revoked, kept = (server.json("invite") for _ in range(3))

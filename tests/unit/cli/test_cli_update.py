@@ -77,7 +77,7 @@ def home(tmp_path, monkeypatch):
     return home
 
 
-def test_one_command_brings_the_price_and_the_agent_of_a_new_model(home, tmp_path):
+def test_update_fetches_the_price_and_agent_for_a_new_model(home, tmp_path):
     publish_agent(tmp_path, "90.0.0", WITH_A_SHELL)
     publish_prices(tmp_path / "genai-prices", "90.0", NEW_MODEL)
     ran = command("lent", "update")
@@ -100,7 +100,7 @@ def test_one_command_brings_the_price_and_the_agent_of_a_new_model(home, tmp_pat
     assert home.config().price_table == ""
 
 
-def test_what_fails_its_trial_changes_nothing(home, tmp_path):
+def test_update_that_fails_its_test_changes_nothing(home, tmp_path):
     publish_agent(tmp_path, "2.0.0", "")
     publish_prices(tmp_path / "genai-prices==9", "9", "del ModelPrice.calc_price")
     before = home.config_file.read_text()
@@ -116,7 +116,7 @@ def test_what_fails_its_trial_changes_nothing(home, tmp_path):
     assert home.config_file.read_text() == before
 
 
-def test_a_copy_that_came_incomplete_is_fetched_anew(home, tmp_path):
+def test_incomplete_download_is_fetched_again(home, tmp_path):
     publish_agent(tmp_path, "2.0.0", "sys.exit('the optional package with the binary is missing')")
     assert "failed its test" in command("lent", "update", "--agent", "2.0.0").out
     shutil.rmtree(tmp_path / "2.0.0")

@@ -56,7 +56,7 @@ def check(text: bytes, files: Files) -> str:
     return ""
 
 
-def test_a_decision_holds_for_who_has_the_genesis(files: Files) -> None:
+def test_decision_verifies_against_the_genesis(files: Files) -> None:
     ran = command("verify", str(files.decision), "--genesis", str(files.genesis), "--json")
     assert (ran.code, ran.err) == (0, "")
     conforms(ran.json, "verify")
@@ -68,14 +68,14 @@ def test_a_decision_holds_for_who_has_the_genesis(files: Files) -> None:
     assert "certified block(s) starting from the genesis. The genesis file itself is taken on trust.\n" in told.out
 
 
-def test_a_decision_printed_where_there_is_no_utf_8_holds(files: Files) -> None:
+def test_decision_printed_without_utf_8_verifies(files: Files) -> None:
     text = serialize_decision(json.loads(files.decision.read_text()), ascii_only=True).encode()
     assert text != files.decision.read_bytes()
     assert check(text, files) == ""
 
 
 @pytest.mark.long
-def test_no_byte_can_be_another(files: Files) -> None:
+def test_changing_any_byte_fails_verification(files: Files) -> None:
     text = files.decision.read_bytes()
     random = Random(5)
     places = [0, len(text) - 1, *(random.randrange(len(text)) for _ in range(FLIPS))]
@@ -86,7 +86,7 @@ def test_no_byte_can_be_another(files: Files) -> None:
 
 
 @pytest.mark.long
-def test_no_byte_of_the_last_certificate_can_be_another_in_both_places(files: Files) -> None:
+def test_changing_both_copies_of_the_last_certificate_fails_verification(files: Files) -> None:
     """Tampering is detected even if both copies of the certificate, alone and in the proof, change alike."""
     document = json.loads(files.decision.read_text())
     certificate = bytes.fromhex(document["certificate"])
@@ -99,7 +99,7 @@ def test_no_byte_of_the_last_certificate_can_be_another_in_both_places(files: Fi
 
 
 @pytest.mark.parametrize("cut", [0, 1, 100, -1])
-def test_nothing_can_be_cut_off_or_added(files: Files, cut: int) -> None:
+def test_truncated_or_extended_file_fails_verification(files: Files, cut: int) -> None:
     text = files.decision.read_bytes()
     assert check(text[:cut], files)
     assert check(text + b"\n", files)
@@ -132,19 +132,19 @@ CHANGES = [
 
 
 @pytest.mark.parametrize(("change", "why"), CHANGES)
-def test_what_was_changed_is_named(files: Files, change: Callable[[dict[str, Any]], None], why: str) -> None:
+def test_tampered_field_is_reported(files: Files, change: Callable[[dict[str, Any]], None], why: str) -> None:
     document = json.loads(files.decision.read_text())
     change(document)
     assert why in check(serialize_decision(document).encode(), files)
 
 
-def test_a_file_that_was_formatted_anew_is_none(files: Files) -> None:
+def test_reformatted_file_fails_verification(files: Files) -> None:
     document = json.loads(files.decision.read_text())
     assert "reformatted" in check(json.dumps(document, indent=2).encode(), files)
     assert "reformatted" in check(serialize_decision(dict(reversed(document.items()))).encode(), files)
 
 
-def test_a_decision_of_another_federation_is_none_here(files: Files, tmp_path: Path) -> None:
+def test_decision_of_another_federation_fails_verification(files: Files, tmp_path: Path) -> None:
     """Another federation has the same history, but its blocks are invalid under this genesis."""
     other = handed_over(tmp_path, seed=2)
     document = {**json.loads(other.decision.read_text()), "federation_id": read_federation(files)}
@@ -156,7 +156,7 @@ def read_federation(files: Files) -> str:
 
 
 @pytest.mark.parametrize("text", ["", "{}", "[]", "null", '{"proof": 1}', "[" * 100_000, "1" * 5_000])
-def test_what_is_no_decision_is_refused(files: Files, tmp_path: Path, text: str) -> None:
+def test_file_without_a_decision_is_rejected(files: Files, tmp_path: Path, text: str) -> None:
     file = tmp_path / "file"
     file.write_text(text)
     ran = command("verify", str(file), "--genesis", str(files.genesis))
@@ -164,7 +164,7 @@ def test_what_is_no_decision_is_refused(files: Files, tmp_path: Path, text: str)
     assert ran.err.startswith(f"zenmesh: {file} failed verification: ")
 
 
-def test_a_genesis_that_is_none_is_refused(files: Files, tmp_path: Path) -> None:
+def test_invalid_genesis_is_rejected(files: Files, tmp_path: Path) -> None:
     broken = tmp_path / "genesis"
     broken.write_bytes(files.genesis.read_bytes()[:-20])
     assert command("verify", str(files.decision), "--genesis", str(broken)).code == 2

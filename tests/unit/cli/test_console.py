@@ -105,6 +105,6 @@ def test_no_window_is_so_narrow_that_words_break(
         assert told.count("\n\n") == 1
 
 
-def test_an_empty_table_is_its_columns(terminal: bool, capsys: pytest.CaptureFixture[str]) -> None:
+def test_empty_table_shows_its_headings(terminal: bool, capsys: pytest.CaptureFixture[str]) -> None:
     console.table(["swarm", "key"], [])
     assert capsys.readouterr().out.split() == ["swarm", "key"]

@@ -36,7 +36,9 @@ def corpus(tmp_path: Path) -> Path:
     return path
 
 
-def test_there_and_back(client: Client, store: ChunkStore, corpus: Path, tmp_path: Path) -> None:
+def test_directory_round_trips_through_the_node(
+    client: Client, store: ChunkStore, corpus: Path, tmp_path: Path
+) -> None:
     told: list[tuple[int, int]] = []
     root = upload(client, corpus, lambda done, total: told.append((done, total)))
     size = (corpus / "large").stat().st_size + 4
@@ -58,7 +60,7 @@ def test_results_never_replace_anything(client: Client, corpus: Path) -> None:
     assert (corpus / "inner" / "small").read_text() == "text"
 
 
-def test_what_the_node_does_not_have_is_said(client: Client, tmp_path: Path) -> None:
+def test_missing_data_is_reported(client: Client, tmp_path: Path) -> None:
     with pytest.raises(CallFailed, match="data is missing on this node"):
         download(client, bytes(32), tmp_path / "results")
     assert not (tmp_path / "results").exists()

@@ -101,7 +101,7 @@ def test_a_node_that_does_not_answer_is_not_called_stopped(home: Path, monkeypat
     assert "ports" not in checks, "they are its own"
 
 
-def test_one_cause_is_told_once(home: Path) -> None:
+def test_each_cause_is_reported_once(home: Path) -> None:
     (home / "config.toml").write_text("swarm = alpha\n")
     assert [check.name for check in examine(home) if "config.toml" in check.found] == ["config"]
 
@@ -192,7 +192,7 @@ def test_a_slow_disk_is_not_taken_for_a_bad_network(home: Path, monkeypatch: pyt
     assert "network" not in advice
 
 
-def test_the_way_out_of_a_lost_quorum_works_as_printed(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_suggested_recovery_from_a_lost_quorum_works_as_printed(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     found_federation(Home(home), "acme", "ticket", 1_700_000_000_000)
     stick = (home / "keys/root.key").rename(home.with_name("root.key"))
     check = found(home, "quorum", monkeypatch, quorum=LOST, peers=[LINK | {"error": "another peer answers there"}])

@@ -96,7 +96,7 @@ def test_the_usual_home_needs_no_option(monkeypatch: pytest.MonkeyPatch) -> None
     assert home_option(Path.home() / ".zenmesh") == ""
 
 
-def test_a_node_that_is_alone_warns_while_its_namesake_is_there() -> None:
+def test_lone_node_warns_about_another_federation_with_the_same_name() -> None:
     chain = formed("alpha").node("alpha").context.chain
     namesakes = Namesakes(HOME)
     for harmless in (announced("other"), announced(chain.genesis.name, chain.federation_id.hex())):

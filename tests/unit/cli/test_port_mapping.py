@@ -157,7 +157,7 @@ async def test_upnp_refuses_bad_answers(nursery, monkeypatch, mock_clock, change
     assert len(igd.requests) == ("description" in changes)
 
 
-async def test_upnp_hears_only_the_gateway(nursery, monkeypatch):
+async def test_upnp_accepts_responses_only_from_the_gateway(nursery, monkeypatch):
     monkeypatch.setattr(upnp, "SEARCH_S", (0.2,))
     with trio.socket.socket(type=trio.socket.SOCK_DGRAM) as neighbour:
         await neighbour.bind(("127.0.0.2", 0))

@@ -38,7 +38,7 @@ def save_again(path: Path, save: Save) -> None:
 
 
 @saved
-def test_any_of_them_is_the_same_text(save: Save) -> None:
+def test_every_encoding_decodes_to_the_same_text(save: Save) -> None:
     assert saved_text(save('{"name": "bü😀"}\n')) == '{"name": "bü😀"}\n'
 
 
@@ -51,7 +51,7 @@ def test_a_configuration_is_read(tmp_path: Path, save: Save) -> None:
 
 
 @saved
-def test_a_decision_and_its_genesis_hold(files: Files, tmp_path: Path, save: Save) -> None:  # noqa: F811
+def test_decision_and_genesis_verify(files: Files, tmp_path: Path, save: Save) -> None:  # noqa: F811
     genesis = tmp_path / "genesis"
     genesis.write_bytes(files.genesis.read_bytes())
     save_again(genesis, save)
@@ -77,14 +77,16 @@ def test_standard_input_is_read(monkeypatch: pytest.MonkeyPatch, save: Save) -> 
 @pytest.mark.parametrize(
     ("piped", "says"), [(b"", "standard input is empty"), (b"hello", "standard input is not valid JSON")]
 )
-def test_what_came_through_a_pipe_is_called_so(piped: bytes, says: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_errors_about_piped_input_name_standard_input(
+    piped: bytes, says: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A pipe is empty if the program before it failed. Advice on shell quoting would not help."""
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(piped)))
     ran = command("memory", "put", "key", "-")
     assert (ran.code, says in ran.err, "twice" in ran.err) == (2, True, False)
 
 
-def test_what_is_no_text_is_told_so(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_binary_input_is_rejected(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(b"\xff\xff\xff")))
     with pytest.raises(UsageError, match="standard input is not valid text"):
         typed_text("-")

@@ -130,7 +130,7 @@ def test_each_failure_has_its_class(kind: FailureKind) -> None:
 
 
 @pytest.mark.parametrize("value", [float("nan"), {1}, "\ud800"], ids=ascii)
-def test_what_is_not_json_is_a_usage_error(value: object, tmp_path: Path) -> None:
+def test_non_json_value_is_a_usage_error(value: object, tmp_path: Path) -> None:
     with pytest.raises(zenmesh.UsageError):
         zenmesh.connect(tmp_path).submit("echo", value)
 

@@ -47,12 +47,12 @@ def test_a_rule_allows_whole_parts_of_a_name(rule, allowed, refused):
 @pytest.mark.parametrize(
     "name", ["", "-x", "Ruby", "https://ghcr.io/a", "oci:/etc", "a b", "ruby\n", "ruby@sha256:0"]
 )
-def test_other_texts_are_no_names(name):
+def test_invalid_image_names_are_rejected(name):
     with pytest.raises(ValueError, match="invalid image name"):
         parse(name)
 
 
-def test_a_rule_with_a_tag_is_refused_with_the_way_out():
+def test_rule_with_a_tag_is_rejected_with_a_fix():
     with pytest.raises(ValueError, match=r"allow docker\.io/library/ruby or a specific digest"):
         POOL_FIELDS["images"].check(["ruby:3.3"])
 
@@ -124,7 +124,7 @@ def test_a_dev_container_stops_no_task_that_has_not_asked_for_it(choose):
         ('"../other.json"', None, "a path in the repository"),
     ],
 )
-def test_an_image_that_is_asked_for_and_cannot_be_had_is_refused(choose, image, container, why):
+def test_requested_image_that_is_unavailable_is_rejected(choose, image, container, why):
     with pytest.raises(UsageError, match=why):
         choose(f"image = {image}", container)
 
@@ -167,7 +167,7 @@ def test_a_list_of_platforms_gives_the_image_that_every_processor_runs(monkeypat
         listed.for_this_machine()
 
 
-def test_a_lender_is_told_where_borrowers_get_the_use_of_her_login(tmp_path, monkeypatch):
+def test_lender_is_told_where_borrowers_use_its_registry_login(tmp_path, monkeypatch):
     replace_skopeo(tmp_path, monkeypatch, 'case "$3" in ghcr.io*) exit 0;; esac; exit 1')
     pool = Pool(type="a", command=("/bin/sh",), runs_code=True, images=("docker.io", "ghcr.io", f"ghcr.io/a@{OLD}"))
     assert any(line.endswith("can read your private images in ghcr.io") for line in _warnings(pool, Sandbox()))

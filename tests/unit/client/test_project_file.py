@@ -49,7 +49,7 @@ def test_a_mistake_is_named(tmp_path, data, said):
         project_fields(tmp_path, pytest.fail)
 
 
-def test_the_file_cannot_say_what_leaves_the_machine(tmp_path):
+def test_project_file_cannot_control_which_files_are_sent(tmp_path):
     (tmp_path / FILE).write_text('include = [".env"]\ncheck = "true"\n')
     warnings = []
     assert project_fields(tmp_path, warnings.append) == {"check": "true"}
@@ -59,14 +59,14 @@ def test_the_file_cannot_say_what_leaves_the_machine(tmp_path):
 @pytest.mark.parametrize(
     "command", ["if true; then\n\tmake\nfi", "grep 'it\u2019s' a  # \u201cb\u201d", "cut -d'\t' -f1 größe"]
 )
-def test_indentation_quoted_text_and_comments_are_no_slips(command):
+def test_indentation_quoted_text_and_comments_are_not_mistakes(command):
     assert find_stray_character(command) == ""
 
 
 @pytest.mark.parametrize(
     "name", ["zenmesh.toml", ".zenmesh.toml.txt", ".zenmesh.yaml", ".ZenMesh.TOML", ".zenmseh.toml", ".zenmesh.toml "]
 )
-def test_a_file_with_a_slip_in_its_name_is_an_error_unless_the_task_has_its_own_check(tmp_path, name):
+def test_misnamed_file_is_an_error_unless_the_task_has_its_own_check(tmp_path, name):
     (tmp_path / name).write_text(TEXT)
     if (tmp_path / FILE).exists():
         pytest.skip("this file system ignores case")
@@ -77,7 +77,7 @@ def test_a_file_with_a_slip_in_its_name_is_an_error_unless_the_task_has_its_own_
     assert name in warnings[0]
 
 
-def test_other_files_of_zenmesh_are_no_slips(tmp_path):
+def test_other_zenmesh_files_are_not_treated_as_misnamed(tmp_path):
     for name in (".zenmeshignore", ".zenmesh.toml.example", "zenmesh.py", "zenmesh.toml"):
         (tmp_path / name).write_text("[steps.first]\n")
     assert project_fields(tmp_path, pytest.fail) == {}

@@ -64,7 +64,7 @@ async def stop_with(notifier, *commands):
         await notifier.run()
 
 
-async def test_a_stop_sends_what_waits(tmp_path):
+async def test_shutdown_sends_pending_notifications(tmp_path):
     await stop_with(Notifier(tmp_path), writes("first"), writes("second"))
     assert {file.name for file in tmp_path.iterdir()} == {"first", "second"}
 

@@ -68,7 +68,7 @@ def test_no_agent_is_shown_a_key(home: Home) -> None:
         pool_of(home, readable=[str(home.keys)])
 
 
-def test_what_executes_code_of_others_is_lent_in_a_sandbox_only(home: Home) -> None:
+def test_agents_that_run_borrower_code_require_a_sandbox(home: Home) -> None:
     assert pool_of(home, runs_code=True, lend_to=["beta"]).lend_to == ("beta",)
     without = Sandbox(problem="bubblewrap is not installed")
     assert pool_of(home, without, runs_code=True, lend_to=["beta"]).lend_to == ()

@@ -34,7 +34,7 @@ def ended(made: Machine, root: SigningKey) -> Success:
     return Success(result={"federation_id": FEDERATION.hex(), "members": [row]})
 
 
-def test_an_ended_certificate_is_renewed_with_the_root_key_of_the_home(tmp_path: Path) -> None:
+def test_expired_certificate_is_renewed_with_the_root_key_of_the_home(tmp_path: Path) -> None:
     made = machine(tmp_path, "alpha")
     answer = ended(made, read_key(made.home.keys, ROOT))
     renewal = renewal_of(made.home, answer, NOW_MS)

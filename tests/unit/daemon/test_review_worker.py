@@ -1,4 +1,4 @@
-"""A git that hangs in the owner's repository holds up no answer about her reviews."""
+"""A git process that hangs in the owner's repository does not block responses about reviews."""
 
 import threading
 

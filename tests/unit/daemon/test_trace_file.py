@@ -21,7 +21,7 @@ def test_records_are_appended_also_after_the_file_was_moved(tmp_path: Path) -> N
     assert path.stat().st_mode & 0o777 == 0o600
 
 
-def test_a_full_disk_is_said_once(caplog: pytest.LogCaptureFixture) -> None:
+def test_full_disk_is_reported_once(caplog: pytest.LogCaptureFixture) -> None:
     with open_trace(Path("/dev/full")) as file:
         for _ in range(3):
             file.write("record\n")
@@ -30,6 +30,6 @@ def test_a_full_disk_is_said_once(caplog: pytest.LogCaptureFixture) -> None:
     ]
 
 
-def test_no_place_for_a_file_is_said_at_once(tmp_path: Path) -> None:
+def test_unwritable_path_is_reported_immediately(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         open_trace(tmp_path / "missing" / "trace")

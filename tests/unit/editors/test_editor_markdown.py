@@ -23,14 +23,14 @@ TEXTS = st.lists(st.sampled_from(PIECES), max_size=25).map("".join)
 @example("a|b\n-|-\n`a|![a](b)`", "")
 @example("`\n`<b>`", "\\https://example.org`<b>`")
 @example("```\n\t```\n<b>\n```", "<b>")
-def test_nothing_is_active(first: str, second: str) -> None:
+def test_rendered_markdown_has_no_active_content(first: str, second: str) -> None:
     assert active(document(first) + document(second)) == []
     assert active(label(first)) == active(code(first)) == []
     assert active(block(first) + document(second)) == []
 
 
 @given(st.lists(st.tuples(TEXTS, st.booleans()), max_size=5))
-def test_nothing_is_active_when_lines_come_in_parts(parts: list[tuple[str, bool]]) -> None:
+def test_streamed_markdown_has_no_active_content(parts: list[tuple[str, bool]]) -> None:
     message, line, shown = Message(), "", ""
     for text, ends in parts:
         shown += message.line(line + text) if ends else message.begin(line + text)
@@ -38,7 +38,7 @@ def test_nothing_is_active_when_lines_come_in_parts(parts: list[tuple[str, bool]
         assert active(shown) == []
 
 
-def test_the_parser_finds_what_is_active() -> None:
+def test_parser_detects_active_content() -> None:
     assert active("![a](b) <b> [a](b)") == ["image", "html_inline", "link_open"]
 
 

@@ -117,7 +117,7 @@ def test_a_check_that_failed_is_marked_so(tmp_path, status, last):
     assert [call["status"] for call in screen.calls()] == ["failed", last]
 
 
-def test_words_come_early_and_once(tmp_path):
+def test_text_is_streamed_early_and_once(tmp_path):
     line = "Look at `cart.py` and [this](//example.org) now."
     screen = shown(
         tmp_path, ("thought", "Hm."), *(kinds.Partial(text=line[:end]) for end in (9, 20, 44)), ("text", line)
@@ -258,7 +258,7 @@ def test_mentions_selections_and_images_reach_the_agent(shop, tmp_path):
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("name", [".env", "a.csv", "../diary", "link", ".git/config"])
-def test_a_file_that_stays_at_home_leaves_only_with_permission(shop, name):
+def test_excluded_file_is_sent_only_with_permission(shop, name):
     uri = f"file://{shop}/{name}"
     named, text = link(uri), embedded(uri, "secret")
     kept = read(screen := Screen("Don't send"), shop, words("Look."), named, text)
@@ -268,7 +268,7 @@ def test_a_file_that_stays_at_home_leaves_only_with_permission(shop, name):
     assert str(shop.parent) not in sent.text
 
 
-def test_the_text_of_a_directory_leaves_only_with_permission(shop):
+def test_directory_text_is_sent_only_with_permission(shop):
     screen, uri = Screen(), shop.as_uri()
     assert (read(screen, shop, link(uri)).text, screen.asked) == ("`.`", [])
     assert read(screen, shop, words("Look."), embedded(uri, ".env: KEY")).text == "Look."

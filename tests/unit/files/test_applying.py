@@ -147,7 +147,7 @@ def test_a_file_that_is_saved_during_the_merge_is_not_overwritten(loan, monkeypa
         ("touch .zenmeshignore", "controls which files you send"),
     ],
 )
-def test_what_could_do_harm_is_left_out_and_named(loan, script, why):
+def test_unsafe_changes_are_skipped_and_reported(loan, script, why):
     forge(loan, script)
     before = exactly(loan.directory)
     assert loan.apply() == []

@@ -21,7 +21,7 @@ SUBMODULE = "git update-index --add --cacheinfo 160000,$(git rev-parse HEAD),sub
 
 @pytest.fixture
 def talk(tmp_path):
-    """Her branch conflicts with origin/main in b. Both have also changed a, and main has a new submodule."""
+    """The user's branch conflicts with origin/main in b. Both have also changed a, and main has a new submodule."""
     main = repository(tmp_path / "main", {"a": LINES, "b": "b\n", "c": "c\n"})
     sh(
         main,
@@ -67,7 +67,7 @@ def test_a_commit_and_a_branch_have_the_agents_graph(talk, script):
     assert talk.commit() == []
 
 
-def test_her_changes_stay_out_of_a_merge_that_the_agent_has_not_concluded(talk):
+def test_user_changes_stay_out_of_a_merge_that_the_agent_has_not_concluded(talk):
     talk.at_home("echo draft >> c")
     work(talk, f"git merge -q origin/main >&2; {RESOLVE}")
     assert talk.commit() == ["Merge remote-tracking branch 'origin/main' into topic"]
@@ -76,7 +76,7 @@ def test_her_changes_stay_out_of_a_merge_that_the_agent_has_not_concluded(talk):
 
 
 @pytest.mark.parametrize("next_turn", [False, True])
-def test_a_merge_follows_a_commit_of_hers(talk, next_turn):
+def test_merge_follows_a_commit_of_the_user(talk, next_turn):
     work(talk, MERGE)
     talk.at_home("echo later >> c; git commit -qm later c")
     if next_turn:
@@ -87,7 +87,7 @@ def test_a_merge_follows_a_commit_of_hers(talk, next_turn):
 
 
 @pytest.mark.parametrize("script", [MERGE, REBASE], ids=["merge", "rebase"])
-def test_nothing_is_committed_of_what_she_has_taken_back(talk, script):
+def test_changes_reverted_by_the_user_are_not_committed(talk, script):
     before = talk.at_home(GRAPH)
     work(talk, script)
     talk.at_home("git restore .; git clean -fdq")
@@ -141,7 +141,7 @@ def test_a_merge_that_a_hook_refuses_leaves_no_trace_and_is_made_again(talk):
     assert (talk.commit(), talk.at_home(GRAPH)) == (["Merge main"], graph)
 
 
-def test_her_own_merge_is_concluded_with_the_agents_resolution(talk):
+def test_users_merge_is_concluded_with_the_agents_resolution(talk):
     theirs = talk.at_home("echo draft >> c; git rev-parse origin/main").strip()
     assert start_merge(talk.home, theirs, "origin/main") == start_merge(talk.home, theirs, "origin/main") == ["b"]
     talk.work("echo new > n")
@@ -164,7 +164,7 @@ def test_her_own_merge_is_concluded_with_the_agents_resolution(talk):
     assert (talk.commit(), status(talk)) == (["the prompt"], " M c\n")
 
 
-def test_no_merge_begins_over_her_edits(talk):
+def test_merge_does_not_start_over_uncommitted_edits(talk):
     talk.at_home("echo draft >> b")
     with pytest.raises(files.DirectoryError, match=r"origin/main was not merged.*overwritten"):
         start_merge(talk.home, talk.at_home("git rev-parse origin/main").strip(), "origin/main")
@@ -189,7 +189,7 @@ def test_a_hook_that_stages_whole_files_moves_no_line_into_an_earlier_commit(tal
     assert status(talk) == " M c\n"
 
 
-def test_her_merge_outlives_a_hook_that_stashes(talk):
+def test_users_merge_survives_a_hook_that_stashes(talk):
     theirs = talk.at_home("git rev-parse origin/main").strip()
     start_merge(talk.home, theirs, "origin/main")
     talk.work(RESOLVE)

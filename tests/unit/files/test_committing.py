@@ -1,4 +1,4 @@
-"""The agent's work is committed on the user's branch, and her own changes stay as they are."""
+"""The agent's work is committed on the user's branch, and the user's own changes are left untouched."""
 
 import subprocess
 
@@ -20,7 +20,7 @@ def talk(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.parametrize("history", [False, True])
-def test_the_commits_keep_their_messages_and_her_changes_stay_staged_or_not(talk, history):
+def test_commits_keep_their_messages_and_user_changes_keep_their_staging(talk, history):
     talk.at_home("sed -i '1i staged' a; git add a; echo mine >> b; echo draft > draft")
     script = "echo 1 >> a; git commit -qm one a; git mv lib/c d; git commit -qm two lib/c d; echo rest > e"
     talk.work(f"{script}; mkdir __pycache__; touch __pycache__/a.pyc", history=history)
@@ -65,7 +65,7 @@ def test_a_second_commit_finishes_one_that_was_killed_while_git_ran(talk, monkey
 
 
 @pytest.mark.long
-def test_applied_turns_are_committed_once_without_what_she_has_taken_back(talk):
+def test_applied_turns_are_committed_once_without_reverted_changes(talk):
     talk.work("echo 1 >> a; touch debug; git add debug; git commit -qm debug", "first")
     talk.at_home("rm debug; sed -i '1i mine' a")
     talk.work("sed -i '$s/1/2/' a", "second")
@@ -77,7 +77,7 @@ def test_applied_turns_are_committed_once_without_what_she_has_taken_back(talk):
 
 @pytest.mark.long
 @pytest.mark.parametrize("command", ["git restore a", "git commit -qam taken; git revert --no-edit HEAD"])
-def test_a_line_that_she_has_removed_does_not_come_back(talk, command):
+def test_line_removed_by_the_user_is_not_restored(talk, command):
     talk.work("echo 1 >> a; git commit -qam one")
     talk.at_home(f"{command}; sed -i '1i mine' a")
     talk.work("echo 2 >> b")
@@ -85,7 +85,7 @@ def test_a_line_that_she_has_removed_does_not_come_back(talk, command):
 
 
 @pytest.mark.long
-def test_her_edit_of_the_agents_lines_is_committed_with_them_and_named(talk):
+def test_user_edit_of_the_agents_lines_is_committed_and_reported(talk):
     talk.work("echo theirs >> a; git commit -qam one")
     talk.at_home("sed -i s/theirs/better/ a")
     assert (talk.commit(), talk.changed("show --format=")) == (["one"], ["+better"])
@@ -133,7 +133,7 @@ def test_nothing_is_committed_while_something_is_unfinished(talk, command, why):
     ("setting", "end"),
     [("git config core.autocrlf true", ""), ("echo '* text=auto' > .gitattributes; sed -i 's/$/\\r/' a", "\r")],
 )
-def test_her_edits_stay_uncommitted_if_her_line_ends_are_not_those_of_a_checkout(talk, setting, end):
+def test_user_edits_stay_uncommitted_if_line_endings_differ_from_a_checkout(talk, setting, end):
     talk.at_home(f"{setting}; sed -i '1i mine{end}' a")
     talk.work(f"echo 'theirs{end}' >> a")
     talk.commit()
@@ -141,7 +141,7 @@ def test_her_edits_stay_uncommitted_if_her_line_ends_are_not_those_of_a_checkout
 
 
 @pytest.mark.long
-def test_a_file_that_she_has_moved_is_not_committed_as_deleted(talk):
+def test_file_moved_by_the_user_is_not_committed_as_deleted(talk):
     talk.work("echo theirs >> a")
     talk.at_home("git mv a z")
     assert talk.commit() == []
@@ -209,7 +209,7 @@ def test_the_first_commit_is_made_of_a_directory_in_a_worktree(talk, tmp_path):
 
 
 @pytest.mark.long
-def test_work_that_came_by_a_branch_and_was_mended_is_not_offered_again(talk):
+def test_work_merged_from_a_branch_and_fixed_is_not_offered_again(talk):
     talk.turn("echo theirs >> a")
     talk.branch()
     talk.at_home("git merge -q fix; sed -i s/theirs/better/ a; git commit -qam mend")
@@ -273,7 +273,7 @@ def test_a_commit_counts_if_git_is_stopped_in_its_last_hook(talk):
 
 
 @pytest.mark.long
-def test_her_own_message_is_not_rewritten_by_the_masker(talk):
+def test_users_commit_message_is_not_masked(talk):
     talk.work("echo 1 >> a; git commit -qam 'Use postgres'; echo 2 >> b")
     subjects = talk.commit("Upgrade postgres", mask=lambda text: text.replace("postgres", "[masked]"))
     assert subjects == ["Use [masked]", "Upgrade postgres"]
@@ -281,7 +281,7 @@ def test_her_own_message_is_not_rewritten_by_the_masker(talk):
 
 
 @pytest.mark.long
-def test_her_lines_that_a_hook_stages_are_named(talk):
+def test_user_lines_staged_by_a_hook_are_reported(talk):
     talk.at_home("sed -i -e '1i debug' -e 3d a; echo mine >> b")
     gone = LINES.splitlines()[2]
     talk.work("echo theirs >> a; echo new > n")
@@ -296,7 +296,7 @@ def test_her_lines_that_a_hook_stages_are_named(talk):
 
 
 @pytest.mark.long
-def test_her_lines_are_named_after_a_second_try_and_so_is_a_file_that_she_has_restored(talk):
+def test_user_lines_and_restored_files_are_reported_after_a_retry(talk):
     talk.at_home("sed -i '1i debug' a")
     talk.work("echo theirs | tee -a a >> b")
     talk.at_home("git restore b")

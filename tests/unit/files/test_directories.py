@@ -26,7 +26,7 @@ def tree(tmp_path: Path) -> Path:
     return path
 
 
-def test_a_link_that_leads_out_is_named_or_left_out(store: ChunkStore, tree: Path) -> None:
+def test_symlink_pointing_outside_is_reported_or_skipped(store: ChunkStore, tree: Path) -> None:
     (tree / "keep").write_text("this")
     (tree / "passwords").symlink_to("/etc/passwd")
     with pytest.raises(DirectoryError, match=r"tree/passwords is a symlink that points outside the directory: "):
@@ -41,7 +41,9 @@ def test_a_link_that_leads_out_is_named_or_left_out(store: ChunkStore, tree: Pat
     ("target", "travels"),
     [("{tree}/a/b", "../a/b"), ("./../a//b/", "../a/b"), ("../a/up/x", "../a/up/x"), ("../a/b/../../x", "../x")],
 )
-def test_links_inside_travel_in_one_spelling(store: ChunkStore, tree: Path, target: str, travels: str) -> None:
+def test_internal_symlinks_are_sent_in_normalized_form(
+    store: ChunkStore, tree: Path, target: str, travels: str
+) -> None:
     (tree / "a" / "b").mkdir(parents=True)
     (tree / "a" / "up").symlink_to("..")
     (tree / "here").mkdir()
@@ -50,7 +52,7 @@ def test_links_inside_travel_in_one_spelling(store: ChunkStore, tree: Path, targ
     assert os.readlink(tree.parent / "copy" / "here" / "link") == travels
 
 
-def test_a_link_through_a_link_cannot_leave(store: ChunkStore, tree: Path) -> None:
+def test_chained_symlinks_cannot_escape(store: ChunkStore, tree: Path) -> None:
     (tree / "a" / "b").mkdir(parents=True)
     (tree / "a" / "b" / "top").symlink_to("../..")
     (tree / "out").symlink_to("a/b/top/../chunks")  # looks like a/b/chunks, but resolves to the tree's sibling
@@ -83,7 +85,7 @@ def test_unpack_never_writes_over_anything(store: ChunkStore, tree: Path) -> Non
         (Caps(size=4), "5 bytes, which exceeds the limit of 4"),
     ],
 )
-def test_caps(store: ChunkStore, tree: Path, caps: Caps, says: str) -> None:
+def test_size_and_entry_limits_are_enforced(store: ChunkStore, tree: Path, caps: Caps, says: str) -> None:
     (tree / "a").write_text("four")
     (tree / "b").write_text("1")
     with pytest.raises(DirectoryError, match=says):
@@ -91,7 +93,7 @@ def test_caps(store: ChunkStore, tree: Path, caps: Caps, says: str) -> None:
     assert not (tree.parent / "copy").exists()
 
 
-def test_what_is_missing_is_said_and_nothing_is_left(store: ChunkStore, tree: Path) -> None:
+def test_missing_data_is_reported_and_nothing_is_left_behind(store: ChunkStore, tree: Path) -> None:
     (tree / "a").write_text("here")
     (tree / "b").write_bytes(b"b" * CHUNK)
     root = pack(tree, store)
@@ -104,7 +106,7 @@ def test_what_is_missing_is_said_and_nothing_is_left(store: ChunkStore, tree: Pa
     assert list(tmp.iterdir()) == []
 
 
-def test_a_missing_directory_is_said(store: ChunkStore, tree: Path) -> None:
+def test_missing_directory_is_reported(store: ChunkStore, tree: Path) -> None:
     with pytest.raises(DirectoryError, match="nothing: No such file or directory"):
         pack(tree / "nothing", store)
 

@@ -1,4 +1,4 @@
-"""The plain text of a file that git encrypts stays at home. The filter has git-crypt's name, and rotates letters."""
+"""The plaintext of a file that git encrypts is never sent. The test filter is named git-crypt and rotates letters."""
 
 import pytest
 
@@ -23,7 +23,7 @@ def has_left(talk):
 
 
 @pytest.mark.parametrize("history", [False, True])
-def test_it_is_named_never_leaves_and_stays_on_the_branch(vault, history):
+def test_encrypted_file_is_reported_never_sent_and_kept_on_the_branch(vault, history):
     talk = Talk(vault)
     talk.turn("echo 1 >> app/a; git add -A; git commit -qm one", history=history)
     assert talk.heard("app/db.key is encrypted in git")
@@ -34,7 +34,7 @@ def test_it_is_named_never_leaves_and_stays_on_the_branch(vault, history):
     assert not has_left(talk)
 
 
-def test_an_include_sends_it_from_a_subdirectory(vault):
+def test_include_sends_an_encrypted_file_from_a_subdirectory(vault):
     assert Talk(vault / "app").turn("ls; cat db.key", include=["db.key"]).split() == ["a", "db.key", "password"]
 
 
@@ -46,7 +46,7 @@ def test_a_submodule_is_held_back_once_it_is_unlocked(vault, tmp_path):
     assert Talk(top).turn("ls vault/app") == "a\n"
 
 
-def test_a_whole_directory_lacks_it_and_the_keys(vault):
+def test_directory_upload_omits_encrypted_files_and_keys(vault):
     talk = Talk(vault)
     talk.at_home("mkdir .git/git-crypt; echo password > .git/git-crypt/default")
     files.send_directory(vault, talk.store, talk.told.append)

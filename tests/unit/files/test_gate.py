@@ -30,7 +30,7 @@ def on_branch(talk, **options):
         (1, "echo DECOY > list", "echo list > .zenmeshignore"),
     ],
 )
-def test_what_she_removes_leaves_the_base_and_all_commits(talk, turns_before, adds, removes):
+def test_content_removed_by_the_user_is_dropped_from_the_base_and_all_commits(talk, turns_before, adds, removes):
     for _ in range(turns_before):
         talk.turn("true")
     talk.at_home(adds)
@@ -57,14 +57,14 @@ def test_an_earlier_version_is_named_and_is_not_on_a_branch_for_a_push(talk):
     assert talk.at_home("git log --format=%s ..fix; git show fix:a | tail -n1") == "work\nright\n"
 
 
-def test_her_line_that_the_agent_has_removed_is_in_no_commit(talk):
+def test_user_line_removed_by_the_agent_is_in_no_commit(talk):
     talk.at_home("echo DECOY >> a")
     talk.turn("sed -i s/DECOY/variable/ a")
     talk.apply()
     assert "DECOY" not in on_branch(talk)
 
 
-def test_an_unpushed_branch_loses_what_she_has_rejected(talk):
+def test_unpushed_branch_drops_rejected_changes(talk):
     talk.turn("echo wanted >> a; echo DECOY >> b")
     talk.apply()
     talk.at_home("git restore b")

@@ -28,7 +28,7 @@ def talk(tmp_path):
 
 
 @pytest.mark.long
-def test_a_branch_has_her_changes_the_commits_and_the_rest_and_touches_nothing_else(talk):
+def test_branch_contains_user_changes_agent_commits_and_the_rest_only(talk):
     talk.at_home("echo mine >> b; echo new > n; git rm -q lib/c; echo secret > .env; mkdir .git/hooks")
     hook = write(talk.home, {".git/hooks/reference-transaction": "#!/bin/sh\ntouch hooked\n"})
     (hook / ".git/hooks/reference-transaction").chmod(0o755)
@@ -48,7 +48,7 @@ def test_a_branch_has_her_changes_the_commits_and_the_rest_and_touches_nothing_e
 
 
 @pytest.mark.long
-def test_an_ignored_file_that_she_has_staged_is_among_her_changes(talk):
+def test_staged_ignored_file_counts_as_a_user_change(talk):
     talk.at_home("mkdir dist; echo x > dist/x; git add -f dist/x")
     talk.turn("echo 1 | tee -a a dist/x")
     talk.branch()
@@ -57,7 +57,7 @@ def test_an_ignored_file_that_she_has_staged_is_among_her_changes(talk):
 
 @pytest.mark.long
 @pytest.mark.parametrize("history", [False, True])
-def test_an_untracked_secret_is_in_no_commit_until_she_stages_it(talk, history):
+def test_untracked_secret_is_in_no_commit_until_staged(talk, history):
     write(talk.home, {"lib/prod.env": "A=1\n", "id": "-----BEGIN PRIVATE KEY-----\n" + "x" * 64, "new": "n\n"})
     script = "echo 1 | tee -a a id; git add -A; git commit -qm all; echo B=2 >> lib/prod.env"
     talk.turn(script, history=history, include=["prod.env", "id"])
@@ -71,7 +71,7 @@ def test_an_untracked_secret_is_in_no_commit_until_she_stages_it(talk, history):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("mark", "history"), [("skip-worktree", True), ("assume-unchanged", False)])
-def test_an_edit_that_she_hides_from_git_is_in_no_commit(talk, mark, history):
+def test_edit_hidden_from_git_is_in_no_commit(talk, mark, history):
     talk.at_home(f"git update-index --{mark} b; echo password >> b")
     assert (
         talk.turn("git status -s; echo 1 | tee -a a >> b; git commit -qam one", history=history, include=["b"]) == ""
@@ -155,7 +155,7 @@ def test_a_branch_of_somebody_else_is_never_moved(talk):
 
 
 @pytest.mark.long
-def test_her_filters_and_line_endings_apply(talk):
+def test_users_filters_and_line_endings_apply(talk):
     write(talk.home, {".gitattributes": "*.up filter=up\n*.txt text=auto\n"})
     talk.at_home(
         "printf 'old\\r\\n' > old.txt; git -c core.attributesFile= update-index --add --cacheinfo"
@@ -250,7 +250,7 @@ def test_a_lying_lender_cannot_break_the_repository(talk):
         lambda work, hers: work.update(head="--all"),
     ],
 )
-def test_commits_that_make_no_sense_become_one(talk, lie):
+def test_invalid_commits_are_squashed(talk, lie):
     hers = talk.at_home("git commit-tree -m private HEAD^{tree}").strip()
     talk.turn(TWO_COMMITS, history=True, forge=lambda work: lie(work, hers))
     assert talk.branch() == ["rest"]
@@ -293,7 +293,7 @@ def test_a_branch_grows_with_each_turn(talk):
 @pytest.mark.long
 @pytest.mark.parametrize("history", [pytest.param(False, marks=pytest.mark.soak), True])
 @pytest.mark.parametrize("how", ["applies", "checks out", "commits something else"])
-def test_the_base_follows_her_commits(talk, history, how):
+def test_base_follows_the_users_commits(talk, history, how):
     talk.turn(TWO_COMMITS, history=history)
     if how == "applies":
         talk.apply()
@@ -309,7 +309,7 @@ def test_the_base_follows_her_commits(talk, history, how):
 
 
 @pytest.mark.long
-def test_a_file_that_she_excludes_later_leaves_the_base_and_the_commits(talk):
+def test_file_excluded_later_is_dropped_from_the_base_and_the_commits(talk):
     talk.turn("echo 1 | tee -a a b; git commit -qam one")
     assert talk.turn("git log --all --format=%s -- b; git log -1 --format=%s", exclude=["b"]) == "one\n"
     assert talk.branch() == ["one"]
@@ -373,7 +373,7 @@ def cloned(talk):
 
 
 @pytest.mark.long
-def test_git_works_as_at_home(cloned):
+def test_git_behaves_as_in_the_local_repository(cloned):
     cloned.at_home("echo mine >> a; echo n > n; git add n; rm lib/c; echo u > u")
     look = "git log --format=%H; git blame -s a; git describe; git diff HEAD; git diff origin/main; git branch -a"
     assert cloned.turn(f"{look}; git tag; git fsck --no-dangling", history=True) == cloned.at_home(look) + "v1\n"
@@ -388,7 +388,7 @@ def test_the_agent_can_merge_and_rebase(cloned, command):
 
 
 @pytest.mark.long
-def test_the_agent_can_commit_her_changes(talk):
+def test_agent_can_commit_the_users_changes(talk):
     talk.at_home("echo mine | tee -a a b")
     talk.turn("git commit -qm hers a", history=True)
     assert talk.branch() == ["Add the uncommitted changes that were sent", "hers"]
@@ -501,7 +501,7 @@ def test_a_later_send_reuses_the_packs_and_brings_no_commit_that_is_gone(cloned)
 
 
 @pytest.mark.long
-def test_large_packs_are_made_once_although_she_amends_and_commits_without_a_remote(talk, monkeypatch):
+def test_large_packs_are_built_once_despite_amends_and_commits_without_a_remote(talk, monkeypatch):
     monkeypatch.setattr("zenmesh.files.borrower.history.MAX_LAYERS", 6)
     store = node_of(MemoryChunks())
 

@@ -1,4 +1,4 @@
-"""No git of zenmesh starts a file that an agent has written, unless the user allows her hooks."""
+"""Git commands run by zenmesh never execute a file that an agent wrote, unless the user allows hooks."""
 
 import re
 import shlex
@@ -52,7 +52,7 @@ def has_hooks_in_config(place):
     ],
     ids=["config", "directory", "drivers"],
 )
-def test_a_branch_a_commit_and_a_push_start_no_program_of_her_settings(talk, setting):
+def test_branch_commit_and_push_run_no_program_from_the_users_git_config(talk, setting):
     talk.at_home(setting)
     mark = change_the_tool(talk)
     talk.branch()

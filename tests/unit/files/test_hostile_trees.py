@@ -64,7 +64,7 @@ def test_removing_does_not_climb_out_of_a_directory_that_was_moved_up(tmp_path, 
 
 
 @pytest.mark.long
-def test_any_depth(tmp_path):
+def test_trees_of_any_depth_are_handled(tmp_path):
     task, told = write(tmp_path / "task", {"kept": ""}), []
     with disk.opened(task) as top, disk.parent_of(top, b"d/" * 1500, made=[]):
         pass
@@ -75,7 +75,7 @@ def test_any_depth(tmp_path):
     assert not task.exists()
 
 
-def test_any_mode_as_an_ordinary_user(unprivileged):
+def test_any_file_mode_is_handled_as_an_ordinary_user(unprivileged):
     store, told, task = MemoryChunks(), [], unprivileged / "task"
     tree = write(unprivileged / "tree", {"a/b/file": "x" * 50_000, "b/file": "x", "c": "x"})
     (tree / "a").chmod(0o555)
@@ -115,7 +115,7 @@ def test_a_sparse_file_is_refused_before_it_is_read(tmp_path):
     assert not store.chunks
 
 
-def test_no_ignore_file_holds_the_node(loan):
+def test_no_ignore_file_can_hang_the_node(loan):
     loan.turn(f"echo '{'*a' * 40}*b' > .gitignore; touch {'a' * 200}; mkfifo lib/.gitignore $(seq 30)")
     assert loan.changes() == {".gitignore": "modified", "a" * 200: "added"}
     assert loan.told[20:] == ["each of 11 more is a socket or a named pipe: left out"]
@@ -126,7 +126,7 @@ def test_an_edit_that_keeps_size_and_time_is_found(loan):
     assert loan.changes() == {"lib/util.py": "modified"}
 
 
-def test_a_borrower_cannot_bring_her_own_git_directory(loan):
+def test_borrower_cannot_send_a_git_directory(loan):
     root = files.snapshot(loan.directory, loan.store, pytest.fail)
     with pytest.raises(files.DirectoryError, match=r"\.git"):
         files.receive(root, loan.store, loan.task, repo=True)

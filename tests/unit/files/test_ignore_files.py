@@ -57,18 +57,18 @@ def shop(tmp_path):
 @pytest.mark.matrix
 @SENDS
 @pytest.mark.parametrize("sparse", [False, True], ids=["on the disk", "only in git"])
-def test_each_file_holds_by_itself_whichever_directory_is_sent(shop, send, sparse):
+def test_each_ignore_file_applies_whichever_directory_is_sent(shop, send, sparse):
     if sparse:
         sh(shop, f"git sparse-checkout set --no-cone '/*' '!{NAME}'; test ! -e {NAME}")
     for inner in ("", "billing/", "billing/eu/"):
         assert {inner + path for path in sent_by(send, shop / inner)} == {p for p in PUBLIC if p.startswith(inner)}
 
 
-def test_each_file_holds_for_a_lenders_project(shop):
+def test_each_ignore_file_applies_to_a_lenders_project(shop):
     assert lent_project(shop) == PUBLIC
 
 
-def test_an_inner_file_holds_for_the_history(shop):
+def test_nested_ignore_file_applies_to_the_history(shop):
     sh(shop, f"git rm -q {NAME} billing/eu/rates; git commit -qm less")
     root = files.send_repository(shop, store := MemoryChunks(), ignore)
     with pytest.raises(files.DirectoryError, match="--history would send billing/eu/rates,"):
@@ -82,14 +82,14 @@ def test_rules_reach_into_a_submodule_and_not_into_a_worktree(shop, tmp_path):
     assert sent_by(files.send_repository, shop / "trees/one") == PUBLIC
 
 
-def test_a_file_that_git_ignores_holds_also_in_an_included_directory(shop):
+def test_git_ignored_ignore_file_applies_in_an_included_directory(shop):
     write(shop, {".gitignore": f"{NAME}\ndata/\n", f"data/{NAME}": "b", "data/a": "", "data/b": ""})
     write(shop, {f"new/{NAME}": "c", "new/c": ""})
     assert sent_by(files.send_repository, shop, (), ["data"]) == {*PUBLIC, "data/a"}
 
 
 @SENDS
-def test_a_file_holds_in_a_directory_that_an_exclude_lets_in_again(shop, send):
+def test_ignore_file_applies_in_a_directory_that_an_exclude_reincludes(shop, send):
     write(shop, {NAME: "eu/"})
     assert "billing/eu/vat.py" in (sent := sent_by(send, shop, ["!eu/"]))
     assert "billing/eu/rates" not in sent
@@ -129,7 +129,7 @@ def test_an_excluded_directory_is_refused_and_not_searched(shop, send):
         ),
     ],
 )
-def test_a_file_that_is_in_doubt_stops_the_send(shop, script, cause):
+def test_invalid_ignore_file_stops_the_send(shop, script, cause):
     sh(shop / "billing", script)
     for send, inner in (
         (files.send_repository, ""),
@@ -152,7 +152,7 @@ def test_a_file_that_is_in_doubt_stops_the_send(shop, script, cause):
         b"# caf\xe9\ncaf?\n./?id]\n",
     ],
 )
-def test_a_file_works_as_people_save_it(tmp_path, data):
+def test_ignore_file_is_read_in_common_encodings(tmp_path, data):
     others = {"a", f"{NAME}.example", f"{NAME}~", f".#{NAME}", f".{NAME}.swp", "zenmesh_ignore.py"}
     write(tmp_path, dict.fromkeys(("café", "[id]", *others), ""))
     (tmp_path / NAME).write_bytes(data)
@@ -293,7 +293,7 @@ def test_global_rules_hold_when_an_mcp_client_hides_the_environment(shop, tmp_pa
         "src/***/a.py",
     ],
 )
-def test_a_pattern_keeps_at_home_what_git_would_ignore(tmp_path, rules):
+def test_pattern_excludes_what_git_would_ignore(tmp_path, rules):
     names = ("src/secrets/a.py", "src/a.py", "secrets/a.py", "new\nline/a.key", "key1", "key!", "keya", "keyz")
     write(tmp_path, {**dict.fromkeys(names, "x"), NAME: rules})
     sent = sent_by(files.send_directory, tmp_path)

@@ -156,7 +156,7 @@ def test_new_rules_or_lost_chunks_cause_one_whole_walk(sender):
 
 
 @pytest.mark.parametrize("setting", ["core.trustctime false", "core.checkStat minimal"])
-def test_a_git_that_overlooks_ctimes_vouches_for_nothing(sender, setting):
+def test_git_that_ignores_ctime_is_not_trusted(sender, setting):
     sender.begin()
     assert not sender.send(f"git config {setting}; {SAME_SIZE_AND_TIME('part6/66')}")
 

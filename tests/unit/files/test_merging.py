@@ -122,7 +122,7 @@ def test_markers_follow_the_rename_of_a_third_result(loan):
     assert sh(loan.directory, "test ! -e app.py; tail -4 main.py") == "one\n=======\ntwo\n>>>>>>> the agent's\n"
 
 
-def test_the_next_turn_follows_the_users_rename_and_her_lines_win(loan):
+def test_next_turn_follows_the_users_rename_and_the_users_lines_win(loan):
     loan.turn(f"{FIRST} app.py; echo theirs >> app.py")
     sh(loan.directory, "mv app.py main.py; echo mine >> main.py")
     assert loan.turn("test ! -e app.py; cat main.py") == f"first{LINES}mine\n"
@@ -158,7 +158,7 @@ def test_a_renamed_directory_overwrites_no_file_in_its_new_place(loan):
     assert "c" in (loan.directory / "src/c.py").read_text().splitlines()
 
 
-def test_no_rename_leads_into_a_file_that_the_rules_keep_at_home(loan):
+def test_rename_never_targets_an_excluded_file(loan):
     loan.turn(f"{LAST} app.py")
     sh(loan.directory, "mv app.py app.secret")
     with pytest.raises(files.Conflict, match=r"app.py \(you deleted it"):

@@ -64,7 +64,7 @@ def branches(repo):
     return sh(repo, "git for-each-ref '--format=%(refname:short)' refs/heads").split()
 
 
-def test_an_agent_gets_the_commit_and_nothing_else_of_hers(repo, tmp_path):
+def test_agent_receives_only_the_commit_from_the_owners_repository(repo, tmp_path):
     write(repo, {"gone": "PRIVATE", "key": "PRIVATE", "notes/a": "PRIVATE", ".zenmeshignore": "notes/\n"})
     sh(repo, "ln -s app.py link; ln -s /etc/passwd out; chmod +x app.py; git add -A; git commit -qm PRIVATE")
     sh(repo, "git rm -q gone; git commit -qm PRIVATE; git remote add origin https://PRIVATE@example.org/x")
@@ -243,7 +243,7 @@ def test_a_repository_that_is_gone_is_not_mistaken_for_the_one_around_it(repo, t
         lent.accept(proposal)
 
 
-def test_the_default_base_is_not_the_branch_that_she_works_on(repo):
+def test_default_base_is_not_the_owners_current_branch(repo):
     sh(repo, "git checkout -qb private")
     assert OwnRepository(repo).default_branch() == "main"
     sh(repo, "git branch -q dev; git symbolic-ref refs/remotes/origin/HEAD refs/remotes/origin/dev")
@@ -326,7 +326,7 @@ def test_a_message_forges_no_trailer(repo, tmp_path):
         ([("First", {"a": "draft"})], {"with_commits": False}, ""),  # a review that an older node has stored
     ],
 )
-def test_commits_that_nobody_can_have_read_become_one(repo, tmp_path, commits, options, why):
+def test_commits_that_cannot_have_been_reviewed_are_squashed(repo, tmp_path, commits, options, why):
     lent = Lent(repo, tmp_path / "task")
     lent.accept(with_commits(lent, commits, {"a": "a"}, **options))
     assert sh(repo, "git log --format=%s main..change; git show change:a") == "Add two\na"
@@ -342,7 +342,7 @@ def test_a_review_names_the_files_that_a_checkout_converts(repo, tmp_path):
     ]
 
 
-def test_a_cut_diff_names_the_files_that_it_lacks(repo, tmp_path):
+def test_truncated_diff_lists_the_omitted_files(repo, tmp_path):
     lent = Lent(repo, tmp_path / "task")
     sh(lent.task, "echo two >> app.py; seq 40000 > long; echo hidden > start.sh")
     result = files.pack_changes(lent.task, lent.store, lent.baseline, print)

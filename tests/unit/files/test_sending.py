@@ -12,7 +12,7 @@ from zenmesh import files
 from zenmesh.common.manifest import CHUNK
 
 
-def test_a_repository_travels_as_it_is_without_what_git_ignores(loan):
+def test_repository_is_sent_without_ignored_files(loan):
     sh(loan.directory, "rm old.py; touch new.py kept.pyc; git add -f kept.pyc; git init -q inner; touch inner/x")
     seen = loan.turn("git ls-files; git rev-list --count HEAD; echo changed > kept.pyc")
     assert seen.split() == [".gitignore", "app.py", "kept.pyc", "lib/util.py", "new.py", "1"]
@@ -53,7 +53,7 @@ def test_a_hook_of_another_repository_can_send(loan, monkeypatch):
     assert loan.turn("cat lib/util.py") == "util\n"
 
 
-def test_no_repository_is_said(tmp_path):
+def test_missing_repository_is_reported(tmp_path):
     with pytest.raises(files.DirectoryError, match="is not in a git repository"):
         files.send_repository(tmp_path, MemoryChunks(), pytest.fail)
 
@@ -127,7 +127,7 @@ def test_an_agent_cannot_get_ignored_files_by_changing_the_rules(loan):
 
 @pytest.mark.matrix
 @pytest.mark.parametrize("how", ["by git", "after the next turn", "in another clone"])
-def test_ignored_files_stay_however_new_rules_were_applied(loan, how, tmp_path):
+def test_ignored_files_are_not_sent_however_new_rules_were_applied(loan, how, tmp_path):
     loan.turn("echo > .gitignore; echo theirs > wanted.pyc")
     first, place = (loan.sent, loan.result), loan.directory
     write(place, {".venv/later": "made-up", "mine.py": "mine"})

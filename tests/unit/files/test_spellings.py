@@ -47,7 +47,7 @@ def listing(directory: Path) -> list[str]:
     return sorted(sh(directory, "find . -path ./.git -prune -o -type f -printf '%P\\n'").splitlines())
 
 
-def test_a_tracked_file_travels_under_its_name_on_the_disk(loan):
+def test_tracked_file_is_sent_under_its_name_on_disk(loan):
     sh(loan.directory, "git config core.ignoreCase true; mv lib Lib; mv app.py App.py; touch Lib/new.py")
     assert loan.turn("ls App.py Lib/*; echo more >> Lib/util.py").split() == ["App.py", "Lib/new.py", "Lib/util.py"]
     assert "sending app.py as App.py, lib as Lib:" in loan.told[0]

@@ -1,4 +1,4 @@
-"""A task at the lender's project starts from her base and the accepted changes that it needs. With real git."""
+"""A task on the lender's project starts from the lender's base and the accepted changes it needs. Uses real git."""
 
 import pytest
 
@@ -55,7 +55,7 @@ def test_a_change_that_has_landed_is_not_merged_again(repo, landing):
 
 
 @pytest.mark.parametrize("squashed", ["one", "two"])
-def test_a_chain_goes_on_after_a_squash(repo, squashed):
+def test_chain_continues_after_a_squash(repo, squashed):
     first = accepted(repo, "one", "echo cur >> fields")
     second = accepted(repo, "two", "sed -i s/cur/currency/ fields", "one")
     sh(repo, f"{MOVE}; {SQUASH.format(squashed)}")
@@ -115,7 +115,7 @@ def test_a_file_that_the_owner_has_withdrawn_stays_out(repo):
     assert b"PRIVATE" not in b"".join(store.chunks.values())
 
 
-def test_her_edits_of_a_withdrawn_file_do_not_follow_a_rename(repo):
+def test_owners_edits_of_a_withdrawn_file_do_not_follow_a_rename(repo):
     change = accepted(repo, "one", "git mv long public")
     sh(repo, "echo PRIVATE >> long; echo long > .zenmeshignore; git add -A; git commit -qm private")
     with pytest.raises(UnusableChange, match="conflicts with the base"):

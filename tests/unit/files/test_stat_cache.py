@@ -106,7 +106,7 @@ def test_packing_ahead_obeys_the_rules_and_leaves_none_behind(source, chunks):
     assert b"a" in Entries(files.send_repository(source, chunks, pytest.fail), chunks)
 
 
-def test_a_send_goes_on_where_packing_ahead_was_stopped(source, chunks, monkeypatch):
+def test_send_resumes_where_packing_ahead_stopped(source, chunks, monkeypatch):
     monkeypatch.setattr(node, "TOGETHER", 2)
     pack_ahead(source, chunks, lambda ahead, _: len(chunks) > 5 and ahead._stopped.set())
     assert 0 < send(source, chunks) < 30
@@ -136,7 +136,7 @@ def test_a_deletion_takes_along_what_was_packed_ahead_and_never_sent(source, tmp
     ("script", "dirty"),
     [("true", []), ("echo edit > part1/4", ["part1/4"]), ("rm top", ["top"]), ("git commit -qam mine", [])],
 )
-def test_git_looks_again_if_she_has_worked_since_its_early_look(source, chunks, monkeypatch, script, dirty):
+def test_git_rescans_if_the_user_has_worked_since_the_early_scan(source, chunks, monkeypatch, script, dirty):
     sh(source, "touch top; git add top; git commit -qm top" + "; echo edit > top" * ("commit" in script))
     assert await_tick(source.parent)
     looks, look = [], comparison._changed_files
@@ -146,7 +146,7 @@ def test_git_looks_again_if_she_has_worked_since_its_early_look(source, chunks, 
         comparison.begin_comparison(source.resolve()).changed()
         assert await_tick(source.parent)
         sh(source, script)
-        assert await_tick(source.parent)  # the walk takes so long that her work is no longer recent
+        assert await_tick(source.parent)  # the walk takes so long that the user's work is no longer recent
         return walk(*given)
 
     monkeypatch.setattr(borrowing, "walk", work_after_the_look)
@@ -186,7 +186,7 @@ def test_a_result_without_changes_causes_no_scan(source, monkeypatch):
     assert not any(step(*roots, store, pytest.fail) for step in (files.changes, files.diff, files.apply))
 
 
-def test_young_files_are_read_again(source, chunks, monkeypatch):
+def test_recently_modified_files_are_read_again(source, chunks, monkeypatch):
     monkeypatch.setattr(stat_cache, "RACY_NS", 3600 * 10**9)
     sh(source, "touch -t 200101010000 * */*")
     assert [send(source, chunks), send(source, chunks)] == [30, 30]
@@ -219,7 +219,7 @@ def test_a_cache_that_cannot_be_written_leaves_nothing(source, chunks):
     assert set(file.parent.iterdir()) == before
 
 
-def test_what_is_left_out_is_named_each_time(source, chunks):
+def test_skipped_files_are_reported_each_time(source, chunks):
     sh(source, "rm part1/4; mkfifo part1/4")
     told = []
     for _ in range(2):

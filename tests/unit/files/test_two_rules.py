@@ -31,7 +31,7 @@ def test_a_rule_that_the_user_adds_later_stays_in_force(loan):
 
 
 @pytest.mark.parametrize("rules", [".gitignore", "global"])
-def test_rules_that_travel_are_not_read_through_an_agents_link(loan, rules):
+def test_sent_rules_are_not_read_through_an_agents_symlink(loan, rules):
     sh(loan.directory, "git config core.excludesFile global")
     loan.turn(f"ln -sf .env {rules}")
     loan.apply()
@@ -83,7 +83,7 @@ def test_a_turn_stays_in_the_directory_that_was_sent(loan, tmp_path):
 
 
 @pytest.mark.parametrize("note", ["old", "none"])
-def test_a_conversation_without_stored_rules_goes_on_safely(loan, note):
+def test_conversation_without_stored_rules_continues_safely(loan, note):
     write(loan.directory, {"conf": "made-up"})
     loan.turn("rm .gitignore; echo theirs > new.py", "conf")
     sh(loan.directory, "git apply", loan.diff())

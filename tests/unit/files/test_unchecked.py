@@ -29,7 +29,7 @@ def branch(loan, checked):
 
 
 @pytest.mark.parametrize("land", [apply, branch])
-def test_nothing_is_said_if_the_checked_files_land(loan, land):
+def test_no_warning_if_the_applied_files_match_the_check(loan, land):
     write(loan.directory, {"untracked": "sent\n"})
     loan.turn("echo more >> app.py; mv old.py new.py; ln -s app.py link")
     sh(loan.directory, "touch lib/util.py; echo other > .env; git stash -qu; git stash pop -q")

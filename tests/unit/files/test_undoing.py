@@ -17,7 +17,7 @@ def undo(loan, **options):
     return files.undo(loan.directory, loan.told.append, **options)
 
 
-def test_undo_takes_all_back_and_keeps_later_edits(loan):
+def test_undo_reverts_everything_and_keeps_later_edits(loan):
     (loan.directory / "lib/util.py").chmod(0o640)
     loan.turn(WORK)
     before = as_git_sees(loan.directory)
@@ -33,7 +33,7 @@ def test_undo_takes_all_back_and_keeps_later_edits(loan):
 
 
 @pytest.mark.parametrize("conversation", ["same", "new"])
-def test_a_file_stays_at_home_when_an_undo_takes_its_rule_back(loan, conversation):
+def test_file_stays_excluded_when_an_undo_reverts_its_rule(loan, conversation):
     loan.turn("echo token >> .gitignore")
     loan.apply()
     write(loan.directory, {"token": "made-up"})
@@ -117,7 +117,7 @@ def test_a_result_may_grow_after_its_checkpoint_was_applied(loan, then):
     assert sh(place, "cat app.py new.py") == f"mine\n{LINES}whole\nwhole\n"
 
 
-def test_another_branch_is_said(loan):
+def test_applying_on_a_different_branch_warns(loan):
     sh(loan.directory, "git checkout -qb fix")
     loan.turn("touch new.py")
     sh(loan.directory, "git checkout -qb other")

@@ -154,7 +154,7 @@ def test_text_beyond_the_searched_size_gets_a_warning(monkeypatch):
     assert unreadable({b"a": edit(None, SCRIPT), b"b": edit(None, SCRIPT)}) == {b"b": causes.NOT_SEARCHED}
 
 
-def test_a_cut_diff_names_the_files_that_it_lacks():
+def test_truncated_diff_lists_the_omitted_files():
     edits = {name: edit(None, name * 500 + b"\n") for name in ("ä b".encode(), "ö".encode(), "ü".encode())}
     start = patch_of(Edits(edits), b"below/", 3000)
     assert (

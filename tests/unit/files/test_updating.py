@@ -73,7 +73,7 @@ def test_no_link_is_followed_that_the_agent_makes_after_its_turn(tmp_path, link)
     assert exactly(decoy) == before
 
 
-def test_a_file_that_she_excludes_later_needs_another_repository(tmp_path):
+def test_file_excluded_later_requires_a_new_repository(tmp_path):
     turns = Turns(tmp_path, {"a": "1", "secret": "1"})
     with pytest.raises(files.DirectoryError, match="may exclude a file"):
         turns.next(exclude=["secret"])

@@ -1,4 +1,4 @@
-"""A repository that is made from the tree of an earlier task equals one that is written anew."""
+"""A repository built from an earlier task's tree is identical to one written from scratch."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Untracked secrets, and edits that are hidden from git, stay at home. No result touches them."""
+"""Untracked secrets, and edits that are hidden from git, are never sent or modified by a result."""
 
 import pytest
 
@@ -17,7 +17,7 @@ def talk(tmp_path):
     assert not any(b"password" in chunk for chunk in talk.store.chunks.values())
 
 
-def test_an_untracked_secret_stays_until_she_adds_or_includes_it(talk):
+def test_untracked_secret_is_withheld_until_added_or_included(talk):
     write(talk.home, {"deploy": KEY, "a.env": "", ".env": "password", "lib/.env": "password", ".env.example": ""})
     seen = talk.turn("git ls-files; echo planted > .env; rm -r lib")
     assert seen.split() == [".env.example", "a", "fixture", "lib/b"]
@@ -27,14 +27,14 @@ def test_an_untracked_secret_stays_until_she_adds_or_includes_it(talk):
     assert talk.turn("cat deploy a.env", include=["a.env"]) == KEY
 
 
-def test_copies_of_an_env_file_stay_too(talk):
+def test_copies_of_an_env_file_are_withheld_too(talk):
     copies = ".env~", "#.env#", ".env-prod", ".env_old", ".envrc.local", "prod.env.bak"
     others = [".env-example", ".environment", "jest.env.js"]
     write(talk.home, dict.fromkeys(copies, "password") | dict.fromkeys(others, ""))
     assert talk.turn("git ls-files '*env*'").split() == others
 
 
-def test_the_agent_keeps_its_own_file_until_she_fills_it_in(talk):
+def test_agent_keeps_its_own_file_until_the_user_fills_it_in(talk):
     talk.turn("echo KEY= > .env")
     assert talk.apply() == [".env"]
     assert talk.turn("cat .env") == talk.turn("cat .env; echo URL= >> .env") == "KEY=\n"
@@ -46,7 +46,7 @@ def test_the_agent_keeps_its_own_file_until_she_fills_it_in(talk):
 
 
 @pytest.mark.parametrize(("mark", "history"), [("skip-worktree", True), ("assume-unchanged", False)])
-def test_a_marked_file_stays_only_while_it_has_edits(talk, mark, history):
+def test_marked_file_is_withheld_only_while_it_has_edits(talk, mark, history):
     talk.at_home(f"git update-index --{mark} a fixture; echo password >> a")
     assert talk.turn("ls; echo 1 | tee a >> lib/b", history=history).split() == ["fixture", "lib"]
     assert talk.heard("a is not sent, because it has edits that are hidden from git")

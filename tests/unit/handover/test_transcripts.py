@@ -151,7 +151,7 @@ def test_a_sub_agent_of_codex_is_no_conversation_of_the_directory(tmp_path):
 )
 def test_an_unknown_format_is_refused(tmp_path, program, make):
     make(tmp_path)
-    with pytest.raises(UsageError, match="unsupported .* transcript format"):
+    with pytest.raises(UsageError, match=r"unsupported .* transcript format"):
         texts(program(tmp_path))
 
 

@@ -121,7 +121,7 @@ def agreed(shop, monkeypatch, typed, *presets):
 
 
 @pytest.mark.parametrize("typed", ["", "\n", "n\n", "v\n"])
-def test_nothing_leaves_without_a_yes(shop, monkeypatch, typed):
+def test_nothing_is_sent_without_confirmation(shop, monkeypatch, typed):
     assert agreed(shop, monkeypatch, typed, "claude").first == {}
 
 
@@ -149,9 +149,9 @@ def test_a_rewind_to_before_the_first_turn_keeps_the_messages(shop, monkeypatch)
     assert (second["continues"], second["handover"]) == (None, first["handover"])
 
 
-def test_codex_takes_over_if_no_claude_is_on_offer(shop, monkeypatch):
+def test_codex_is_used_if_claude_is_not_available(shop, monkeypatch):
     assert agreed(shop, monkeypatch, "y\n", "gemini", "codex").first["handover"].preset == "codex"
-    with pytest.raises(Rejected, match="own files. Available types: gemini-coder"):
+    with pytest.raises(Rejected, match=r"own files. Available types: gemini-coder"):
         agreed(shop, monkeypatch, "y\n", "gemini")
 
 
@@ -190,7 +190,7 @@ def test_a_line_separator_or_half_an_emoji_loses_no_message(shop):
     assert leaving(shop) == ["one\u2028two", "three"]
 
 
-def test_a_paste_leaves_and_each_record_that_stays_is_shown(shop, capsys):
+def test_pasted_text_is_sent_and_each_withheld_record_is_shown(shop, capsys):
     paste = '<pasted_content id="7"><my-cart></pasted_content id="7"> is empty'
     talk(
         shop,
@@ -206,7 +206,7 @@ def test_a_paste_leaves_and_each_record_that_stays_is_shown(shop, capsys):
 
 
 @pytest.mark.parametrize(("heading", "typed"), [("## My request:", ["Round."]), ("## Another heading:", [])])
-def test_the_selection_of_an_editor_stays_under_any_heading(shop, monkeypatch, heading, typed):
+def test_editor_selection_is_withheld_under_any_heading(shop, monkeypatch, heading, typed):
     monkeypatch.setenv("CODEX_HOME", str(home := shop.with_name("codex")))
     prompt = f"# Context from my IDE setup:\nSALARIES\n{heading}\nRound."
     codex_file(home, item("UserMessage", prompt), item("AgentMessage", "Done."))

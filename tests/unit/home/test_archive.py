@@ -47,7 +47,7 @@ def test_no_copy_of_the_root_key_is_exported_unless_asked_for(home: Home) -> Non
     assert files_with_secret(there_and_back(home).path) == []
 
 
-def test_with_the_root_key_it_comes_back(home: Home) -> None:
+def test_root_key_is_restored_if_it_was_exported(home: Home) -> None:
     assert read_key(there_and_back(home, with_root_key=True).keys, ROOT).seed == KEYS[ROOT].seed
 
 
@@ -59,7 +59,7 @@ def test_no_copy_of_the_root_key_goes_beside_a_migrated_home(home: Home) -> None
     assert read_key(copy / "keys", NODE).seed == KEYS[NODE].seed
 
 
-def test_what_lies_elsewhere_is_exported_with_the_home(home: Home, tmp_path: Path) -> None:
+def test_files_stored_elsewhere_are_exported_with_the_home(home: Home, tmp_path: Path) -> None:
     """Keys may be on an encrypted disk, and the configuration may be stored with other files."""
     for part in (home.keys, home.config_file):
         part.rename(tmp_path / part.name)
@@ -92,7 +92,7 @@ def test_programs_of_agents_come_back_as_they_were(home: Home) -> None:
     assert os.listdir(restored / "lib64") == ["10:30.txt"]
 
 
-def test_what_editors_and_desktops_leave_stays_out(home: Home) -> None:
+def test_editor_and_desktop_leftovers_are_not_exported(home: Home) -> None:
     for name in (".DS_Store", "keys/._node.key", "state/.journal.swp", "older.tar"):
         (home.path / name).touch()
     (home.path / "lost+found").mkdir()

@@ -22,7 +22,7 @@ def test_armour_round_trips(kind: str, fields: dict[str, str]) -> None:
     assert checksummed_file.parse(kind, checksummed_file.render(kind, fields)) == fields
 
 
-def test_every_flip_of_every_byte_is_seen() -> None:
+def test_every_byte_flip_is_detected() -> None:
     raw = checksummed_file.render("node key", FIELDS)
     for place in range(len(raw)):
         for mask in (1, 2, 4, 8, 16, 32, 64, 128, 255):
@@ -31,7 +31,7 @@ def test_every_flip_of_every_byte_is_seen() -> None:
             assert "hush" not in str(caught.value)
 
 
-def test_every_truncation_and_every_extra_byte_is_seen() -> None:
+def test_every_truncation_and_extra_byte_is_detected() -> None:
     raw = checksummed_file.render("node key", FIELDS)
     for changed in [raw[:end] for end in range(len(raw))] + [raw + b"\n", raw + b" ", b"\n" + raw]:
         with pytest.raises(ValueError, match="checksum"):

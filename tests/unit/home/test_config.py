@@ -35,7 +35,7 @@ admit = "ask"
 """
 
 
-def test_a_home_that_says_nothing_governs_and_leaves_votes_on_members_to_its_operator() -> None:
+def test_default_config_enables_governance_and_leaves_membership_votes_to_the_operator() -> None:
     config = check_config(NAMES)
     assert (config.govern, config.voting, config.hook) == (True, VotingPolicy(routine=True), Hook())
     assert config == Config(**NAMES, voting=VotingPolicy(routine=True))
@@ -62,7 +62,7 @@ def test_how_a_queen_votes_is_read(tmp_path: Path) -> None:
     [{}, {"rules": {"expel": "ask", "set_priority": "approve"}, "default": "abstain", "hook": ['a "quoted" word']}],
     ids=["defaults", "everything"],
 )
-def test_what_is_rendered_reads_back(voting: dict[str, object]) -> None:
+def test_rendered_config_round_trips(voting: dict[str, object]) -> None:
     values = {**NAMES, "govern": True, "voting": voting}
     assert check_config(tomllib.loads(render_config(values))) == check_config(values)
 
@@ -110,13 +110,13 @@ def test_what_is_rendered_reads_back(voting: dict[str, object]) -> None:
     ],
     ids=lambda value: str(value)[:50],
 )
-def test_what_is_wrong_is_named_with_the_rule(values: dict[str, object], says: str) -> None:
+def test_invalid_value_is_reported_with_its_rule(values: dict[str, object], says: str) -> None:
     with pytest.raises(ConfigError) as raised:
         check_config({**NAMES, **values})
     assert says in str(raised.value)
 
 
-def test_what_is_wrong_on_the_command_line_is_shown_as_it_would_stand_in_the_file() -> None:
+def test_invalid_option_is_shown_in_config_file_syntax() -> None:
     with pytest.raises(ConfigError, match=r"^listen = \['bar'\]: 'bar': expected a multiaddr, such as "):
         override(check_config(NAMES), listen=("bar",))
 
@@ -162,7 +162,7 @@ def test_agents_are_read_and_what_the_swarm_can_do_follows_from_them(tmp_path: P
     assert check_config(tomllib.loads(render_config(tomllib.loads(AGENTS)))) == config
 
 
-def test_the_example_that_a_new_home_shows_is_one() -> None:
+def test_example_in_a_new_config_is_valid() -> None:
     text = render_config(NAMES)
     example = re.sub(r"(?m)^# ", "", text[text.index("# [[agents]]") :])
     assert check_config({**NAMES, **tomllib.loads(example)}).agents == (Pool(type="echo", command=("cat",), count=2),)
@@ -190,7 +190,7 @@ def test_the_example_that_a_new_home_shows_is_one() -> None:
     ],
     ids=str,
 )
-def test_what_is_wrong_with_agents_names_the_pool_the_field_and_the_rule(table: dict[str, object], says: str) -> None:
+def test_invalid_agent_setting_reports_the_pool_field_and_rule(table: dict[str, object], says: str) -> None:
     with pytest.raises(ConfigError) as raised:
         check_config({**NAMES, "agents": [{"type": "indexer", "command": ["true"], **table}]})
     assert str(raised.value).startswith(says)
@@ -219,7 +219,7 @@ def test_a_project_has_letters_of_any_language(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "-x", "a b", "a\u202eb", "a\n", "a/b", "\u0301a", "ü" * 65, "\ud800", 7])
-def test_what_is_no_name_of_a_project_is_refused(name: object) -> None:
+def test_invalid_project_name_is_rejected(name: object) -> None:
     with pytest.raises(ConfigError, match="letters, digits and"):
         check_config({**NAMES, "project": name})
 

@@ -19,7 +19,7 @@ def test_a_home_that_came_without_a_ticket_has_no_anchor(tmp_path: Path) -> None
     assert make_home(tmp_path / "home").anchor() is None
 
 
-def test_an_anchor_comes_back(tmp_path: Path) -> None:
+def test_anchor_round_trips(tmp_path: Path) -> None:
     home = make_home(tmp_path / "home")
     home.write_anchor(ANCHOR)
     assert home.anchor() == ANCHOR
@@ -33,7 +33,7 @@ def test_a_damaged_anchor_names_the_file_and_what_to_do(tmp_path: Path) -> None:
         home.anchor()
 
 
-def test_an_anchor_that_is_none_is_damage(tmp_path: Path) -> None:
+def test_invalid_anchor_is_reported_as_damage(tmp_path: Path) -> None:
     home = make_home(tmp_path / "home")
     checksummed_file.write(home.anchor_file, "anchor", {"data": checksummed_file.to_text(b"\x80")})
     with pytest.raises(ConfigError, match=r"anchor = 'damaged': not an? Anchor"):

@@ -70,7 +70,7 @@ def test_a_node_that_runs_is_not_touched_but_can_be_asked(tmp_path: Path) -> Non
     assert list(tmp_path.iterdir()) == [home.path]
 
 
-def test_a_step_that_is_cut_short_is_done_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_migration_step_is_repeated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     home = of_format(tmp_path / "alpha", 1)
     before = contents(home.path)
 
@@ -87,7 +87,7 @@ def test_a_step_that_is_cut_short_is_done_again(tmp_path: Path, monkeypatch: pyt
     assert contents(tmp_path / "alpha.format-1") == without_root_key(before)
 
 
-def test_what_is_too_old_says_so(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsupported_old_format_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(homes, "MIGRATIONS", {})
     home = of_format(tmp_path / "alpha", 1)
     with pytest.raises(ConfigError, match="this zenmesh cannot migrate format 1; use an older version first"):

@@ -30,7 +30,7 @@ IDS = [name.file for name in ALL]
 
 
 @pytest.mark.parametrize("name", ALL, ids=IDS)
-def test_a_key_comes_back(tmp_path: Path, name: KeyName) -> None:
+def test_key_round_trips(tmp_path: Path, name: KeyName) -> None:
     assert not has_key(tmp_path, name)
     write_key(tmp_path, name, KEY)
     assert has_key(tmp_path, name)
@@ -89,7 +89,7 @@ def test_a_key_that_others_can_read_is_refused(tmp_path: Path, mode: int) -> Non
 
 
 @pytest.mark.parametrize("refusal", [PermissionError, None], ids=["refuses", "ignores"])
-def test_a_stick_without_rights_brings_the_root_key(
+def test_root_key_can_be_read_from_a_drive_without_permissions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refusal: type[OSError] | None
 ) -> None:
     write_key(tmp_path, ROOT, KEY)
@@ -114,7 +114,9 @@ def test_a_stick_without_rights_brings_the_root_key(
     ],
     ids=["root as node", "another term", "queen as root"],
 )
-def test_a_key_in_anothers_place_is_refused(tmp_path: Path, written: KeyName, read: KeyName, problem: str) -> None:
+def test_key_of_the_wrong_kind_or_term_is_rejected(
+    tmp_path: Path, written: KeyName, read: KeyName, problem: str
+) -> None:
     write_key(tmp_path, written, KEY)
     (tmp_path / written.file).rename(tmp_path / read.file)
     with pytest.raises(ConfigError, match=problem):

@@ -23,7 +23,7 @@ def make(path: Path) -> Home:
 
 
 @pytest.mark.parametrize("end", [OSError(errno.ENOSPC, "No space left on device"), Killed()], ids=["full", "killed"])
-def test_what_was_cut_short_anywhere_is_made_by_the_next_try(
+def test_interrupted_creation_is_completed_by_the_next_attempt(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: BaseException
 ) -> None:
     write, path, cuts = PosixFileSystem.write, tmp_path / "home", 0
@@ -52,7 +52,7 @@ def test_what_was_cut_short_anywhere_is_made_by_the_next_try(
     assert Home.open(path).format == FORMAT
 
 
-def test_nobody_s_files_are_taken_for_a_home_that_was_begun(tmp_path: Path) -> None:
+def test_unrelated_files_are_not_mistaken_for_a_partial_home(tmp_path: Path) -> None:
     for name, text in (("notes.txt", "mine"), ("format", "of something else"), (".notes.tmp", "")):
         place = tmp_path / name.strip(".")
         place.mkdir()

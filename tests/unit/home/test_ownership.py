@@ -32,7 +32,7 @@ def theirs(tmp_path: Path) -> Path:
 
 
 @pytest.mark.root
-def test_what_root_makes_in_a_home_belongs_to_its_user(theirs: Path, tmp_path: Path) -> None:
+def test_files_created_by_root_belong_to_the_homes_user(theirs: Path, tmp_path: Path) -> None:
     home = Home.create(theirs / "alpha", SETTINGS, KEYS)
     assert owners(home.path) == {USER}
     precious = tmp_path / "precious"

@@ -53,7 +53,7 @@ def made(home: Home, member: Member | None) -> MemberCert:
 
 
 @pytest.mark.parametrize("term", [1, 7])
-def test_a_swarm_with_another_queen_begins_the_term_after_hers(home: Home, term: int) -> None:
+def test_swarm_with_another_queen_begins_the_following_term(home: Home, term: int) -> None:
     asked = made(home, None)
     assert (asked.term, asked.name) == (1, "alpha")
     certificate = made(home, shown(home, term))
