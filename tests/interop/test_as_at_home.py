@@ -1,4 +1,4 @@
-"""The same inputs go into the real agent at home and into `zenmesh chat`. The scripted model must get the same.
+"""A local agent and `zenmesh chat` get the same inputs. The scripted model must receive the same from both.
 
 All that the user types or has in files stands in «these marks», so that it can be told from a program's own words.
 The differences that remain are in the table of docs/guides/chat.md.

@@ -2,7 +2,7 @@
 
 A teammate pushes, and merges, squashes or rebases each pull request. The agent merges the base or rebases onto it,
 and a hook formats its lines. The branch goes to a fork, or the base is a shared `develop`. Each line is a word of its
-own. `test_what_is_published.py` does the same for what must stay at home.
+own. `test_what_is_published.py` does the same for what must not be published.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """A pull request has what the user has kept, and no decoy. Plain git is the oracle.
 
-She chats, rejects, corrects, excludes and rewinds, while a teammate pushes and squashes. Each line is a word of its
-own. After each push, every object of the remote and every text that the forge has got is searched.
+The user chats, rejects, corrects, excludes and rewinds, while a teammate pushes and squashes. Each line is a unique
+word. After each push, every object of the remote and every text that the forge has got is searched.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ A real node runs random hostile results through applies, undos, branches, best-o
 user edits, commits, switches, stashes, rebases and restores. The project's check prints every file that it sees, so
 any difference between the checked and the landed files shows in its output.
 
-Then she chats, and mixes the chat's commands with git's. Each edit adds a word of its own, and no word may get lost.
+Then the user chats, mixing the chat's commands with git's. Each edit adds a unique word, and no word may get lost.
 """
 
 from __future__ import annotations

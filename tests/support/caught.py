@@ -1,4 +1,4 @@
-"""Stores one scenario that exposes each planted fault. `make test-all` replays them, and `make soak` searches anew.
+"""Stores one scenario that exposes each injected bug. `make test-all` replays them, and `make soak` searches again.
 
 After a change of the nodes a fault may need another scenario. Search for it with
 

@@ -1,4 +1,4 @@
-"""A company whose only way out is Squid, with a password and a CA of its own. It needs root of a network namespace.
+"""A company whose only egress is Squid, with a password and a CA of its own. It needs root of a network namespace.
 
     office (this namespace)  ── veth ──  outside: Squid, and on its loopback the mirror
 

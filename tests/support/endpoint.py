@@ -1,6 +1,6 @@
 """A node's network layer without the node, used as peer and as target in tests of libp2p.
 
-An endpoint echoes every lane and gossip message with the prefix `ECHO`. So one round trip from an honest endpoint
+An endpoint echoes every channel and gossip message with the prefix `ECHO`. So one round trip from an honest endpoint
 shows that the other one accepts, reads, writes, and forwards gossip.
 """
 

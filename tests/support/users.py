@@ -13,7 +13,7 @@ from zenmesh.conversation.commands import COMMANDS
 def typed(conversation: Conversation, name: str, line: str, *answers: str) -> str:
     """Run a command, and return all that it shows.
 
-    The user chooses the option that is among `answers`, and types "Her words" where she must.
+    The user chooses the option that is among `answers`, and types "Her words" when asked for text.
     """
 
     async def choose(question: str, options: list[str], careful: bool = False) -> int | None:
