@@ -729,7 +729,7 @@ def _conflicts(pool: Pool) -> Iterator[tuple[str, str]]:
     if (pool.runs_code or pool.mode is Mode.ACP) and ANY_SWARM in pool.lend_to:
         yield "lend_to", 'agents that execute code from borrowers cannot be lent to "*": list the swarms by name'
     if confined and not pool.closed:
-        yield "closed", "must be true for coding agents and for agents with a model, allow_hosts, knows or works_on"
+        yield "closed", "coding agents and agents with a model, allow_hosts, knows or works_on need a closed sandbox"
     if pool.images and not (pool.closed and pool.runs_commands and pool.engine is Engine.LOCAL):
         yield "images", "requires a closed sandbox on this machine, and either a coding agent or runs_code"
     if ANY in pool.images and pool.lend_to:  # a borrower could make skopeo connect to any host on the LAN

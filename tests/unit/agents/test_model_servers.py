@@ -59,7 +59,7 @@ def test_key_is_read_from_common_file_formats(tmp_path, text):
         ("{\\rtf1\\ansi\nSECRET}", VENDOR, "rich text"),
         ("sk-ant-oat01-SECRET", VENDOR, "subscription login"),
         ("sk-ant-admin01-SECRET", VENDOR, "admin key"),
-        ("sk-ant-api03-SECRET...wxyz", VENDOR, "shortened"),
+        ("sk-ant-api03-SECRET...wxyz", VENDOR, "truncated key"),
         ('{\n"type": "service_account",\n"private_key": "SECRET"\n}', OTHER, "service account"),
         (f"AWS_ACCESS_KEY_ID=AKIA{'X' * 16}\nAWS_SECRET_ACCESS_KEY=SECRET", OTHER, "AWS access key"),
         ("sk-or-v1-SECRET", VENDOR, "specify its server with --model-url"),

@@ -52,7 +52,7 @@ async def test_service_can_depend_on_the_setup_and_an_earlier_service(driver, tm
     [
         (BROKEN, "the service db exited with status 3: no such port"),
         (replace(BROKEN, command="echo first"), "must keep running in the foreground: first"),
-        (Service("db", "echo first; sleep 99", "sleep 99", timeout_s=2), "is not ready after 2 s"),
+        (Service("db", "echo first; sleep 99", "sleep 99", timeout_s=2), "was not ready after 2 s"),
     ],
     ids=["exits", "forks", "hangs"],
 )
@@ -152,11 +152,11 @@ def test_the_file_names_services_in_their_order():
     [
         ('services = ["redis"]', "a table for each service"),
         ('[services]\ndb = "redis-server"', "'db' is not a service"),
-        ('[services.db]\ncommand = "x"', "services.db.ready must be a command"),
+        ('[services.db]\ncommand = "x"', "services.db.ready must be a quoted command"),
         ('[services.db]\ncomand = "x"', "did you mean command"),
         ('[services.db]\ncommand = "x"\nready = "y"\ncheck = "z"', "above the first table"),
         ('[services."../db"]\ncommand = "x"\nready = "y"', "invalid service name"),
-        ('[services.db]\ncommand = "x \u2013p"\nready = "y"', "services.db.command has .*en dash"),
+        ('[services.db]\ncommand = "x \u2013p"\nready = "y"', "services.db.command contains .*en dash"),
     ],
     ids=range(7),
 )

@@ -84,7 +84,7 @@ async def test_tools_of_each_kind_run_and_show_no_token(home, tmp_path, monkeypa
         assert await driver.printed(f"grep -rls '{SECRET}' {home} | wc -l") == "0"
 
 
-@pytest.mark.parametrize(("name", "why"), [("absent", "not found on your PATH"), ("inactive", "pyenv does not run")])
+@pytest.mark.parametrize(("name", "why"), [("absent", "not found on your PATH"), ("inactive", "pyenv failed")])
 def test_a_tool_that_the_shell_cannot_start_is_refused(home, name, why):
     with pytest.raises(UsageError, match=why):
         find_tools([name])

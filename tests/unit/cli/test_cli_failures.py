@@ -232,6 +232,6 @@ def test_starting_node_is_not_reported_as_absent(alpha: Machine) -> None:
     """A node with a long history takes some seconds to start, and serves no socket meanwhile."""
     with alpha.home.lock():
         ran = alpha("status")
-    assert (ran.code, f"process {os.getpid()} has {alpha.home.path}" in ran.err) == (3, True)
+    assert (ran.code, f"{alpha.home.path} is locked by process {os.getpid()}" in ran.err) == (3, True)
     # Before a node has the lock, nothing shows that it starts.
     assert "start one with `zenmesh up`, or wait" in alpha("status").error(3)

@@ -248,9 +248,9 @@ def test_missing_quorum_exits_with_5_and_suggests_a_fix(tmp_path: Path) -> None:
         assert re.search(r"alpha is offline \(for \d+ s\)", shown)
         for command in (("status", "--verbose"), ("members",)):
             shown = gamma(*command).out
-            assert "quorum MINORITY: 1 of 3 voting weight is reachable" in shown
-            assert "cannot decide on proposals or change its membership\n" in shown
-            assert "to fix start their nodes or fix the network connection (see `zenmesh peers`)\n" in shown
+            assert "quorum MINORITY: 1 of 3 voting weight is reachable" in " ".join(shown.split())
+            assert "  decide on proposals or change its membership\n" in shown
+            assert "  start their nodes or fix the network connection (see `zenmesh peers`)\n" in shown
             assert re.search(r"alpha .*offline for \d+ s  ", shown)
         assert {row["health"]["state"] for row in gamma.json("members")["members"]} == {"active", "suspected"}
 
@@ -344,8 +344,8 @@ def test_members_come_and_go(tmp_path: Path) -> None:
             "EXPELLED",
             "0",
         ]
-        assert "quorum QUORATE: 3 of 3 voting weight is reachable" in shown
-        assert "rule two-thirds: tolerates up to 0 crashed and 0 Byzantine member(s)\n" in shown
+        assert "quorum QUORATE: 3 of 3 voting weight is reachable" in " ".join(shown.split())
+        assert "  two-thirds: tolerates up to 0 crashed and 0 Byzantine member(s)\n" in shown
         assert delta("memory", "put", "k", "1").code == FailureKind.REJECTED
         assert "the members have expelled this swarm" in delta("status").out
         assert alpha("reinstate", "delta", "--reason", "mended", "--wait").code == 0

@@ -54,10 +54,10 @@ def test_the_home_comes_from_the_environment(tmp_path: Path, monkeypatch: pytest
     ("arguments", "says"),
     [
         (("--swarm", "Alpha", "--project", "demo"), "swarm = 'Alpha': a name must be 1 to 64"),
-        (("--swarm", "alpha", "--project", "a b"), "project = 'a b': letters, digits and . _ -"),
+        (("--swarm", "alpha", "--project", "a b"), "project = 'a b': expected letters, digits and . _ -"),
         (("--swarm", "alpha", "--project", "demo", "--profile", "fast"), "init: --profile: 'fast' is not one of"),
         (("--swarm", "alpha", "--project", "demo", "--listen", "4150"), "listen = "),
-        (("--swarm", "alpha"), "init needs --project"),
+        (("--swarm", "alpha"), "init requires --project"),
     ],
     ids=["name", "project", "profile", "listen", "missing"],
 )

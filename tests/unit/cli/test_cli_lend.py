@@ -108,29 +108,29 @@ def test_other_spellings_of_toml_can_be_edited(home, pools):
     ("line", "said"),
     [
         ("x", "--preset claude|codex|gemini|opencode, or a command"),
-        ("X! -- cat", "TYPE: 1 to 56"),
+        ("X! -- cat", "TYPE: expected 1 to 56"),
         ("x --stop", "no agents of type x"),
         ("x --stop --to bob", "cannot be used with other options"),
-        ("x --preset clod", "--preset: one of claude"),
+        ("x --preset clod", "--preset: expected one of: claude"),
         ("x --preset claude", "--key-file: the agent requires an API key"),
         ("x --preset claude --key-file key --open", "--open: coding agents"),
         ("x --preset claude --key-file key --to *", "--to: agents that execute"),
         ("x --preset claude --key-file key --model-api openai", "only supports anthropic"),
         ("x --preset opencode --key-file key", "--model: opencode has no default"),
         ("x --preset claude --key-file key --model sonnet", "use the vendor's model ID"),
-        ("x --preset claude --key-file key --effort extreme", "--effort: claude knows only low"),
+        ("x --preset claude --key-file key --effort extreme", "--effort: claude only supports low"),
         ("x --preset gemini --key-file key --effort low", "--effort: gemini does not support effort"),
         ("x --preset gemini --key-file key --context-window 9000", "--context-window: only supported by the presets"),
         ("x --preset codex --key-file key --context-window 32", "--context-window: expected a token count"),
         ("x --preset codex --key-file key --model-header team", '--model-header: expected "name: value"'),
-        ("x --preset codex --key-file key --model-header Host:a", "sets Host itself"),
+        ("x --preset codex --key-file key --model-header Host:a", "Host header is set by the gateway"),
         ("x --try --open -- cat", "do not use a model"),
         ("x --key-file key -- cat", "--model-api: the other model settings require it"),
         (f"x --key-file lost --model-url {URL} -- cat", "lost cannot be read"),
         (f"x --key-env KEY --env KEY --model-url {URL} -- cat", "only the gateway may access"),
         ("x --model-url localhost:11434 -- cat", "--model-url: expected a URL"),
         ("x --index pypi=https://ada:password@packages.test/simple -- cat", "without a password"),
-        ("x --index https://packages.test/simple -- cat", "--index: KIND=URL"),
+        ("x --index https://packages.test/simple -- cat", "--index: expected KIND=URL"),
         ("x --tool no-such-tool -- cat", "--tool no-such-tool: not found on your PATH"),
         ("x --allow-host https://packages.test -- cat", "--allow-host: "),
         ("x --available never -- cat", "--available: "),
@@ -155,7 +155,7 @@ def test_missing_requirement_is_reported_with_its_fix(home, tmp_path, monkeypatc
     claude = ("lend", "coder", "--preset", "claude", "--key-file", "key")
     assert "Node.js 22 or newer, but it is not installed" in command(*claude).err
     script(tmp_path / "node", "/bin/sh\necho v20.1.0")
-    assert "this is v20.1.0. Install it (with nvm" in command(*claude).err
+    assert "v20.1.0 is installed. Install it (with nvm" in command(*claude).err
     script(tmp_path / "node", "/bin/sh\necho v24.1.0")
     assert "PATH: run `npm install -g @agentclientprotocol/claude-agent-acp@" in command(*claude).err
     assert "install bubblewrap" in command("lend", "x", "--", cat).err
@@ -281,7 +281,7 @@ def quota_of(home):
 @pytest.mark.sandbox
 def test_a_new_pool_has_ten_dollars_until_the_lender_names_a_limit(home):
     ran = command("lend", "a", "--model-url", URL, "--model", "mine", "--", "cat")
-    assert "$10.00 a day for each borrower; 2,000,000 tokens for models with no known price" in ran.out
+    assert "$10.00 per borrower per day; 2,000,000 tokens for models with no known price" in ran.out
     assert ("no price is known for mine" in ran.err, quota_of(home)) == (True, (10, 2_000_000, 0))
     assert "--price mine=INPUT,OUTPUT" in command("lend", "a", "--usd-per-day", "3").error(2)
     lend("a", "--usd-per-day", "3", "--price", "mine=1,2")
@@ -345,7 +345,7 @@ def test_block_applies_to_every_pool_and_leaves_no_trace(home):
     assert "your own swarm" in command("lent", "block", "alice").error(2)
     assert "currently blocked: bob" in command("lent", "unblock", "bobb").error(2)
     assert command("lent", "block", "*").code != 0
-    assert "may borrow a, b" in command("lent", "unblock", "bob").out
+    assert "can borrow a, b" in command("lent", "unblock", "bob").out
     assert (home.config(), "blocked" in home.config_file.read_text()) == (before, False)
 
 

@@ -111,7 +111,7 @@ def test_help_with_all_lists_every_command_once_and_the_daily_ones_first(line: s
 def test_arguments_are_shown_by_their_names() -> None:
     told = {path: command(*path.split(), "--help").out for path in ("vote", "memory list", "takeover submit")}
     assert "Usage: zenmesh vote [OPTIONS] ID CHOICE\n" in told["vote"]
-    assert "\n  ID  The proposal ID, or a prefix of it.\n" in told["vote"]
+    assert "\n  ID      The proposal ID, or a prefix of it.\n" in told["vote"]
     assert "Usage: zenmesh memory list [OPTIONS] [PREFIX]\n" in told["memory list"]
     assert "Usage: zenmesh takeover submit [OPTIONS] SIGNED…\n" in told["takeover submit"]
 

@@ -168,9 +168,9 @@ def test_status_lists_agents_and_what_waits(alpha: Machine, capsys: pytest.Captu
     ]
     assert [line.partition(":")[0] for line in problems.splitlines()] == [
         "Needs attention",
-        "- 1 coder agent cannot work",
-        "- 1 ray agent cannot work",
-        "- task dddddddd waits",
+        "- 1 coder agent cannot run",
+        "- 1 ray agent cannot run",
+        "- task dddddddd is waiting",
     ]
 
 

@@ -33,7 +33,7 @@ def test_a_command_is_set_tried_and_removed(home):
         (["echo 'open"], "No closing quotation"),
         ([" "], "use --off to remove"),
         (["sh -c 'echo {message}'"], "{message} must be a separate argument"),
-        (["false", "--try"], "ended with 1"),
+        (["false", "--try"], "exited with status 1"),
         (["--try"], "no command to test"),
         (["true", "--off"], "--off cannot be used with"),
     ],

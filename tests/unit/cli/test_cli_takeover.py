@@ -80,12 +80,12 @@ def test_takeover_is_described_before_and_after_signing(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     asked = machines[0]("takeover", "request")
-    assert "these govern  beta, delta, gamma\n" in asked.out
-    assert "learners      alpha\n" in asked.out
+    assert "voters       beta, delta, gamma\n" in asked.out
+    assert "learners     alpha\n" in asked.out
     assert "3 of 4 members must sign it with `zenmesh takeover sign takeover.request`." in asked.out
     assert "may have a newer block" not in asked.out
     ran = command("takeover", "sign", "takeover.request", "--root-key", roots["beta"])
-    assert "these govern  beta, delta, gamma\n" in ran.out
+    assert "voters beta, delta, gamma learners alpha" in " ".join(ran.out.split())
     assert "If any of these is false, delete takeover-beta.signed." in ran.out
     assert (tmp_path / "takeover-beta.signed").exists()
     height = machines[0].json("status")["height"]

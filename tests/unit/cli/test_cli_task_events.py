@@ -62,7 +62,7 @@ def test_one_line_is_not_hidden_behind_its_count_and_the_draft_of_a_plan_is_not_
 def test_wait_is_printed_once_and_shown_in_the_status_while_it_lasts():
     view, wait = EventView(styled=False), event("wait", "npm ci", what="setup", over=False)
     cost = event("cost", input_tokens=1000, output_tokens=50, usd=0.25)
-    assert shown(view, cost, wait) == ["[wait] waiting for the set-up: npm ci"]
+    assert shown(view, cost, wait) == ["[wait] waiting for the setup: npm ci"]
     assert view.status() == ["waiting for the setup", "1,050 tokens", "about $0.25"]
     assert (shown(view, {**wait, "over": True}), view.status()[0]) == ([], "1,050 tokens")
 

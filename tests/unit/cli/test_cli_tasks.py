@@ -150,7 +150,7 @@ def test_a_drained_node_is_waited_for(
 
 def test_invalid_arguments_are_rejected(machines: tuple[Machine, Machine, SimulatedAgents]) -> None:
     alpha, _, _ = machines
-    assert "there are: indexer" in alpha("task", "submit", "--type", "painter").err
+    assert "available types: indexer" in alpha("task", "submit", "--type", "painter").err
     assert "no federation member is named 'gamma'" in alpha("request", "indexer", "--to", "gamma").err
     assert "using only the last --type" in alpha("task", "submit", "--type=painter", "--type", "indexer").err
     assert "no task ffffff" in alpha("task", "show", "ffffff").err

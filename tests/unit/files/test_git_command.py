@@ -97,7 +97,7 @@ def test_a_filter_is_off_while_its_script_has_uncommitted_changes(talk, command)
 def test_a_changed_program_neither_signs_nor_logs_in(talk):
     talk.at_home("git config gpg.program ./tool; git config commit.gpgSign true; git config core.sshCommand ./tool")
     mark = change_the_tool(talk)
-    with pytest.raises(files.DirectoryError, match=r"gpg\.program may run"):
+    with pytest.raises(files.DirectoryError, match=r"gpg\.program could execute"):
         talk.commit()
     with pytest.raises(files.DirectoryError, match="could execute"):
         Programs(talk.home, prompts=False).git("fetch", "localhost:shop")
@@ -161,6 +161,6 @@ def test_a_changed_filter_in_a_submodule_is_off(talk, setting):
 def test_a_changed_ssh_command_is_not_asked_about_an_alias(talk):
     talk.at_home("""git remote add origin work:shop; git config core.sshCommand "'$PWD/tool'" """)
     mark = change_the_tool(talk)
-    with pytest.raises(files.DirectoryError, match=r"core\.sshcommand may run"):
+    with pytest.raises(files.DirectoryError, match=r"core\.sshcommand could execute"):
         Remotes(Programs(talk.home, prompts=False), "main", ()).source()
     assert not mark.exists()
