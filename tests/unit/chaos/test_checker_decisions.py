@@ -150,7 +150,8 @@ TALLIED = {
         bad=(Holds("s1", YES, proof(YES), outcome(Status.REJECTED, 3)),),
         said=(
             f"{NAME} is REJECTED at block 8 (3 for, 0 against, 0 abstaining, out of 4), "
-            "but according to its ballots it should be APPROVED at block 8 (3 for, 0 against, 0 abstaining, out of 4)",
+            "but according to its ballots it should be APPROVED at block 8 "
+            "(3 for, 0 against, 0 abstaining, out of 4)",
         ),
     ),
     "what cannot be approved any more is rejected": Rule(
@@ -171,7 +172,8 @@ TALLIED = {
         bad=(Holds("s1", YES, proof(YES), outcome(Status.APPROVED, 4)),),
         said=(
             f"{NAME} is APPROVED at block 8 (4 for, 0 against, 0 abstaining, out of 4), "
-            "but according to its ballots it should be APPROVED at block 8 (3 for, 0 against, 0 abstaining, out of 4)",
+            "but according to its ballots it should be APPROVED at block 8 "
+            "(3 for, 0 against, 0 abstaining, out of 4)",
         ),
     ),
 }

@@ -412,7 +412,7 @@ GARBAGE: dict[str, tuple[str, str]] = {
     "a list": ("[]", "object"),
     "no seed": ('{"swarms": 3}', "seed"),
     "too many swarms": ('{"seed": 1, "swarms": 2001}', "swarms: must be between 1 and 2000, got 2001"),
-    "no swarm": ('{"seed": 1, "swarms": 0}', "swarms: 0"),
+    "no swarm": ('{"seed": 1, "swarms": 0}', "2000, got 0"),
     "a time below nothing": ('{"seed": 1, "swarms": 3, "settle_s": -1}', "settle_s"),
     "an unknown field": ('{"seed": 1, "swarms": 3, "sed": 2}', "sed"),
     "another format": ('{"seed": 1, "swarms": 3, "format": 2}', "format"),

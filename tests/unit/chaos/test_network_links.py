@@ -180,7 +180,7 @@ def test_a_partition_fills_a_channels_queue(world: World, channel: Channel) -> N
     say(world, "s1", "s2", *[b"x"] * (MAX_WAITING + 1), channel=channel)
     world.run(world.now + SECOND)
     kept = channel is Channel.MESH
-    assert losses(world, "s1") == ([] if kept else [f"the peer is not reading the data it requested on {channel}"])
+    assert losses(world, "s1") == ([] if kept else [f"it does not read what it asked for on {channel}"])
     world.run(world.now + 5 * SECOND)
     assert len(heard(world, "s2")) == (MAX_WAITING if kept else 0)
 

@@ -155,7 +155,7 @@ def test_a_failover_is_refused(fed: Queens, make: Any, why: str) -> None:
 
 def test_a_backup_with_an_expired_certificate_cannot_take_over(fed: Queens) -> None:
     fed.harness.append(fed.renewal(spare(fed.gone, not_after_ms=fed.harness.wall_ms), later=2))
-    with pytest.raises(Stale, match="backup of .* has expired"):
+    with pytest.raises(Stale, match=r"backup of .* has expired"):
         fed.harness.check(fed.failover(fed.accused()))
 
 
@@ -163,7 +163,7 @@ def test_a_member_that_was_put_in_quarantine_is_not_replaced(fed: Queens) -> Non
     chain = fed.harness.chain
     quarantined = chain.state.membership.put(swarm(fed.gone), MemberState.QUARANTINED)
     chain.state = type(chain.state)(quarantined, chain.standing, chain.epoch)
-    with pytest.raises(Stale, match="cannot fail over .*: it is not a voter"):
+    with pytest.raises(Stale, match=r"cannot fail over .*: it is not a voter"):
         fed.harness.check(fed.failover(()))
 
 

@@ -108,8 +108,8 @@ async def test_a_name_stands_for_all_its_addresses(monkeypatch: pytest.MonkeyPat
 async def test_ipv4_addresses_are_translated_where_only_a_gateway_reaches_them(
     ways: list[str], known: list[str], dialled: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(interfaces, "way_to", lambda host: host if host in ways else None)
-    monkeypatch.setattr(dialling, "way_to", interfaces.source_address_for)
+    monkeypatch.setattr(interfaces, "source_address_for", lambda host: host if host in ways else None)
+    monkeypatch.setattr(dialling, "source_address_for", interfaces.source_address_for)
     monkeypatch.setattr(names.socket, "getaddrinfo", lambda *_: [(10, 1, 0, "", (ip, 0, 0, 0)) for ip in known])
     assert await resolved("/ip4/192.0.2.1/tcp/1", Hosts()) == ["/ip4/192.0.2.1/tcp/1", *dialled]
 

@@ -14,7 +14,10 @@ from wire.errors import ConfigError
 from wire.time import SECOND
 
 NEW = 8
-SAYS = "the federation uses rules version 8, but this zenmesh only supports up to version 7: install a newer version of zenmesh"
+SAYS = (
+    "the federation uses rules version 8, but this zenmesh only supports up to version 7:"
+    " install a newer version of zenmesh"
+)
 
 
 @pytest.fixture
