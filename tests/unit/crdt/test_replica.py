@@ -144,7 +144,7 @@ def test_a_receiver_reaches_the_same_state_as_the_writer() -> None:
     ("ops", "names"),
     [
         pytest.param([put("k" * 129)], "key", id="key"),
-        pytest.param([put(f"k{number}") for number in range(MAX_OPS + 1)], "256 ops", id="ops"),
+        pytest.param([put(f"k{number}") for number in range(MAX_OPS + 1)], "256 operations", id="ops"),
         pytest.param([put(f"k{number}", b"x" * 15_000) for number in range(20)], "262144 bytes", id="bytes"),
         pytest.param([put(f"k{number}", b"x" * 1_000) for number in range(5)], "quota", id="quota"),
     ],
@@ -167,7 +167,7 @@ def ops_of(total: int) -> list[Op]:
 @pytest.mark.parametrize(
     "ops",
     [
-        pytest.param([put(f"k{number}") for number in range(MAX_OPS)], id="256 ops"),
+        pytest.param([put(f"k{number}") for number in range(MAX_OPS)], id="256 operations"),
         pytest.param(ops_of(MAX_OPS_BYTES), id="256 KiB"),
     ],
 )
@@ -193,7 +193,7 @@ def test_a_write_changes_the_root_immediately_and_marks_the_log_dirty() -> None:
 
 def test_a_writer_is_told_when_there_are_too_many_authors() -> None:
     replica, _, other = authors_beyond_the_limit()
-    with pytest.raises(ProposalTooLarge, match="authors"):
+    with pytest.raises(ProposalTooLarge, match="limit on logs"):
         replica.compose(other.author, [put("k")], 1, other.key)
 
 

@@ -72,8 +72,8 @@ def test_an_expiry_is_recorded_once_and_the_root_key_restores_the_vote() -> None
     sim.world.run_until(sim.equal)
     assert sim.node("alpha").context.chain.height == height + 1, "four said so, and it was ordered once"
     health = {row["swarm"]: row["health"] for row in result(sim.world.ask(sim["alpha"], GetMembers()))["members"]}
-    assert health["delta"] == {"state": "expired", "since_ms": WALL_START_MS + 60_000, "accused_by": []}
-    assert "expired" in warnings(sim, "delta")[0]
+    assert health["delta"] == {"state": "has expired", "since_ms": WALL_START_MS + 60_000, "accused_by": []}
+    assert "has expired" in warnings(sim, "delta")[0]
     assert not sim.node("delta").services.find(ReplicaDriver).replica.voting
     assert result(propose(sim, "alpha"))["status"] == "APPROVED"
     renewed = renew(sim, "delta", WALL_START_MS + YEAR_MS)
@@ -95,7 +95,7 @@ def test_nobody_is_said_to_have_expired_while_the_creator_governs() -> None:
     sim = formed("alpha", "beta", lives_ms={"beta": 10_000})
     sim.world.run(60 * SECOND)
     assert state(sim, "alpha", "beta") is MemberState.ACTIVE
-    assert "expired" in warnings(sim, "beta")[0]
+    assert "has expired" in warnings(sim, "beta")[0]
 
 
 @pytest.mark.long
@@ -103,7 +103,7 @@ def test_a_member_that_was_past_its_end_at_the_handover_has_a_month_to_renew() -
     """Expiry was not enforced under the creator. No member may lose its vote before its operator can act."""
     sim = formed("alpha", "beta", "gamma", config=CREATORS_RULE, lives_ms={"alpha": 5_000, "beta": 5_000})
     sim.world.run(60 * SECOND)
-    assert len([line for line in warnings(sim, "beta") if "expired" in line]) == 2
+    assert len([line for line in warnings(sim, "beta") if "has expired" in line]) == 2
     sim.config = NodeConfig(govern_patience=60 * SECOND)
     for name in ("alpha", "beta", "gamma"):
         sim.world.stop(sim[name])

@@ -92,7 +92,7 @@ def test_a_type_that_nobody_offers_is_reported_immediately() -> None:
     failure = refused(sim, "alpha", TaskSubmit(type="painter"))
     assert failure.kind is FailureKind.REJECTED
     assert "painter" in failure.message
-    assert "there are: indexer" in failure.message
+    assert "available types: indexer" in failure.message
 
 
 def test_a_lender_that_dies_in_the_middle_is_replaced() -> None:

@@ -236,4 +236,4 @@ def test_an_expired_conversation_never_starts_empty() -> None:
 def test_a_turn_after_an_agent_without_state_says_so_and_keeps_the_demands() -> None:
     sim, _ = sim_of({"alpha": (pool(),), "beta": (pool(),)})
     second = submit(sim, continues=submit(sim, swarm="beta", wait_s=30)["id"], wait_s=30)
-    assert (second["swarm"], "no saved history" in second["warnings"][0]) == ("beta", True)
+    assert (second["swarm"], "left no history" in second["warnings"][0]) == ("beta", True)

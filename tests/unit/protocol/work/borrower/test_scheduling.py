@@ -311,7 +311,7 @@ def test_a_mistyped_type_is_told_soon_after_a_start() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     restart(sim)
     right, wrong = submit(sim), submit(sim, type="indxer")
-    assert wait(sim, wrong)["error"] == "nobody offers agents of type 'indxer' to this swarm; there are: indexer"
+    assert wait(sim, wrong)["error"] == "nobody offers agents of type 'indxer' to this swarm; available types: indexer"
     assert wait(sim, right)["state"] == "DONE"
 
 
@@ -319,7 +319,7 @@ def test_a_node_that_has_just_started_refuses_a_task_once_every_member_has_sent_
     sim, _ = sim_of({"beta": (pool(),)}, "alpha", "beta")
     restart(sim)
     sim.world.run(SECOND)
-    assert "there are: indexer" in refused(sim, "alpha", TaskSubmit(type="indxer")).message
+    assert "available types: indexer" in refused(sim, "alpha", TaskSubmit(type="indxer")).message
 
 
 def test_a_node_that_starts_without_a_network_keeps_its_new_tasks() -> None:

@@ -79,7 +79,7 @@ def test_a_task_in_plan_mode_reads_the_memory_but_does_not_write_it() -> None:
     task, run = running(sim, agents, memory_prefix="job/", plan=True)
     assert agents.runs[0].order.options.memory_prefix == "job/"
     call(sim, run, SharedList(prefix="job/"))
-    assert "plan has not been approved" in denied(sim, run, SharedPut(key="job/a", value=b"1"))
+    assert "until the plan is approved" in denied(sim, run, SharedPut(key="job/a", value=b"1"))
     plan = Plan(id="p1", text="Write a note.")
     tell(sim, "beta", RunOutput(run=agents.runs[0].order.run, lines=(encode(plan),)))
     sim.world.run(SECOND // 4)
@@ -93,7 +93,7 @@ def test_a_task_names_the_lender_whose_coding_agent_gets_no_tools_for_the_memory
     link = sim.node("alpha").context.links.get(sim["beta"].peer)
     link.features = frozenset(link.features) - {Feature.MEMORY_TOOLS}
     assert submit(sim, memory_prefix="job/")["warnings"] == submit(sim, type="coder")["warnings"] == []
-    assert "beta is too old to give" in submit(sim, type="coder", memory_prefix="job/")["warnings"][0]
+    assert "at beta is too old to provide" in submit(sim, type="coder", memory_prefix="job/")["warnings"][0]
 
 
 def test_a_subtask_gets_no_more_than_its_parent() -> None:
