@@ -167,7 +167,7 @@ def ops_of(total: int) -> list[Op]:
 @pytest.mark.parametrize(
     "ops",
     [
-        pytest.param([put(f"k{number}") for number in range(MAX_OPS)], id="256 operations"),
+        pytest.param([put(f"k{number}") for number in range(MAX_OPS)], id="256 ops"),
         pytest.param(ops_of(MAX_OPS_BYTES), id="256 KiB"),
     ],
 )

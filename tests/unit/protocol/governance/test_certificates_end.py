@@ -26,7 +26,7 @@ def aged(size: int, **lives_ms: int) -> SimFederation:
 
 def warnings(sim: SimFederation, name: str, ask: Any = None) -> list[str]:
     found = result(sim.world.ask(sim[name], ask or GetStatus()))["warnings"]
-    return [str(line) for line in found if "certificate" in line or "backup" in line]
+    return [str(line) for line in found if line.startswith(("the certificate", "the backup"))]
 
 
 def renew(sim: SimFederation, name: str, until_ms: int) -> dict[str, Any]:
@@ -42,7 +42,7 @@ def state(sim: SimFederation, at: str, of: str) -> MemberState:
 
 def test_a_month_before_its_end_everyone_is_warned_with_the_command_that_fixes_it() -> None:
     sim = aged(3, beta=29 * DAY_MS, gamma=31 * DAY_MS)
-    command = "`zenmesh renew` with the root key"
+    command = "run `zenmesh renew` with the root key"
     assert warnings(sim, "beta") == [f"the certificate of this swarm expires in 29 day(s): {command}"]
     theirs = f"the certificate of beta expires in 29 day(s): its operator must {command}"
     assert warnings(sim, "alpha") == warnings(sim, "alpha", GetMembers()) == [theirs]
@@ -111,7 +111,7 @@ def test_a_member_that_was_past_its_end_at_the_handover_has_a_month_to_renew() -
     sim.world.run_until(lambda: all(voting(node) for node in sim.nodes()))
     sim.world.run(120 * SECOND)
     assert all(voting(node) for node in sim.nodes())
-    command = "`zenmesh renew` with the root key"
+    command = "run `zenmesh renew` with the root key"
     mine, theirs = warnings(sim, "beta")
     assert mine == f"the certificate of this swarm expires in 30 day(s): {command}"
     assert theirs == f"the certificate of alpha expires in 30 day(s): its operator must {command}"

@@ -137,7 +137,7 @@ def test_a_ticket_of_another_federation_is_not_taken(sim: SimFederation) -> None
     other.form()
     bob = Guest(sim).compare()
     for ticket in (other.ticket("gamma"), "zm1"):
-        with pytest.raises(ProtocolViolation, match="a ticket"):
+        with pytest.raises(ProtocolViolation, match="malformed ticket"):
             bob.end.hear(replace(bob.send(), status=PairStatus.ADMITTED, ticket=ticket))
 
 

@@ -134,7 +134,7 @@ def test_an_abstaining_member_does_not_count_towards_the_reachable_quorum() -> N
     for name in ("alpha", "beta"):
         seen = result(sim.world.ask(sim[name], GetStatus()))["quorum"]
         assert seen["state"] == "MINORITY"
-        assert "1 of 2 weight" in seen["reason"]
+        assert "1 of 2 voting weight" in seen["reason"]
         assert "beta (not currently voting)" in seen["reason"]
     begin_anew(sim, "beta", "alpha", keep_disk=True)
     sim.world.run_until(lambda: writes(sim, "beta"))

@@ -311,7 +311,9 @@ def test_a_mistyped_type_is_told_soon_after_a_start() -> None:
     sim, _ = sim_of({"beta": (pool(),)})
     restart(sim)
     right, wrong = submit(sim), submit(sim, type="indxer")
-    assert wait(sim, wrong)["error"] == "nobody offers agents of type 'indxer' to this swarm; available types: indexer"
+    assert (
+        wait(sim, wrong)["error"] == "nobody offers agents of type 'indxer' to this swarm; available types: indexer"
+    )
     assert wait(sim, right)["state"] == "DONE"
 
 

@@ -32,7 +32,7 @@ def test_status_has_near_misses_and_former_members():
     short, typo, former = (line for line in ask(sim, "beta", GetStatus())["warnings"] if line.startswith("the pool"))
     assert short.endswith("called al yet; did you mean alpha?")
     assert typo.endswith("did you mean alpha?")
-    assert former.endswith("no longer a member: `zenmesh lend indexer --remove gamma`")
+    assert former.endswith("no longer a member: run `zenmesh lend indexer --remove gamma`")
 
 
 def test_a_block_stops_the_task_of_a_pool_that_is_gone():

@@ -96,7 +96,7 @@ def test_a_stopped_task_fails_with_the_lenders_reason_and_others_continue():
 
 @pytest.mark.parametrize(
     ("fields", "why"),
-    [({"task": ""}, "several"), ({"task": "x"}, "no task"), ({"task": "", "swarm": "beta"}, "no task")],
+    [({"task": ""}, "ambiguous"), ({"task": "x"}, "not running"), ({"task": "", "swarm": "beta"}, "not running")],
 )
 def test_only_one_named_task_is_stopped(fields, why):
     sim, _ = lenders(beta=METERED)

@@ -62,7 +62,7 @@ WIDE = "\N{GRINNING FACE}"
 @pytest.mark.parametrize(
     ("report", "fields", "error"),
     [
-        (RunEnded, {"value": b"1" * (MAX_VALUE + 1)}, "the result cannot be sent: it has 1,048,577 bytes"),
+        (RunEnded, {"value": b"1" * (MAX_VALUE + 1)}, "the result cannot be sent: it is 1,048,577 bytes"),
         (RunEnded, {"value": b'"%s"' % (b"1" * (MAX_VALUE - 2)), "log": WIDE * 40_000}, ""),
         (RunEnded, {"error": "\ud800" + WIDE * 9000, "retry_after_s": float("inf")}, "?" + WIDE),
         (RunEnded, {"exit_status": 1 << 70}, "the result cannot be sent"),

@@ -76,7 +76,7 @@ def test_a_removed_result_is_named(world):
     wait(sim, first)
     ask(sim, "alpha", TaskRemove(tasks=(first["id"],)))
     assert wait(sim, last)["error"] == f"it needs task {first['id'][:8]}, which was removed"
-    assert "no task ffff" in refused(sim, "alpha", TaskSubmit(type="indexer", after=("ffff",))).message
+    assert "task ffff not found" in refused(sim, "alpha", TaskSubmit(type="indexer", after=("ffff",))).message
 
 
 @pytest.mark.parametrize("input_size", [10, 1_000_000])
