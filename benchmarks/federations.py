@@ -15,7 +15,7 @@ from benchmarks.report import Figure, milliseconds, percentile
 from tests.support.processes import Federation, Home
 
 WRITES = 300
-LIMIT = 25  # on an idle machine, most of the time is the 10 ms in which writes share a batch
+LIMIT = 25
 MAX_RSS = 100_000_000
 MAX_CPU = 0.05
 

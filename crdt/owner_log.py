@@ -110,7 +110,8 @@ class OwnerLog:
     def keys(self, collection: str) -> SortedKeys:
         """Return the keys of a collection's registers, including keys that hold only a tombstone."""
         if collection not in self._keys:
-            ops = (decode_op(op_of(entry)) for entry in self.entries.values())
+            name = collection.encode()
+            ops = (decode_op(op_of(entry)) for entry in self.entries.values() if name in entry)
             self._keys[collection] = SortedKeys(
                 op.key for op in ops if op.collection == collection and op.kind not in ELEMENTS
             )

@@ -10,7 +10,7 @@ swarm merges its terms (`crdt.namespace`).
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from operator import attrgetter
@@ -96,6 +96,9 @@ class Replica(Namespace):
         self.verify = verify
         self.shared = Shared()
         self.proofs: dict[Author, bytes] = {}
+        self.version = 0  # increases whenever a log changes
+        # called with the ops of each applied batch, or with None if the log was cut or replaced
+        self.on_change: Callable[[Author, Sequence[bytes] | None], None] = _ignore_change
         self._retained_at_most = 0  # upper bound on the retained bytes of all logs; some may have been dropped since
         self._root: Digest | None = None
         self._rows: dict[Author, tuple[Row, bytes]] = {}  # every row with its part of the root, ascending
@@ -141,7 +144,7 @@ class Replica(Namespace):
         self._retained_at_most += log.retained_bytes - before
         self.shared.follow(log, batch.ops)
         self.logs[log.author] = log
-        self._changed(log.author)
+        self._changed(log.author, batch.ops)
         if self._retained_at_most > self.limits.retained_bytes:
             self._trim_retained()
 
@@ -336,10 +339,16 @@ class Replica(Namespace):
         self._stale.clear()
         return self._rows
 
-    def _changed(self, author: Author) -> None:
+    def _changed(self, author: Author, ops: Sequence[bytes] | None = None) -> None:
+        self.version += 1
+        self.on_change(author, ops)
         self._root = None
         self._stale[author] = None
         self.dirty[author] = None
+
+
+def _ignore_change(author: Author, ops: Sequence[bytes] | None) -> None:
+    pass
 
 
 def _part(row: Row) -> bytes:

@@ -12,6 +12,13 @@ class SortedKeys:
     def __init__(self, keys: Iterable[str] = ()) -> None:
         self._keys = sorted(keys)
 
+    def __len__(self) -> int:
+        return len(self._keys)
+
+    def __reversed__(self) -> Iterator[str]:
+        """Yield all keys in descending order. The set must not change meanwhile."""
+        return reversed(self._keys)
+
     def set(self, key: str, present: bool) -> None:
         self._keys[bisect_left(self._keys, key) : bisect_right(self._keys, key)] = [key] if present else []
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from zenmesh import _renamed  # noqa: F401  imports of earlier releases keep working
 from zenmesh.errors import (
     Busy,
+    MessagesMissed,
     NoQuorum,
     NotMember,
     NotRunning,
@@ -36,6 +37,7 @@ __all__ = [
     "AsyncLocalFederation",
     "AsyncMemory",
     "AsyncPlan",
+    "AsyncSubscription",
     "AsyncTask",
     "Busy",
     "Client",
@@ -43,6 +45,8 @@ __all__ = [
     "Event",
     "LocalFederation",
     "Memory",
+    "Message",
+    "MessagesMissed",
     "NoQuorum",
     "NotMember",
     "NotRunning",
@@ -50,6 +54,7 @@ __all__ = [
     "Plan",
     "Rejected",
     "StorageError",
+    "Subscription",
     "Task",
     "TaskCancelled",
     "TaskFailed",
@@ -69,12 +74,15 @@ _DEFINED_IN = {
     "AsyncClient": "client.async_client",
     "AsyncMemory": "client.async_client",
     "AsyncPlan": "client.async_client",
+    "AsyncSubscription": "client.async_client",
     "AsyncTask": "client.async_client",
     "Client": "client.client",
     "Conversation": "conversation.conversation",
     "Plan": "plans.plan",
     "Event": "client.task",
     "Memory": "client.memory",
+    "Message": "client.messages",
+    "Subscription": "client.messages",
     "Task": "client.task",
     "TaskOptions": "client.submission",
     "Transport": "client.transport",
@@ -83,9 +91,10 @@ _DEFINED_IN = {
 }
 
 if TYPE_CHECKING:
-    from zenmesh.client.async_client import AsyncClient, AsyncMemory, AsyncPlan, AsyncTask
+    from zenmesh.client.async_client import AsyncClient, AsyncMemory, AsyncPlan, AsyncSubscription, AsyncTask
     from zenmesh.client.client import Client, connect
     from zenmesh.client.memory import Memory
+    from zenmesh.client.messages import Message, Subscription
     from zenmesh.client.submission import TaskOptions
     from zenmesh.client.task import Event, Task
     from zenmesh.client.transport import Transport

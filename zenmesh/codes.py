@@ -28,6 +28,8 @@ class Code(StrEnum):
     WAIT_TIMEOUT = auto()
     UNKNOWN_OPERATION = auto()
     UNKNOWN_FIELD = auto()
+    MESSAGE_TOO_LARGE = auto()
+    MESSAGES_MISSED = auto()
     UNKNOWN_TASK = auto()
     UNKNOWN_PROJECT = auto()
     BAD_SETTING = auto()

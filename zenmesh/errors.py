@@ -106,6 +106,24 @@ class WaitTimeout(ZenmeshError, TimeoutError):
     _general_code = Code.WAIT_TIMEOUT
 
 
+class MessagesMissed(ZenmeshError):
+    """A subscription has skipped messages that are no longer available. Iterate again to continue after them.
+
+    `swarm` is their publisher. `missed` is their number on all topics, or None if it is unknown. `cursor` resumes
+    after the gap.
+    """
+
+    _general_code = Code.MESSAGES_MISSED
+
+    def __init__(self, swarm: str, missed: int | None, cursor: str) -> None:
+        super().__init__(swarm, missed, cursor)
+        self.swarm, self.missed, self.cursor = swarm, missed, cursor
+
+    def __str__(self) -> str:
+        count = "an unknown number of messages" if self.missed is None else f"{self.missed} message(s)"
+        return f"missed {count} from {self.swarm}, which this node no longer has"
+
+
 BY_CODE: dict[int, type[ZenmeshError]] = {
     1: OperationFailed,
     2: UsageError,

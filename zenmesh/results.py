@@ -1517,6 +1517,65 @@ class Keys(TypedDict):
     """The cursor to pass as `after` for the next page. Omitted on the last page."""
 
 
+class MemoryChanges(TypedDict):
+    """The watched keys that may have changed."""
+
+    values: dict[str, Any]
+    """The current value of each key."""
+    removed: list[str]
+    """The keys that no longer exist."""
+    omitted: list[str]
+    """The keys whose values did not fit in this response. Read them individually."""
+    complete: bool
+    """Whether `values` and `omitted` list all matching keys. If true, any other key no longer exists."""
+    cursor: str
+    """The cursor to pass in the next request."""
+
+
+# messages
+
+
+class Published(TypedDict):
+    """The receipt for published messages, which are on this node's disk."""
+
+    topic: str
+    """The topic of the messages."""
+    count: int
+    """The number of messages."""
+    swarm: str
+    """The name of the swarm that published them."""
+    replicated: bool
+    """Whether the node also waited until enough other members had stored them."""
+
+
+class Delivery(TypedDict):
+    """A message, or a gap in one swarm's messages."""
+
+    kind: Literal["message", "gap"]
+    """A gap means that messages were published here, but are no longer available."""
+    swarm: str
+    """The name of the publishing swarm."""
+    topic: NotRequired[str]
+    """For a message: its topic."""
+    value: NotRequired[Any]
+    """For a message: its JSON value."""
+    missed: NotRequired[int | None]
+    """For a gap: the number of missed messages on all topics, or null if it is unknown."""
+    cursor: str
+    """The cursor that resumes after this item."""
+
+
+class MessagePage(TypedDict):
+    """The next messages of a subscription."""
+
+    items: list[Delivery]
+    """The messages and gaps. Those of each swarm are in order."""
+    start: str
+    """The cursor that resumes before the first item."""
+    cursor: str
+    """The cursor to pass in the next request."""
+
+
 # proposals
 
 
@@ -2552,6 +2611,10 @@ RESULTS: dict[str, tuple[type, ...]] = {
     "shared/remove": (Written,),
     "shared/get": (SharedValue,),
     "shared/list": (Keys,),
+    "memory/watch": (MemoryChanges,),
+    "messages/publish": (Published,),
+    "messages/publish-many": (Published,),
+    "messages/read": (MessagePage,),
     "propose": (Proposed, Decision),
     "proposals": (Proposals,),
     "vote": (Voted,),

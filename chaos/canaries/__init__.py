@@ -26,6 +26,7 @@ from chaos.canaries.lending import (
 from chaos.canaries.limits import NothingReserved, TurnForgetsLenders
 from chaos.canaries.liveness import LostWakeUp
 from chaos.canaries.memory import UnboundedBuffer
+from chaos.canaries.messages import SilentGap
 from chaos.canaries.moving import HandoffBeforeFsync, OldEpochAccepted, StaleChunk, StartedBeforeHandoff
 from chaos.canaries.network import (
     CarrierNeverReplaced,
@@ -67,10 +68,12 @@ from chaos.scenarios.actions import (
     Move,
     Pay,
     Propose,
+    Publish,
     Say,
     Silence,
     Start,
     Step,
+    Subscribe,
     Task,
     Trick,
     Turn,
@@ -79,6 +82,7 @@ from chaos.scenarios.actions import (
     Write,
 )
 from chaos.scenarios.generator import generate
+from chaos.scenarios.messaging import burst
 from chaos.scenarios.scenario import Policy, Scenario
 from chaos.simulator.rules import Rules
 from wire.rng import Rng
@@ -465,6 +469,18 @@ CANARIES: dict[str, Canary] = {
             coders=("s2",),
             projects=("s3",),
             plot=ASKED_AGAIN,
+            plain=True,
+        ),
+        Canary(
+            name="silent-gap",
+            what="a subscriber is not told about the messages that it missed",
+            rules=SilentGap,
+            agents=False,
+            plot=(
+                Subscribe(at_ms=0, host="s2", pause_ms=10_000),
+                Publish(at_ms=4_000, host="s1"),
+                *burst("s1", 5_000),
+            ),
             plain=True,
         ),
         Canary(

@@ -49,6 +49,7 @@ from chaos.checkers.fenced import Fenced
 from chaos.checkers.lending import Finished, Lent
 from chaos.checkers.limits import Budgeted, Confined
 from chaos.checkers.membership import OneChain
+from chaos.checkers.messages import Delivered
 from chaos.checkers.minority import MinorityRefuses
 from chaos.checkers.monotone import Monotone
 from chaos.checkers.monotonic_views import MonotonicViews
@@ -111,6 +112,7 @@ ALL: tuple[type[Checker], ...] = (
     Progress,
     Succession,
     Convergence,
+    Delivered,
 )
 
 __all__ = ["ALL", "OWN_INVARIANTS", "Broken", "Checker", "Panel", "Violation", "converged"]

@@ -44,6 +44,7 @@ from chaos.simulator.world import SECOND, World
 from chaos.workloads.bookings import BOOKING
 from chaos.workloads.conversations import CONVERSING
 from chaos.workloads.governance import GOVERNANCE_ACTIONS
+from chaos.workloads.messages import MESSAGING
 from chaos.workloads.reviews import REVIEWING
 from chaos.workloads.workers import POOL
 from mesh.protocol.commands import MemoryPut, MemoryRemove
@@ -51,7 +52,17 @@ from mesh.protocol.work.commands import MoveAgent, TaskItem, TaskSubmit, TaskSub
 from mesh.protocol.work.migration.source import Moves
 from mesh.storage.task_archive import MemoryArchive
 
-_USER: tuple[type[Action], ...] = (Write, Remove, Task, Move, *CONVERSING, *REVIEWING, *BOOKING, *GOVERNANCE_ACTIONS)
+_USER: tuple[type[Action], ...] = (
+    Write,
+    Remove,
+    Task,
+    Move,
+    *CONVERSING,
+    *REVIEWING,
+    *BOOKING,
+    *MESSAGING,
+    *GOVERNANCE_ACTIONS,
+)
 _LOOK_MS, _PATIENCE_MS = 50, 10_000  # the poll interval and timeout of waiting for an agent to start work
 
 
@@ -291,5 +302,6 @@ DEEDS: dict[type[Action], Callable[[World, Any], None]] = {
     **CONVERSING,
     **REVIEWING,
     **BOOKING,
+    **MESSAGING,
     **GOVERNANCE_ACTIONS,
 }

@@ -248,6 +248,23 @@ class Remove(Action, frozen=True, kw_only=True, tag="remove"):
     key: str
 
 
+class Publish(Action, frozen=True, kw_only=True, tag="publish"):
+    """A program publishes `count` messages of about `size` bytes each."""
+
+    host: str
+    topic: Name = "events"
+    count: Annotated[int, Meta(ge=1, le=10_000)] = 1
+    size: Annotated[int, Meta(ge=0, le=65_536)] = 32
+
+
+class Subscribe(Action, frozen=True, kw_only=True, tag="subscribe"):
+    """A program reads all messages on the topics with `prefix`. It pauses for `pause_ms` after each response."""
+
+    host: str
+    prefix: str = ""
+    pause_ms: Millis = 0
+
+
 class Task(Action, frozen=True, kw_only=True, tag="task"):
     """A user submits a task. If they are set, `targets` limits its lenders and `budget` limits its cost.
 
@@ -434,6 +451,8 @@ AnyAction = (
     | Cheat
     | Write
     | Remove
+    | Publish
+    | Subscribe
     | Task
     | Batch
     | Pay

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 
 import msgspec
 
-from chaos.scenarios import custom_decisions, month
+from chaos.scenarios import custom_decisions, messaging, month
 from chaos.scenarios import founding as fleet
 from chaos.scenarios.actions import AnyAction, Crash, Cut, Left, Lie, Link, Silence, Start, Task, Twin
 from chaos.scenarios.generator import GOVERNED_SETTLE_S, NAME, SETTLE_S, generate, tasks, users, with_questions
@@ -82,6 +82,8 @@ def named(
         )
     elif name == custom_decisions.NAME:
         drawn = custom_decisions.decisions(seed, count, faults_s)
+    elif name == messaging.NAME:
+        drawn = messaging.messaging(seed, count, faults_s)
     elif entry.story is None:
         drawn = generate(seed, count, faults_s=faults_s, govern=govern)
     elif entry.story is month.month:
@@ -253,5 +255,6 @@ NAMED: dict[str, Named] = {
     ),
     PROJECTS: Named(what="coding agents query other projects, under random faults", swarms=4),
     custom_decisions.NAME: Named(what="queens vote on custom actions, under random faults", swarms=4),
+    messaging.NAME: Named(what="programs publish and subscribe, under random faults", swarms=4),
     NAME: Named(what="the random faults that fuzzing generates for the seed", swarms=5),
 }

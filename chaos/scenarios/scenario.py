@@ -24,7 +24,7 @@ COST = 50  # per hour, for a costly agent
 SPARES = "bc"  # the suffixes of backup hosts' names
 LIVE_ONLY = ("pools", "check", "config", "lans")  # the fields that need real processes
 # These fields are saved only if they are set, because older versions reject them.
-_NEWER = ("projects", "agents_each", "writes_per_minute", "tasks_per_minute", *LIVE_ONLY)
+_NEWER = ("projects", "agents_each", "writes_per_minute", "tasks_per_minute", "gossip_writes", *LIVE_ONLY)
 
 
 class Policy(StrEnum):
@@ -80,6 +80,7 @@ class Scenario(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     config: dict[str, Any] | None = None  # fields of every node's config.toml
     lans: tuple[tuple[str, ...], ...] = ()  # the hosts of each LAN, if there are several
     projects: tuple[str, ...] = ()  # hosts whose projects answer questions
+    gossip_writes: bool = False  # in the simulator: send all batches by gossip instead of on direct links
 
     def __post_init__(self) -> None:
         if not 1 <= self.swarms <= MAX_SWARMS:

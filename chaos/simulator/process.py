@@ -118,6 +118,7 @@ def _config(world: Environment, host: Host) -> NodeConfig:
         profile=PROFILES[scenario.profile],
         agents=_pools(scenario, host.name),
         govern=scenario.govern,
+        gossip_writes=scenario.gossip_writes,
         replica=ReplicaConfig(all_to_all=scenario.votes_to_all),
         checkpoint_every=scenario.checkpoint_every,
         leap_from=scenario.checkpoint_every * 5 // 4,

@@ -40,6 +40,7 @@ from chaos.simulator.observation import leader, refusals
 from chaos.simulator.rules import Rules
 from chaos.simulator.trace import Kind, Trace
 from chaos.simulator.world import SECOND, World
+from chaos.workloads.messages import caught_up
 from wire.errors import UsageError
 from wire.rng import Rng
 
@@ -225,4 +226,5 @@ def _is_settled(world: World, core: list[Host]) -> bool:
         and not undecided(world, core)
         and not undeleted(core)
         and not unsettled(world, core)
+        and caught_up(world, core)
     )

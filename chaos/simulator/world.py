@@ -28,6 +28,7 @@ from chaos.simulator.reference_chain import Ledger, may_decide
 from chaos.simulator.relay import SimulatedRelay
 from chaos.simulator.rules import Rules
 from chaos.simulator.simulation import Simulation
+from chaos.simulator.subscriber import Subscriber
 from chaos.simulator.trace import Kind
 from chaos.workloads.workers import Charge
 from mesh.protocol.commands import Operation
@@ -94,6 +95,7 @@ class World(Simulation):
         self.charges: list[Charge] = []
         self.performed: list[AnyAction] = []  # with hosts in place of roles
         self.requests: list[tuple[AnyAction, Host, int]] = []  # the requests that actions have sent
+        self.subscribers: list[Subscriber] = []
         self._found(scenario)
         self.relay = SimulatedRelay(self, self.links, self.verify) if scenario.relay else None
 

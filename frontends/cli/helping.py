@@ -25,6 +25,7 @@ SECTIONS = {
     "Get started": FIRST_SCREEN["Get started"],
     "Peers and governance": (*FIRST_SCREEN["Peers and governance"], "decisions", "verify", "federation"),
     "Tasks, agents and memory": (*FIRST_SCREEN["Tasks, agents and memory"], "request", "release", "leases", "notify"),
+    "Messages": ("publish", "subscribe"),
     "Manage lent agents": ("lent", "usage", "reload", "drain", "migrate", "migration"),
     "Coding agents": (*FIRST_SCREEN["Coding agents"], "conversation", "pr", "project"),
     "Integrations": ("acp", "mcp", "hive", "access"),

@@ -85,6 +85,8 @@ COMMANDS = _Commands(
         "memory get": "work.memories.get",
         "memory list": "work.memories.ls",
         "memory rm": "work.memories.rm",
+        "publish": "work.messages.publish",
+        "subscribe": "work.messages.subscribe",
         "task submit": "work.tasks.submit",
         "task list": "work.tasks.list_",
         "task show": "work.tasks.show",
@@ -217,7 +219,7 @@ _HELP = (
 )
 _HELP_OPTIONS = {"help_option_names": ["--help", "-h"]}
 _NEGATIVE_NUMBERS = {"ignore_unknown_options": True}  # in `memory put KEY -5`, -5 is a value
-_TAKE_NUMBERS = ("memory put", "memory add", "memory discard", "memory incr")
+_TAKE_NUMBERS = ("memory put", "memory add", "memory discard", "memory incr", "publish")
 
 
 def build(paths: Iterable[str] = COMMANDS) -> typer.Typer:

@@ -129,10 +129,15 @@ class NodeConfig:
     capabilities: Capabilities = field(default_factory=Capabilities)
     agents: tuple[Pool, ...] = ()  # the pools on this machine
 
-    flush_interval: int = seconds(0.01)  # own writes within this interval share a batch
+    flush_shortest: int = seconds(0.0025)  # between two own batches; members accept 500 messages a second
+    flush_per_member: int = seconds(0.000625)  # that interval is at least this long for each other member
+    flush_interval: int = seconds(0.01)  # but at most this long while only this swarm writes
     flush_longest: int = seconds(0.1)  # the upper limit of that interval while other swarms write too
     flush_ops: int = 256
     flush_bytes: int = 240 * 1024
+    publish_rate: int = 16 * 1024 * 1024  # bytes of messages a second, summed over the members that receive them
+    max_queued_publish_bytes: int = 4 * 1024 * 1024
+    max_long_polls: int = 96  # waiting subscriptions and watches; leaves room for other requests
 
     direct_members: int = 16  # with at most this many members, batches also go directly to each
     seek_pause: int = seconds(1)  # between two SEEK messages to new links

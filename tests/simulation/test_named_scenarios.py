@@ -26,6 +26,7 @@ SIZES: dict[str, dict[int, int]] = {
     "founding": {1: 20, 3: 20, 7: 20},
     "projects": {3: 20},
     "decisions": {1: 10},
+    "messages": {3: 15},
     "random": {1: 30, 2: 30},
 }
 REPEATS = {("partition", 7), ("founding", 7)}  # `make soak` runs these larger federations

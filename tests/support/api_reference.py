@@ -214,6 +214,8 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "review accept": (AcceptedReview,),
     **dict.fromkeys(("memory put", "memory add", "memory discard", "memory rm"), (results.Written,)),
     "memory incr": (results.Counted,),
+    "publish": (results.Published,),
+    "subscribe": (results.Delivery,),
     "memory list": (results.Keys,),
     **dict.fromkeys(("propose", "federation expel", "federation reinstate"), (Opened, results.ProvenDecision)),
     "proposals": (results.Proposals,),

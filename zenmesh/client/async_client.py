@@ -17,10 +17,12 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, Ty
 
 import anyio
 import anyio.from_thread
+import anyio.lowlevel
 import anyio.to_thread
 
 from zenmesh.client.client import Client
 from zenmesh.client.memory import Memory
+from zenmesh.client.messages import Message, Subscription
 from zenmesh.client.session import RECONNECT_S, Restrictions
 from zenmesh.client.target import StrPath
 from zenmesh.client.task import Task
@@ -188,6 +190,50 @@ class AsyncMemory(_Wrapper[Memory]):
     keys = _call(Memory.keys)
 
 
+class AsyncSubscription(_Wrapper[Subscription]):
+    """The asynchronous version of `Subscription`. Use it with `async for` and `async with`.
+
+    Cancelling a wait for the next message never loses a message. `on_gap` runs in the event loop, and may be
+    async.
+    """
+
+    @property
+    def cursor(self) -> str:
+        """The position after the last message or gap that was returned. Pass it to `subscribe` to resume there."""
+        return self._sync.cursor
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        self._sync.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Message:
+        sync, pages = self._sync, self._sync._pages()
+        await anyio.lowlevel.checkpoint()
+        while not sync._closed:
+            if not sync._items:
+                sync._store(await in_thread(pages.__next__))
+            elif isinstance(item := sync._take(), Message):
+                return item
+            elif isinstance(result := sync._report(item), Awaitable):
+                await result
+        raise StopAsyncIteration
+
+    close = _call(Subscription.close)
+
+
+def _async_subscription(method: Callable[P, Subscription]) -> Callable[P, AsyncSubscription]:
+    @functools.wraps(method)
+    def wrapped(*args: P.args, **kwargs: P.kwargs) -> AsyncSubscription:
+        return AsyncSubscription(method(*args, **kwargs))
+
+    return wrapped
+
+
 class AsyncClient(_Wrapper[Client]):
     """The asynchronous version of `Client`, for asyncio and trio. It has the same arguments and methods.
 
@@ -274,4 +320,7 @@ class AsyncClient(_Wrapper[Client]):
     vote = _call(Client.vote)
     decision = _call(Client.decision)
     decisions = _call(Client.decisions)
+    publish = _call(Client.publish)
+    publish_many = _call(Client.publish_many)
+    subscribe = _call(_async_subscription(Client.subscribe))
     follow_decisions = _iterate(Client.follow_decisions)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Literal, Self, Unpack, cast
 import zenmesh.conversation.listing as listing
 from zenmesh.client.batch import Batch
 from zenmesh.client.memory import Memory
+from zenmesh.client.messages import Subscription, publish
 from zenmesh.client.packing_ahead import PackingAhead
 from zenmesh.client.projects import at_project, find_project, projects_in
 from zenmesh.client.session import POLL_S, RECONNECT_S, Restrictions, Session, without_none
@@ -33,7 +34,7 @@ from zenmesh.codes import Coded
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.waiting import Deadline
 from zenmesh.conversation.settings import restricted
-from zenmesh.errors import NoQuorum, UsageError
+from zenmesh.errors import MessagesMissed, NoQuorum, UsageError
 from zenmesh.project.command_text import check_commands
 
 if TYPE_CHECKING:
@@ -653,6 +654,38 @@ class Client:
     def decisions(self, since: int = 0) -> list[results.Decision]:
         """List the federation's decisions, starting at the consensus height `since`."""
         return list(self._session.retry("decisions", {"since": since})["decisions"])
+
+    def publish(self, topic: str, value: object, *, replicated: bool = False) -> None:
+        """Publish a JSON value to all members, and return once this node has persisted it.
+
+        With `replicated=True`, also wait until enough other members have stored it. Raises `UsageError` if the
+        message exceeds 16,000 bytes.
+        """
+        publish(self._session, topic, [value], replicated)
+
+    def publish_many(self, topic: str, values: Iterable[object], *, replicated: bool = False) -> None:
+        """Publish each value as a message, in order. This is much faster than calling `publish` in a loop.
+
+        Up to 160,000 bytes are published atomically. Larger batches are split into several requests.
+        """
+        publish(self._session, topic, values, replicated)
+
+    def subscribe(
+        self,
+        prefix: str = "",
+        *,
+        cursor: str | None = None,
+        replay: bool = False,
+        timeout: float | None = None,
+        on_gap: Callable[[MessagesMissed], object] | None = None,
+    ) -> Subscription:
+        """Subscribe to the topics that start with `prefix`, and return an iterator over their messages.
+
+        The subscription starts now, or after `cursor`. Without a cursor, `replay=True` starts with the oldest
+        retained messages. If messages were missed, iteration calls `on_gap`, or raises `MessagesMissed` if that is
+        None. It raises `WaitTimeout` if no message arrives for `timeout` seconds.
+        """
+        return Subscription(self._session, prefix, cursor, replay, timeout, on_gap)
 
     def follow_decisions(self, since: int = 0, timeout: float | None = None) -> Generator[results.FollowedDecision]:
         """Yield each decision starting at height `since`, then wait for new ones. The order is the same on every

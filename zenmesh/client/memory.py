@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
+from contextlib import suppress
+from hashlib import sha256
 from typing import Any
 
 from zenmesh.client.session import Session, without_none
 from zenmesh.common.waiting import Deadline
-from zenmesh.errors import OperationFailed
+from zenmesh.errors import OperationFailed, UsageError
 
 _MISSING = object()
 
@@ -35,21 +37,37 @@ class Memory:
         return self._get(key, default, swarm, Deadline())
 
     def watch(
-        self, key: str, *, swarm: str | None = None, timeout: float | None = None, interval_s: float = 0.2
+        self,
+        key: str | None = None,
+        *,
+        swarm: str | None = None,
+        timeout: float | None = None,
+        interval_s: float = 0.2,
+        prefix: str | None = None,
     ) -> Generator[Any]:
         """Yield the value of `key` once it exists, and again whenever it changes. Yield None when it is removed.
 
-        The key is polled every `interval_s` seconds, so faster changes are coalesced. Raises `WaitTimeout` once
-        `timeout` seconds have passed since the watch started.
+        With `prefix` instead of `key`, watch all keys that start with it, and yield `(key, value)` pairs.
+
+        The node pushes each change. If a key changes again before you read it, you get only its latest value. Raises
+        `WaitTimeout` once `timeout` seconds have passed since the watch started. `interval_s` is the polling
+        interval for connections that cannot push changes, such as an older node or a task's socket.
         """
-        deadline = Deadline(timeout, f"the watch of {key!r} did not end")
-        last = repr(_MISSING)  # compare reprs: the caller may mutate the value, and 1 == True
-        while True:
-            value = self._get(key, _MISSING, swarm, deadline)
-            if repr(value) != last:
-                last = repr(value)
-                yield None if value is _MISSING else value
-            deadline.pause(interval_s)
+        start = key if prefix is None else prefix
+        if start is None or None not in (key, prefix):
+            raise UsageError("watch requires either a key or a prefix")
+        deadline = Deadline(timeout, f"the watch of {start!r} did not end")
+        known: dict[str, bytes] = {}  # digests of reprs: the caller may mutate a value, and 1 == True
+        for values, complete in self._changes(start, prefix is None, swarm, deadline, interval_s):
+            if complete:
+                values = dict.fromkeys(known, _MISSING) | values
+            for name, value in values.items():
+                digest = None if value is _MISSING else sha256(repr(value).encode()).digest()
+                if known.pop(name, None) != digest:
+                    shown = None if value is _MISSING else value
+                    yield shown if prefix is None else (name, shown)
+                if digest is not None:
+                    known[name] = digest
 
     def add(self, key: str, element: object, *, replicated: bool = False) -> None:
         """Add a JSON value to the shared set at `key`."""
@@ -81,6 +99,20 @@ class Memory:
         )
         return sorted(key for keys in found["keys"].values() for key in keys)
 
+    def _changes(
+        self, prefix: str, exact: bool, swarm: str | None, deadline: Deadline, interval_s: float
+    ) -> Iterator[tuple[dict[str, Any], bool]]:
+        """Yield the values of the keys that may have changed, and whether those are all the matching keys."""
+        fields = without_none(prefix=prefix, exact=exact, swarm=swarm)
+        with suppress(UsageError):  # the operation is unavailable; polling raises any other error again
+            for page in self._session.follow("memory/watch", fields, deadline, _has_changes):
+                omitted = {key: self._get(key, _MISSING, swarm, deadline) for key in page["omitted"]}
+                yield page["values"] | omitted | dict.fromkeys(page["removed"], _MISSING), page["complete"]
+        while True:
+            keys = [prefix] if exact else self.keys(prefix, swarm=swarm)
+            yield {key: self._get(key, _MISSING, swarm, deadline) for key in keys}, True
+            deadline.pause(interval_s)
+
     def _get(self, key: str, default: Any, swarm: str | None, deadline: Deadline) -> Any:
         operation, fields = "memory/get" if swarm else "shared/get", without_none(key=key, swarm=swarm)
         try:
@@ -89,3 +121,7 @@ class Memory:
             if key not in self.keys(key, swarm=swarm):
                 return default
         return self._session.retry(operation, fields, deadline)["value"]
+
+
+def _has_changes(page: dict[str, Any]) -> bool:
+    return bool(page["complete"] or page["values"] or page["removed"])

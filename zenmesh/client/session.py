@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import threading
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeVar
 
@@ -86,6 +87,24 @@ class Session:
         while True:
             yield self._reconnecting(ask, deadline)
             deadline.pause(_LAST_SECOND_S if deadline.left_s < 1 else 0)
+
+    def follow(
+        self, operation: str, fields: Fields, deadline: Deadline, is_new: Callable[[dict[str, Any]], bool]
+    ) -> Iterator[dict[str, Any]]:
+        """Long-poll an operation, passing the `cursor` of each response to the next request.
+
+        Raises WaitTimeout at the deadline.
+        """
+
+        def ask() -> dict[str, Any]:
+            return self.call(operation, {**fields, "wait_s": min(POLL_S, deadline.left_s)})
+
+        while True:
+            again = time.monotonic() + _RETRY_S  # a node with too many waiting requests responds immediately
+            page = self._reconnecting(ask, deadline)
+            fields = {**fields, "cursor": page["cursor"]}
+            yield page
+            deadline.pause(0 if is_new(page) else max(0.0, again - time.monotonic()))
 
     def has(self, feature: str) -> bool:
         """Return True if the node supports a feature. A missing feature is rechecked, in case of an upgrade."""

@@ -54,12 +54,16 @@ from mesh.protocol.node.reporting import Reporting
 from mesh.protocol.node.status import Status
 from mesh.protocol.replication.anti_entropy import AntiEntropy
 from mesh.protocol.replication.carried_entries import CarriedEntries
+from mesh.protocol.replication.long_polls import LongPolls
 from mesh.protocol.replication.memory import Memory
 from mesh.protocol.replication.own_entries import OwnEntries
 from mesh.protocol.replication.own_log_check import DiskReport, OwnLogCheck
+from mesh.protocol.replication.publishing import Publishing
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.shared import SharedMemory
 from mesh.protocol.replication.signing import Signing
+from mesh.protocol.replication.subscriptions import Subscriptions
+from mesh.protocol.replication.watches import Watches
 from mesh.protocol.replication.writer import Writer
 from mesh.protocol.work.directory.known_pools import KnownPools
 from mesh.protocol.work.directory.own_agents import OwnAgents
@@ -83,7 +87,7 @@ def make_services(
     fleet = Holder(context)
     queens = QueensRule(context, driver, voting, fleet)
     authority = CreatorRule(context, queens, lambda: own_log.confirmed)
-    shared = SharedMemory(context, writer)
+    shared, polls = SharedMemory(context, writer), LongPolls(context)
     probes, relays = Probes(context), Relays(context)
     detector = Detector(context, driver, probes)
     tickets = Tickets(context, signing, writer)
@@ -130,9 +134,13 @@ def make_services(
         *work_services(context, shared.commands(), archive, contact.may_be_replaced),
         FormerMembers(context),  # after all services that store data about members
         shared,
+        Publishing(context, signing, writer),
+        Subscriptions(context, polls),
+        Watches(context, polls, shared),
         writer,  # after all services that write
         LifecycleTracker(context, signing, sync),
         OwnEntries(context, writer, sync),  # after the lifecycle, which it waits for
+        polls,  # after all services that change a log
     ]
     own_agents = _find(services, OwnAgents)
     directory = Directory(context, announcing, own_agents, _find(services, KnownPools))

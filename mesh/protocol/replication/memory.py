@@ -120,7 +120,7 @@ def get(operation: MemoryGet, context: Context) -> Outcome:
             return Success(result=results.Values(key=operation.key, values=values))
         message = f"key {operation.key!r} not found in this node's copy of any swarm's memory"
         return _absent(message, operation.key, context)
-    found = _find_swarm(operation.swarm, context)
+    found = find_swarm(operation.swarm, context)
     if isinstance(found, Failure):
         return found
     entry = context.replica.get(found, COLLECTION, operation.key)
@@ -136,7 +136,7 @@ def list_keys(operation: MemoryList, context: Context) -> Outcome:
     """Return the matching keys as `{swarm: [keys]}`, sorted."""
     swarms = context.replica.swarms()
     if operation.swarm is not None:
-        swarm = _find_swarm(operation.swarm, context)
+        swarm = find_swarm(operation.swarm, context)
         if isinstance(swarm, Failure):
             return swarm
         swarms = [swarm]
@@ -169,7 +169,7 @@ def _readable(value: bytes) -> object:
         return None
 
 
-def _find_swarm(text: str, context: Context) -> SwarmId | Failure:
+def find_swarm(text: str, context: Context) -> SwarmId | Failure:
     """Find a member by name or hex ID."""
     member = context.chain.member(swarm_named(context.chain, text))
     if member is None:

@@ -249,20 +249,24 @@ class SharedMemory(Service):
     # reading
 
     def _get(self, request_id: int, operation: SharedGet, now: Instant, out: Outbox) -> None:
-        key, latest = operation.key, self._context.latest_stamp(now)
+        found = self.read(operation.key, now)
+        out.reply(request_id, _missing(operation.key) if found is None else Success(result=found))
+
+    def read(self, key: str, now: Instant) -> results.SharedValue | None:
+        """Return the value, set or counter at `key`, or None if there is none."""
+        latest = self._context.latest_stamp(now)
         kind = self._shared.kind(key, latest)
         value: object
         match kind:
             case None:
-                out.reply(request_id, _missing(key))
-                return
+                return None
             case Kind.VALUE:
-                value = _readable(self._shared.value(key, latest) or b"")
+                value = raw_json(self._shared.value(key, latest) or b"")
             case Kind.SET:
-                value = [_readable(element) for element in self._shared.elements(key, latest)]
+                value = [raw_json(element) for element in self._shared.elements(key, latest)]
             case Kind.COUNT:
                 value = self._count(key)
-        out.reply(request_id, Success(result=results.SharedValue(key=key, kind=kind.value, value=value)))
+        return results.SharedValue(key=key, kind=kind.value, value=value)
 
     def _list(self, request_id: int, operation: SharedList, now: Instant, out: Outbox) -> None:
         rows = self._shared.keys(operation.prefix, self._context.latest_stamp(now), operation.after)
@@ -296,7 +300,7 @@ def _answered(handler: OnCommand) -> OnCommand:
     return handle
 
 
-def _readable(value: bytes) -> object:
+def raw_json(value: bytes) -> object:
     """Return a JSON text unchanged, or None if it is invalid."""
     try:
         parse_json(value)

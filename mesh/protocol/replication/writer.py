@@ -1,6 +1,6 @@
 """Writes this swarm's own log. Writes become signed batches, and a batch is sent only once it is durable.
 
-Writes within `flush_interval` of each other share a batch, and a write after a pause is flushed immediately. A batch
+Writes in quick succession share a batch (`BatchPace`), and a write after a pause is flushed immediately. A batch
 is composed (signed and applied), persisted, acknowledged, and only then sent. It is sent directly to every connected
 member if the federation is small or writes are frequent. It is gossiped at most twice a second, because gossip is
 expensive, unless `gossip_writes` is set. Either path may drop a batch, and anti-entropy repairs the loss.
@@ -27,13 +27,14 @@ from mesh.protocol.effects import Publish, RecordKind, Reply
 from mesh.protocol.messages import Held
 from mesh.protocol.outbox import Outbox, pack
 from mesh.protocol.peers.links import Link
+from mesh.protocol.replication.batch_pace import BatchPace, Stream
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.signing import Signing
 from mesh.protocol.topics import state_topic
 from mesh.protocol.trace import TraceKind
 from wire.errors import UsageError
 from wire.ids import SwarmId
-from wire.time import SECOND, HlcClock, Instant, hlc_of, seconds
+from wire.time import HlcClock, Instant, hlc_of, seconds
 from wire.types import Channel, MessageType
 from zenmesh import results
 
@@ -41,6 +42,7 @@ TIDY_PAUSE = seconds(10)  # the pause after all obsolete entries of a full log w
 CORRECTION_PAUSE = seconds(1)  # between two attempts at a clock correction
 
 Finish = Callable[[Op | None, int], Op]
+Result = Mapping[str, object]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -63,32 +65,10 @@ class _Waiting:
     """A `--replicated` write that is durable here and waits for others."""
 
     request_id: int
-    key: str
-    result: dict[str, object]
+    what: str
+    result: Result
     author: Author
     seq: int
-
-
-class _BatchInterval:
-    """Computes the interval between batches. Each batch costs every member some milliseconds of CPU, so concurrent
-    writers share the rate that a single writer may use.
-    """
-
-    def __init__(self, context: Context) -> None:
-        self._context = context
-        self._looked: Instant = 0
-        self._seqs: dict[Author, int] = {}
-        self._writing = 1  # logs that grew within a second
-
-    def interval(self, now: Instant) -> int:
-        """Return the time from a batch written now to the next one."""
-        config, since = self._context.config, now - self._looked
-        if since >= SECOND:
-            seqs = {row.author: row.seq for row in self._context.replica.rows()}
-            grown = sum(seq > self._seqs.get(author, 0) for author, seq in seqs.items())
-            self._writing = max(1, grown) if since < 2 * SECOND else 1
-            self._looked, self._seqs = now, seqs
-        return min(self._writing * config.flush_interval, config.flush_longest)
 
 
 class Writer(Service):
@@ -103,8 +83,7 @@ class Writer(Service):
         self._waiting: list[_Waiting] = []
         self._acks: dict[SwarmId, dict[Author, int]] = {}
         self._clock = HlcClock()
-        self._interval = _BatchInterval(context)
-        self._next_flush: Instant = 0
+        self.pace = BatchPace(context)
         self._next_gossip: Instant = 0
         self._next_tidy: Instant = 0
         self._next_correction: Instant = 0
@@ -139,17 +118,17 @@ class Writer(Service):
         return len(self._pending)
 
     def flush(self, now: Instant, out: Outbox) -> None:
-        """Write the pending writes if `flush_interval` is over or a batch is full. Otherwise set a timer."""
+        """Write the pending writes if the next batch is due or full. Otherwise set a timer."""
         if self._context.ahead_ms(self._context.me.author, now) and now >= self._next_correction:
             self._correct_clock(now, out)
         if not self._pending:
             return
         config = self._context.config
         full = len(self._pending) >= config.flush_ops or self._pending_bytes >= config.flush_bytes
-        if now < self._next_flush and not full:
-            self._context.timers.set("flush", self._next_flush, self.end_step)
+        if now < (due := self.pace.due(Stream.MEMORY)) and not full:
+            self._context.timers.set("flush", due, self.end_step)
             return
-        self._next_flush = now + self._interval.interval(now)
+        self.pace.wrote(Stream.MEMORY, now)
         self.flush_all(now, out)
 
     def refuse(self, reason: str, out: Outbox) -> None:
@@ -171,11 +150,19 @@ class Writer(Service):
         if not self._context.signing or self._contact.closed(now):
             return False
         try:
-            batch, _ = self._sign(ops, self._stamp(0, now), out)
+            self.write(ops, now, out)
         except UsageError:
             return False
-        self._disseminate(batch, now, out)
         return True
+
+    def write(self, ops: Sequence[Op], now: Instant, out: Outbox, replicated: bool = False) -> int:
+        """Write and send one batch, and return its number. The caller must check that this node may write.
+
+        Raises UsageError if the log is full.
+        """
+        batch, seq = self._sign(ops, self._stamp(0, now), out)
+        self._disseminate(batch, now, out, replicated)
+        return seq
 
     def _take_batch(self) -> list[Write]:
         taken: list[Write] = []
@@ -269,17 +256,21 @@ class Writer(Service):
             "durable": True,
             "replicated": write.replicated,
         }
-        result = {**written, **write.told()}
-        if not write.replicated:
-            success = Success(result=result)
-            out.add(Reply(request_id=write.request_id, outcome=success, until=self._contact.until(now)))
+        self.acknowledge(write.request_id, repr(key), {**written, **write.told()}, write.replicated, seq, now, out)
+
+    def acknowledge(
+        self, request_id: int, what: str, result: Result, replicated: bool, seq: int, now: Instant, out: Outbox
+    ) -> None:
+        """Reply to a request once batch `seq` is durable, or replicated. `what` names the write in an error."""
+        if not replicated:
+            out.add(Reply(request_id=request_id, outcome=Success(result=result), until=self._contact.until(now)))
             return
         deadline = now + self._context.config.replicated_deadline
-        waiting = _Waiting(request_id=write.request_id, key=key, result=result, author=author, seq=seq)
+        waiting = _Waiting(request_id=request_id, what=what, result=result, author=self._context.me.author, seq=seq)
         self._waiting.append(waiting)
-        self._context.timers.set(("replicated", write.request_id), deadline, partial(self._give_up, waiting))
+        self._context.timers.set(("replicated", request_id), deadline, partial(self._give_up, waiting))
 
-    def _disseminate(self, batch: bytes, now: Instant, out: Outbox) -> None:
+    def _disseminate(self, batch: bytes, now: Instant, out: Outbox, replicated: bool = False) -> None:
         """Send a batch on all links, or by gossip. Gossip reaches each node several times and can fill a slow link.
 
         Both are used if a small federation is not fully linked, and if a write waits for others: they acknowledge
@@ -292,7 +283,7 @@ class Writer(Service):
         gossip = is_due or config.gossip_writes
         if gossip:
             self._next_gossip = now + config.gossip_interval
-        if small or not gossip or self._waiting:
+        if small or not gossip or replicated or self._waiting:
             for link in context.links.members():
                 out.send(link.peer, Channel.MESH, MessageType.BATCH, batch)
         if gossip:
@@ -331,7 +322,7 @@ class Writer(Service):
     def _give_up(self, waiting: _Waiting, now: Instant, out: Outbox) -> None:
         self._waiting.remove(waiting)
         message = (
-            f"{waiting.key!r} was saved on this node (record {waiting.seq}), but too few other members confirmed it"
+            f"{waiting.what} was saved on this node (record {waiting.seq}), but too few other members confirmed it"
             " before the timeout. It will be replicated as soon as they are reachable: see `zenmesh peers`."
         )
         out.reply(waiting.request_id, _failure(FailureKind.NO_QUORUM, message, 5.0))

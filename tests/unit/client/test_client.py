@@ -183,11 +183,12 @@ async def test_callers_beyond_the_limit_of_connections_wait_their_turn(tmp_path:
 
 
 async def test_a_cancelled_wait_frees_its_thread() -> None:
-    node, ended = zenmesh.Client(Scripted(lambda *_: {"value": 1})), threading.Event()
+    page = {"values": {"key": 1}, "removed": [], "omitted": [], "complete": True, "cursor": "1"}
+    node, ended = zenmesh.Client(Scripted(lambda *_: page)), threading.Event()
 
     def watch() -> None:
         try:
-            for _ in node.memory.watch("key", interval_s=3600):
+            for _ in node.memory.watch("key"):
                 trio.from_thread.run_sync(scope.cancel)
         finally:
             ended.set()

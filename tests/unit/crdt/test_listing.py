@@ -9,6 +9,7 @@ import pytest
 from crdt import namespace
 from crdt.ops import Op, OpKind
 from crdt.owner_log import Flag
+from crdt.sorted_keys import SortedKeys
 from tests.support.replicas import LogWriter
 from tests.support.sync_pair import Ring
 from tests.unit.crdt.test_shared import write
@@ -42,3 +43,8 @@ def test_only_the_matches_are_read(monkeypatch: pytest.MonkeyPatch) -> None:
     write(writer, *(op(OpKind.PUT, f"{number:03}") for number in range(200)))
     monkeypatch.setattr(namespace, "decode_entry", lambda raw, term: read.append(raw) or decode(raw, term))
     assert len(listed(writer, "07")) == len(read) == 10
+
+
+def test_sorted_keys_can_be_counted_and_reversed() -> None:
+    keys = SortedKeys("bca")
+    assert (len(keys), list(reversed(keys))) == (3, ["c", "b", "a"])

@@ -7,10 +7,12 @@ import pytest
 from crdt.ops import Op, OpKind
 from mesh.protocol.commands import Failure, FailureKind, MemoryPut, Success
 from mesh.protocol.config import NodeConfig
+from mesh.protocol.core.context import Context
 from mesh.protocol.core.timers import Timers
 from mesh.protocol.effects import Publish, Reply, Send
 from mesh.protocol.events import Command
 from mesh.protocol.outbox import Outbox
+from mesh.protocol.replication.batch_pace import BatchPace, Stream
 from mesh.protocol.replication.memory import COLLECTION
 from mesh.protocol.replication.quorum_contact import QuorumContact
 from mesh.protocol.replication.signing import Signing
@@ -55,7 +57,7 @@ def test_after_a_batch_a_write_waits_until_the_next_is_full_or_due(size: int, la
 @pytest.mark.long
 @pytest.mark.parametrize(("writers", "batches"), [(1, range(90, 101)), (3, range(28, 36))])
 def test_concurrent_writers_share_the_batch_rate_of_one_writer(writers: int, batches: range) -> None:
-    sim = formed("alpha", "beta", "gamma")
+    sim = formed("alpha", "beta", "gamma", config=NodeConfig(flush_shortest=SECOND // 100))
     context = sim.node("alpha").context
     counts = []
     for second in range(4):
@@ -116,3 +118,17 @@ def test_a_replicated_write_waits_to_the_end_of_its_time() -> None:
     assert answer.outcome.kind is FailureKind.NO_QUORUM
     timers.tick(now + 2 * PATIENCE, out)
     assert len(out.effects) == 1
+
+
+@pytest.mark.parametrize(
+    ("members", "gossip", "size", "per_second"),
+    [(3, False, 0, 400), (9, False, 0, 200), (100, False, 0, 100), (3, True, 0, 100), (65, False, 128 * 1024, 2)],
+)
+def test_the_batch_rate_falls_as_the_federation_grows(
+    members: int, gossip: bool, size: int, per_second: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sim = formed("alpha", config=NodeConfig(gossip_writes=gossip))
+    monkeypatch.setattr(Context, "population", lambda context: members)
+    pace, now = BatchPace(sim.node("alpha").context), sim.world.now + 10 * SECOND
+    pace.wrote(Stream.MESSAGES, now, size)
+    assert pace.due(Stream.MESSAGES) - now == SECOND // per_second

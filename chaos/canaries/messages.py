@@ -1,0 +1,21 @@
+"""An injected bug that loses published messages silently."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from chaos.canaries.patching import plant
+from chaos.simulator.host import Running
+from chaos.simulator.rules import Rules
+from mesh.protocol.replication.subscriptions import Cursor, Subscriptions, Unread
+from zenmesh.results import Delivery
+
+
+class SilentGap(Rules):
+    """A subscriber that has fallen behind the ring continues with the oldest message, and is not told."""
+
+    def booted(self, process: Running) -> None:
+        def deliver(service: Subscriptions, unread: Unread, prefix: str, cursor: Cursor) -> Iterator[Delivery]:
+            return (item for item in Subscriptions._deliver(service, unread, prefix, cursor) if item["kind"] != "gap")
+
+        plant(process.node.services.find(Subscriptions)._deliver, deliver)

@@ -1,0 +1,86 @@
+"""`zenmesh publish` and `zenmesh subscribe`: send messages to all members, and receive them by topic."""
+
+from __future__ import annotations
+
+import sys
+from itertools import islice
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from frontends.cli.asking import Result, node_of, print_json, print_result, typed_text, warn
+from frontends.cli.options import CredentialsOption, JsonOption, NodeOption
+from frontends.cli.work.memories import PIPED, ReplicatedOption, parsed
+from wire.errors import UsageError
+from wire.text import clean
+from zenmesh.errors import MessagesMissed
+
+
+def publish(
+    topic: Annotated[str, typer.Argument(metavar="TOPIC", help="The topic, such as orders/new.")],
+    value: Annotated[str, typer.Argument(metavar="JSON", help="The message, as JSON. Use - to read standard input.")],
+    replicated: ReplicatedOption = False,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+) -> None:
+    """Publish a message to all members. Waits until it is durable on this node."""
+    text = typed_text(value)
+    found = parsed(text, "the message") if value != "-" else parsed(text, "standard input", PIPED)
+    fields = {"topic": topic, "value": found, "replicated": replicated}
+    print_result(node_of(home, credentials).call("messages/publish", fields), as_json, _show_published)
+
+
+def subscribe(
+    prefix: Annotated[str, typer.Argument(metavar="PREFIX", help="Receive only topics with this prefix.")] = "",
+    replay: Annotated[bool, typer.Option("--replay", help="Start with the oldest retained messages.")] = False,
+    cursor_file: Annotated[
+        Path | None,
+        typer.Option("--cursor-file", metavar="FILE", help="Save the position in this file, and resume from it."),
+    ] = None,
+    count: Annotated[int | None, typer.Option("--count", metavar="N", min=1, help="Exit after N messages.")] = None,
+    home: NodeOption = None,
+    as_json: JsonOption = False,
+    credentials: CredentialsOption = None,
+) -> None:
+    """Print messages as they arrive, one per line. Warns if any were missed."""
+
+    def on_gap(gap: MessagesMissed) -> None:
+        if as_json:
+            print_json({"kind": "gap", "swarm": gap.swarm, "missed": gap.missed, "cursor": gap.cursor})
+        else:
+            warn(str(gap))
+        _save(cursor_file, gap.cursor)
+
+    node = node_of(home, credentials)
+    with node.subscribe(prefix, cursor=_load(cursor_file), replay=replay, on_gap=on_gap) as messages:
+        _save(cursor_file, messages.cursor)
+        for message in islice(messages, count):
+            if not as_json:
+                print(clean(f"{message.swarm} {message.topic}").replace("\n", " "), end=" ")
+            print_json({"kind": "message", **message._asdict()} if as_json else message.value)
+            _save(cursor_file, message.cursor)
+
+
+def _load(file: Path | None) -> str | None:
+    try:
+        return file.read_text(errors="replace").strip() or None if file and file.exists() else None
+    except OSError as error:
+        raise UsageError(f"cannot read {file}: {error.strerror}") from None
+
+
+def _save(file: Path | None, cursor: str) -> None:
+    """Flush the output, and then save the cursor. In this order, a crash can repeat a message but not lose one."""
+    sys.stdout.flush()
+    if file is not None:
+        try:
+            (draft := file.with_name(f"{file.name}.tmp")).write_text(f"{cursor}\n")
+            draft.replace(file)
+        except OSError as error:
+            raise UsageError(f"cannot write {file}: {error.strerror}") from None
+
+
+def _show_published(result: Result) -> None:
+    stored = "replicated to enough other members" if result["replicated"] else "saved locally"
+    print(clean(f"published on {result['topic']} ({stored})"))

@@ -1,0 +1,158 @@
+"""Tells clients when keys in the shared memory, or in one swarm's memory, change.
+
+After the first watch, the node keeps a bounded journal of the keys that batches touch. A cursor is a position in that
+journal. If the journal cannot say what changed, for example after a restart or a snapshot, the client gets all
+matching keys and compares them with those that it knows.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import islice
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from crdt.clock_corrections import CLOCK
+from crdt.ops import Author, decode_op
+from crdt.shared import COUNTS, SETS, VALUES
+from mesh.protocol.commands import Failure, ServiceOperation, operation
+from mesh.protocol.core.context import Context
+from mesh.protocol.core.service import OnCommand, Service
+from mesh.protocol.outbox import Outbox
+from mesh.protocol.replication.long_polls import LongPolls
+from mesh.protocol.replication.memory import COLLECTION, find_swarm
+from mesh.protocol.replication.shared import SharedMemory, raw_json
+from wire.ids import SwarmId
+from wire.time import SECOND, Instant
+from zenmesh import results
+
+JOURNAL = 4096  # keys
+PAGE_BYTES = 512 * 1024
+
+
+@operation("memory/watch")
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WatchMemory(ServiceOperation):
+    """Return the keys that changed after a cursor. To watch, repeat the request with each response's cursor."""
+
+    prefix: str = ""
+    """Only watch keys that start with this prefix."""
+    exact: bool = False
+    """Only watch the key that equals `prefix`."""
+    swarm: str | None = None
+    """The name or ID of the swarm whose namespace to watch. If null, watch the shared keys."""
+    cursor: str | None = None
+    """The `cursor` of the previous response. If null, return all matching keys."""
+    wait_s: Annotated[float, Meta(ge=0, le=3600)] = 0.0
+    """How long to wait if nothing has changed, in seconds."""
+
+    def patience_s(self) -> float:
+        return self.wait_s
+
+
+@dataclass(slots=True)
+class _Watch:
+    command: WatchMemory
+    swarm: SwarmId | None  # None for the shared keys
+    position: int  # in the journal; -1 if unknown
+
+    def matches(self, key: str) -> bool:
+        return key == self.command.prefix if self.command.exact else key.startswith(self.command.prefix)
+
+
+class Watches(Service):
+    """Answers the `memory/watch` operation."""
+
+    def __init__(self, context: Context, polls: LongPolls, shared: SharedMemory) -> None:
+        self._context = context
+        self._polls = polls
+        self._shared = shared
+        self._journal: deque[tuple[SwarmId | None, str]] = deque(maxlen=JOURNAL)
+        self._position = 0  # of the journal's end
+        self._run = f"{context.me.boot_nonce[:8].hex()}-"  # positions are valid only until the node restarts
+        self._policies = dict(context.chain.standing.policies)
+
+    def commands(self) -> Mapping[type, OnCommand]:
+        return {WatchMemory: self._serve}
+
+    def chain_grew(self, now: Instant, out: Outbox) -> None:
+        if self._policies != self._context.chain.standing.policies:  # a policy can hide a swarm's writes
+            self._policies = dict(self._context.chain.standing.policies)
+            self._reset()
+
+    def _serve(self, request_id: int, command: WatchMemory, now: Instant, out: Outbox) -> None:
+        swarm = None if command.swarm is None else find_swarm(command.swarm, self._context)
+        if isinstance(swarm, Failure):
+            out.reply(request_id, swarm)
+            return
+        self._context.replica.on_change = self._record
+        run, dash, number = (command.cursor or "").partition("-")
+        position = int(number) if run + dash == self._run and number.isdecimal() else -1
+        self._polls.serve(request_id, partial(self._read, _Watch(command, swarm, position)), command.wait_s, now, out)
+
+    def _record(self, author: Author, ops: Sequence[bytes] | None) -> None:
+        if ops is None:
+            self._reset()
+        for op in map(decode_op, ops or ()):
+            if op.collection == CLOCK:
+                self._reset()
+            elif op.collection in (COLLECTION, VALUES, SETS, COUNTS):
+                self._journal.append((author.swarm if op.collection == COLLECTION else None, op.key))
+                self._position += 1
+
+    def _reset(self) -> None:
+        """Invalidate all cursors, because any key may have changed."""
+        self._journal.clear()
+        self._position += 1
+        self._polls.wake()
+
+    def _read(self, watch: _Watch, now: Instant) -> tuple[results.MemoryChanges, bool]:
+        self._follow_clock(now)
+        behind, watch.position = self._position - watch.position, self._position
+        complete = behind > len(self._journal) or behind < 0
+        if complete:
+            keys = self._all_keys(watch, now)
+        else:
+            touched = reversed(list(islice(reversed(self._journal), behind)))
+            keys = dict.fromkeys(key for swarm, key in touched if swarm == watch.swarm and watch.matches(key))
+        cursor = f"{self._run}{self._position}"
+        changes = results.MemoryChanges(values={}, removed=[], omitted=[], complete=complete, cursor=cursor)
+        size = 0
+        for key in keys:
+            if size >= PAGE_BYTES:
+                changes["omitted"].append(key)
+            elif (text := self._json_at(watch.swarm, key, now)) is not None:
+                changes["values"][key] = msgspec.Raw(text)
+                size += len(key) + len(text)
+            elif not complete:
+                changes["removed"].append(key)
+        return changes, complete or bool(keys)
+
+    def _follow_clock(self, now: Instant) -> None:
+        """Check all keys again in a second if a log is stamped in the future: its writes appear as time passes."""
+        context = self._context
+        if context.timers.when("watches") is None and any(context.ahead_ms(one, now) for one in context.replica.logs):
+            context.timers.set("watches", now + SECOND, self._on_timer)
+
+    def _on_timer(self, now: Instant, out: Outbox) -> None:
+        self._reset()
+
+    def _all_keys(self, watch: _Watch, now: Instant) -> Iterable[str]:
+        replica, prefix = self._context.replica, watch.command.prefix
+        if watch.command.exact:
+            return [prefix]
+        if watch.swarm is None:
+            return [key for key, _ in replica.shared.keys(prefix, self._context.latest_stamp(now))]
+        return [key for key, _ in replica.items(watch.swarm, COLLECTION, prefix)]
+
+    def _json_at(self, swarm: SwarmId | None, key: str, now: Instant) -> bytes | None:
+        if swarm is None:
+            found = self._shared.read(key, now)
+            return None if found is None else msgspec.json.encode(found["value"])
+        entry = self._context.replica.get(swarm, COLLECTION, key)
+        return None if entry is None else msgspec.json.encode(raw_json(entry.value))
