@@ -1,7 +1,7 @@
 """A local agent and `zenmesh chat` get the same inputs. The scripted model must receive the same from both.
 
 All that the user types or has in files stands in «these marks», so that it can be told from a program's own words.
-The differences that remain are in the table of docs/guides/chat.md.
+The remaining differences are listed in docs/reference/conversations-and-chat.md.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ def borrowed(swarms, top, preset, inputs, *options):
         chat.shows(f"{preset} at alice")
         side.play(inputs, give)
         chat.enter("/apply")
-        chat.shows("Applied 1 file")
+        chat.shows("Applied changes to 1 file")
         assert chat.text.count("cart.py passed") == 1
     assert (side.here / "cart.py").read_text() == "«sum»\n"
     return side.got

@@ -47,7 +47,7 @@ def test_an_agent_asks_requests_a_field_and_finishes_its_client(tmp_path):
         story.accept(round_=2)
         story.finish()
         story.chat.enter("/apply")
-        story.chat.shows("Applied 1 file")
+        story.chat.shows("Applied changes to 1 file")
         runs = story.alice.call("lent/list")["runs"]
         reviews = story.alice.call("review/list", {"all": True})["reviews"]
         tasks = story.bob.call("task/list")["tasks"]

@@ -385,7 +385,9 @@ def test_one_file_adds_a_preset_that_gets_only_what_it_declares(model, tmp_path,
         for undeclared in {"effort": "low"}, {"attach": [talk.own / "RULES.md"]}:
             with pytest.raises(zenmesh.Rejected):
                 talk.node.submit("okapi", text="Hello.", **undeclared)
-        assert "only supported by the presets" in typed(alice, "lend", "okapi", "--context-window", WINDOW, check=False).error(2)
+        assert "only supported by the presets" in typed(
+            alice, "lend", "okapi", "--context-window", WINDOW, check=False
+        ).error(2)
 
         talk.relend(carol)
         alice.kill()

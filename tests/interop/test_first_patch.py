@@ -164,7 +164,7 @@ def test_single_user_gets_to_an_applied_change_in_one_terminal(users, model):
         chat.enter(model.prompt("Add them.", Shell("echo sum > cart.py"), Say("Done.")))
         chat.shows("1 file to apply")
         chat.enter("/apply")
-        chat.shows("Applied 1 file")
+        chat.shows("Applied changes to 1 file")
         chat.press(CTRL_D)
         assert chat.exit_status() == 0
     assert cart.read_text() == "sum\n"

@@ -87,5 +87,5 @@ def test_a_question_and_the_end_of_a_turn_reach_ntfy_while_a_remote_chat_is_clos
             chat.enter("$ touch made")
             chat.shows("1 file to apply")
             chat.enter("/apply")
-            chat.shows("Applied 1 file")
+            chat.shows("Applied changes to 1 file")
         assert (shop / "made").exists()

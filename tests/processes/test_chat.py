@@ -85,7 +85,7 @@ def test_changes_are_read_applied_undone_and_put_on_a_branch(bob: Home, shop: Pa
         for times in (1, 2):
             chat.enter("/undo")
             chat.enter("/apply")
-            chat.shows("you are on branch other", times)
+            chat.shows("you are now on branch other", times)
         chat.enter("/undo")
         chat.enter("/branch fix")
         chat.shows("Branch fix has")

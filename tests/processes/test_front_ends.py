@@ -80,7 +80,7 @@ class FrontEnds:
         with Terminal(self.bob, self.shop, "chat", *(("-r", last) if last else ()), LOOK, columns=200) as chat:
             chat.shows("The turn failed")
             chat.enter("/apply")
-            chat.shows("Applied 1 file")
+            chat.shows("Applied changes to 1 file")
         return chat.text
 
     def editor(self, last=None):

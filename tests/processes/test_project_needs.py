@@ -80,7 +80,7 @@ def test_a_lender_sees_the_request_and_allows_it_once(swarms, tmp_path):
     assert advised(typed(alice, "agents").out) == advised(typed(alice, "doctor", check=False).out) == command
     typed(alice, *advised(typed(alice, *command).err))  # it specifies the lender's mirror
     assert "a project needs" not in typed(alice, "agents").out
-    assert "the check passed at alice" in typed(bob, "project", "check", shop, "--to", "alice").out
+    assert "the check passed on alice" in typed(bob, "project", "check", shop, "--to", "alice").out
 
     look = "$ echo ${EDITION:-none} > seen", "--repo", shop, "--check", "cat seen", "--wait"
     first = submit(bob, *look, "--type", "small")

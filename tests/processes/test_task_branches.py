@@ -96,7 +96,7 @@ def test_parallel_steps_end_as_one_branch_and_a_conflict_goes_to_an_agent(cli, t
         False,
     ]
     assert (second.code, listed["counts"]) == (6, {"DONE": 2, "FAILED": 1}), "a shell cannot run the prompt"
-    assert "merge-1: failed at " in second.err
+    assert "merge-1: failed on " in second.err
     assert "merge-1: the merge was assigned to an agent because of a conflict in a\n" in second.err
     assert "`zenmesh plan run FILE --wait --keep-base` to create the branches" in advice
     assert "reusing steps from the last run: 1 of 3" in second.err
@@ -146,7 +146,7 @@ def test_new_ignore_rule_warns_about_open_steps_that_contain_the_file(cli, tmp_p
     shown, first, second = (cli(*command).err for command in (status, submit, submit))
     cli("plan", "cancel", "slow")
     assert "salaries, which your ignore rules now exclude: run `zenmesh plan cancel slow`" in shown
-    assert all(word in first for word in (*ids, "have salaries"))
+    assert all(word in first for word in (*ids, "contain salaries"))
     assert "salaries" not in before + second + cli(*status).err
 
 
