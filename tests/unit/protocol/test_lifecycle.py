@@ -38,9 +38,15 @@ def test_each_row_of_the_table_gives_its_lifecycle_state(surroundings: Lifecycle
 @pytest.mark.parametrize(
     ("surroundings", "says"),
     [
-        pytest.param(seen(2, 0, True, False, True), "only 0 of 1 other .* waiting for 1 more", id="the only one"),
-        pytest.param(seen(5, 1, True, True, True), "only 1 of 4 other .* waiting for 1 more", id="two of five"),
-        pytest.param(seen(6, 1, True, False, True), "only 1 of 5 other .* waiting for 2 more", id="two of six"),
+        pytest.param(
+            seen(2, 0, True, False, True), "connected to only 0 of 1 other .* waiting for 1 more", id="the only one"
+        ),
+        pytest.param(
+            seen(5, 1, True, True, True), "connected to only 1 of 4 other .* waiting for 1 more", id="two of five"
+        ),
+        pytest.param(
+            seen(6, 1, True, False, True), "connected to only 1 of 5 other .* waiting for 2 more", id="two of six"
+        ),
         pytest.param(seen(3, 2, True, False, True), "catching up", id="linked again"),
         pytest.param(seen(1, 0, False, False, True), "catching up", id="alone, own log not confirmed"),
     ],

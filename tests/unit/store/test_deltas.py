@@ -151,8 +151,8 @@ def test_a_directory_over_the_limit_ends_after_its_root(nodes: Nodes, delta: Del
 
 BAD = {
     "not in its directory": [DeltaPart((), packed(b"a lie", b""))],
-    "declares 1048577 bytes": [DeltaPart((), packed(bytes(CHUNK + 1), b""))],
-    "not zstd": [DeltaPart((), b"a lie")],
+    "size of 1048577 bytes": [DeltaPart((), packed(bytes(CHUNK + 1), b""))],
+    "invalid zstd": [DeltaPart((), b"a lie")],
     "a dictionary of more": [DeltaPart((Slice(bytes(32), 0, CHUNK),) * 3 + (Slice(bytes(32), CHUNK, 0),), b"")],
     "slices": [DeltaPart((Slice(bytes(32), 0, 1),) * 64, b"")] * 17,
 }

@@ -250,7 +250,12 @@ def test_an_old_federation_is_handed_over_once_all_members_are_ready() -> None:
         ("FEDERATION_POLICY", "set_priority", URGENT, "requires the subject PRIORITY_CHANGE"),
         ("PRIORITY_CHANGE", "set_priority", {**URGENT, "kind": "cat"}, r"Invalid enum value 'cat' - at `\$.kind`"),
         ("PRIORITY_CHANGE", "set_priority", {**URGENT, "colour": "red"}, "unknown field 'colour'"),
-        ("FEDERATION_POLICY", "set_parameter", {"name": "quorum", "value": "none"}, "quorum = 'none' does not fit"),
+        (
+            "FEDERATION_POLICY",
+            "set_parameter",
+            {"name": "quorum", "value": "none"},
+            "invalid value 'none' for quorum",
+        ),
         ("FEDERATION_POLICY", "set_parameter", {"name": "gravity", "value": 1}, "parameter 'gravity' is unknown"),
     ],
 )

@@ -183,7 +183,7 @@ def test_a_key_has_one_type_at_a_time() -> None:
     [
         (SharedPut(key="k", value=b"{"), "cannot write: invalid or unsupported JSON"),
         (SharedAdd(key="k", element=b"1e999"), "cannot write: invalid or unsupported JSON"),
-        (SharedAdd(key="k", element=b'"%s"' % (b"x" * 16_384)), "exceeds the limit of 16384"),
+        (SharedAdd(key="k", element=b'"%s"' % (b"x" * 16_384)), "the entry is 16405 bytes"),
         (SharedPut(key="ü" * 65, value=b"1"), "a key must be 1 to 128 bytes long, got 130"),
         (SharedRemove(key="k"), "key 'k' not found in this node's copy of the shared memory"),
         (SharedGet(key="k"), "key 'k' not found in this node's copy of the shared memory"),
