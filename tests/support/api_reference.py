@@ -16,7 +16,7 @@ from frontends.cli.lending.lend_change import Lent
 from frontends.cli.lending.update_steps import Updated
 from frontends.cli.main import FORMER_NAMES
 from frontends.cli.programs.hive import Attached
-from frontends.cli.work.pull_feedback import NothingToFix, PullStanding
+from frontends.cli.work.pull_feedback import NothingToFix, PullStatus
 from mesh.api.routes import OPERATIONS
 from mesh.api.schemas import Schema, request_schema, result_schema, schema_of
 from tests.support.command_results import LOCAL_RESULTS, Failed
@@ -179,7 +179,7 @@ COMMANDS: dict[str, tuple[type, ...]] = {
     "task cancel": (results.TaskInfo, results.CancelledBatch),
     "task diff": (Changes,),
     "task apply": (Changes, Branched, Undone),
-    "pr show": (PullStanding,),
+    "pr show": (PullStatus,),
     "pr fix": (Delivered, NothingToFix),
     "plan run": (RanPlan,),
     **dict.fromkeys(("plan show", "plan cancel"), (results.PlanInfo,)),

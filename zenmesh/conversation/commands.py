@@ -120,7 +120,7 @@ async def _branch(user: User, conversation: Conversation, name: str) -> None:
 async def _pr(user: User, conversation: Conversation, line: str) -> Words | None:
     from zenmesh.conversation import feedback
     from zenmesh.conversation.publishing import publish
-    from zenmesh.conversation.pulls.destination import Wishes
+    from zenmesh.conversation.pulls.destination import PullRequestOptions
 
     if line.split() in (["fix"], ["fix", "--again"]):  # a branch of that name needs its base too
         return await feedback.hand_over(user, conversation, again=line != "fix")
@@ -137,9 +137,9 @@ async def _pr(user: User, conversation: Conversation, line: str) -> Words | None
     if not words:
         with suppress(ZenmeshError):  # there is no pull request yet, or the push meets the same error
             await feedback.show(user, conversation)
-    wishes = Wishes("".join(words[:1]) or None, "".join(words[1:]) or None, draft=draft)
+    options = PullRequestOptions("".join(words[:1]) or None, "".join(words[1:]) or None, draft=draft)
     with _advising("/apply"):
-        prompt = await publish(user, conversation, wishes, title)
+        prompt = await publish(user, conversation, options, title)
     return Words(prompt) if prompt else None
 
 

@@ -13,11 +13,11 @@ from zenmesh.client.submission import work_of
 from zenmesh.common.text import clean, counted
 from zenmesh.conversation.conversation import Conversation
 from zenmesh.conversation.publishing import is_uncommitted
-from zenmesh.conversation.pulls.destination import Wishes
+from zenmesh.conversation.pulls.destination import PullRequestOptions
 from zenmesh.conversation.pulls.finding import current_destination
 from zenmesh.conversation.pulls.fixing import MAX_CHECKS, Fix, place_of
 from zenmesh.conversation.pulls.forges import Comment
-from zenmesh.conversation.pulls.standing import Standing
+from zenmesh.conversation.pulls.status import PullRequestStatus
 from zenmesh.conversation.user import User, waiting
 from zenmesh.conversation.words import Words
 from zenmesh.errors import UsageError
@@ -45,12 +45,12 @@ def look(conversation: Conversation, *, again: bool = False, prompts: bool = Fal
         top = git.top_of(Path(conversation._directory or "."))
         secrets = Secrets()
         secrets.add_untracked_files(top)
-    to = current_destination(top, conversation.id or "", secrets, Wishes(prompts=prompts))
+    to = current_destination(top, conversation.id or "", secrets, PullRequestOptions(prompts=prompts))
     if to.ended:
         raise UsageError(f"{to.ended.url} is {to.ended.state}")
     if not to.open:
         raise UsageError("neither your branch nor this conversation has an open pull request")
-    return Fix(Standing(to, to.open, secrets), partial(is_lost, conversation._client), again)
+    return Fix(PullRequestStatus(to, to.open, secrets), partial(is_lost, conversation._client), again)
 
 
 def is_lost(client: Client, turn: str) -> bool:
@@ -154,7 +154,7 @@ def _show(user: User, fix: Fix) -> None:
             user.quote(row.quote)
 
 
-def _checks(standing: Standing) -> str:
+def _checks(standing: PullRequestStatus) -> str:
     states = [check.state for check in standing.checks]
     counts = [f"{states.count(state)} {state}" for state in ("failed", "running", "passed") if state in states]
     return f"Checks: {', '.join(counts) or 'none'}"

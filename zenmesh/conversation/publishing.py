@@ -5,13 +5,13 @@ from __future__ import annotations
 from zenmesh.client.task import Task
 from zenmesh.conversation.committing import Committing
 from zenmesh.conversation.conversation import Conversation
-from zenmesh.conversation.pulls.destination import Wishes
+from zenmesh.conversation.pulls.destination import PullRequestOptions
 from zenmesh.conversation.pulls.own_branch import OwnBranch
 from zenmesh.conversation.user import User, approved, waiting
 from zenmesh.files.borrower import origins
 
 
-async def publish(user: User, conversation: Conversation, wishes: Wishes, title: str = "") -> str:
+async def publish(user: User, conversation: Conversation, options: PullRequestOptions, title: str = "") -> str:
     """Open or update the pull request. Return words for the agent, if a hook has refused the commit before it."""
     work = await waiting(user, "Comparing", conversation._finished_work)
     committing = Committing(user, conversation, work)
@@ -22,7 +22,7 @@ async def publish(user: User, conversation: Conversation, wishes: Wishes, title:
         if chosen is None or (chosen == 0 and not await committing.run()):
             user.tell("Nothing was pushed")
             return committing.prompt
-    branch = await waiting(user, "Asking the forge", lambda: OwnBranch(work, committing.drafts, wishes))
+    branch = await waiting(user, "Asking the forge", lambda: OwnBranch(work, committing.drafts, options))
     pull = branch.pull
     if not title and await waiting(user, "Comparing", lambda: pull.is_current):
         user.tell(f"There is nothing new to push to {pull.url}")
@@ -37,7 +37,7 @@ async def publish(user: User, conversation: Conversation, wishes: Wishes, title:
             user.tell("The pull request is open already, so its title stays: change it on the forge", warning=True)
         agrees = await user.choose(f"Push, and update {pull.url}?", ["Yes"], careful=bool(pull.concerns)) == 0
     else:
-        question = f"Push, and open this {'draft' if wishes.draft else 'pull request'} {pull.to}?"
+        question = f"Push, and open this {'draft' if options.draft else 'pull request'} {pull.to}?"
         pull.description = await approved(user, "title and text", draft, question, careful=bool(pull.concerns))
         agrees = bool(pull.description)
     if agrees:

@@ -21,7 +21,7 @@ from zenmesh.client.task import optional_path
 
 if TYPE_CHECKING:
     from zenmesh import Plan
-    from zenmesh.conversation.pulls.destination import Wishes
+    from zenmesh.conversation.pulls.destination import PullRequestOptions
     from zenmesh.conversation.pulls.pull import Pull, PullRequest
     from zenmesh.files import Branch
     from zenmesh.plans.plan_file import PlanFile
@@ -44,7 +44,7 @@ AllowOption = Annotated[
 class Publisher:
     """Opens the pull requests of one command. Each `check_…` raises before the work if that could not be done."""
 
-    wishes: Wishes
+    options: PullRequestOptions
     allowed: frozenset[str]
 
     @classmethod
@@ -56,23 +56,23 @@ class Publisher:
             if base is not None or allow or draft:
                 raise UsageError("--pr-draft, --pr-base and --pr-allow need --pr")
             return None
-        from zenmesh.conversation.pulls.destination import Wishes
+        from zenmesh.conversation.pulls.destination import PullRequestOptions
 
         allowed = frozenset(kind.strip() for one in allow or () for kind in one.split(","))
         if unknown := sorted(allowed.difference(KINDS)):
             raise UsageError(f"--pr-allow {unknown[0]}: there are {', '.join(KINDS)}")
-        return cls(Wishes(branch, base, prompts=_has_user(), draft=draft), allowed)
+        return cls(PullRequestOptions(branch, base, prompts=_has_user(), draft=draft), allowed)
 
     def check_task(self, turn: Task | None, repo: StrPath | None, *, may_exist: bool = False) -> None:
         """With `may_exist`, the task and its branch may be there already, so the branch's name is not judged."""
         from zenmesh.conversation.pulls import sources
-        from zenmesh.conversation.pulls.destination import Wishes
+        from zenmesh.conversation.pulls.destination import PullRequestOptions
 
         if repo is None and turn is None:
             raise UsageError("--pr needs a repository: add --repo DIR")
-        wishes = Wishes(None, self.wishes.base, self.wishes.prompts) if may_exist else self.wishes
+        options = PullRequestOptions(None, self.options.base, self.options.prompts) if may_exist else self.options
         with explained():
-            to = sources.task_destination(turn, optional_path(repo), wishes)
+            to = sources.task_destination(turn, optional_path(repo), options)
             sources.local_name(to)
         if not may_exist:
             warn(f"the pull request will go {to}")
@@ -85,7 +85,7 @@ class Publisher:
         from zenmesh.conversation.pulls.pull import NothingNew, Pull
 
         with explained(f"`zenmesh task apply {task.id[:8]} --pr`"):
-            to = sources.task_destination(task, optional_path(repo), self.wishes)
+            to = sources.task_destination(task, optional_path(repo), self.options)
             branch, work = sources.task_work(task, to, optional_path(repo), source, include)
             try:
                 pulls = [Pull(to, work)] if work.tip else []
@@ -101,7 +101,7 @@ class Publisher:
 
     def check_plan(self, file: PlanFile) -> None:
         from zenmesh.conversation.pulls import sources
-        from zenmesh.conversation.pulls.destination import Ended
+        from zenmesh.conversation.pulls.destination import PullRequestEnded
 
         if not (places := dict.fromkeys(step.repo for step in file.steps if step.repo)):
             raise UsageError("--pr needs a step with a repo. The owner of a project opens her own pull request")
@@ -109,8 +109,8 @@ class Publisher:
         for place in places:
             with explained(place=place):
                 try:
-                    warn(f"a pull request will go {sources.plan_destination(file, place, None, self.wishes)}")
-                except Ended as error:
+                    warn(f"a pull request will go {sources.plan_destination(file, place, None, self.options)}")
+                except PullRequestEnded as error:
                     ended.append(error)
         if len(ended) == len(places):
             raise UsageError(f'{ended[0]}, as branch = "NAME" at the top of {file.path}')
@@ -123,13 +123,13 @@ class Publisher:
     def plan(self, plan: Plan, file: PlanFile, branches: dict[str, Branch]) -> dict[str, PullRequest]:
         """Return the pull requests by directory. None is pushed before all are allowed."""
         from zenmesh.conversation.pulls import sources
-        from zenmesh.conversation.pulls.destination import Ended
+        from zenmesh.conversation.pulls.destination import PullRequestEnded
         from zenmesh.conversation.pulls.pull import Pull
 
         pulls, links = dict[str, Pull](), list[str]()
         with explained(f"`zenmesh plan run {file.path} --keep-base --pr`"):
-            for one in sources.plan_works(plan, file, branches, self.wishes):
-                if isinstance(one, Ended):
+            for one in sources.plan_works(plan, file, branches, self.options):
+                if isinstance(one, PullRequestEnded):
                     warn(str(one))
                     links.append(one.url)
                 else:
@@ -141,14 +141,14 @@ class Publisher:
         from zenmesh.conversation.pulls import sources
 
         with explained():
-            sources.review_destination(cast("Review", review), base, self.wishes)
+            sources.review_destination(cast("Review", review), base, self.options)
 
     def review(self, review: Result, base: str) -> PullRequest:
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.pull import Pull
 
         with explained(f"The review stays accepted. `zenmesh review accept {review['id'][:8]} --pr`"):
-            to = sources.review_destination(cast("Review", review), base, self.wishes)
+            to = sources.review_destination(cast("Review", review), base, self.options)
             return self._publish([Pull(to, sources.review_work(cast("Review", review), to))])[0]
 
     def _publish(self, pulls: list[Pull], links: Sequence[str] = ()) -> list[PullRequest]:
@@ -194,7 +194,7 @@ def _agrees() -> bool:
 @contextmanager
 def explained(again: str = "", place: Path | None = None) -> Iterator[None]:
     """Add the repository to an error, or the command that goes on without new work."""
-    from zenmesh.conversation.pulls.destination import Ended
+    from zenmesh.conversation.pulls.destination import PullRequestEnded
 
     try:
         yield
@@ -202,5 +202,5 @@ def explained(again: str = "", place: Path | None = None) -> Iterator[None]:
         kind = UsageError if isinstance(error, UsageError) else OperationFailed
         if error.retry_after_s is not None:
             raise
-        advice = ", with --branch NAME" * isinstance(error, Ended) + f". {again} tries again" * bool(again)
+        advice = ", with --branch NAME" * isinstance(error, PullRequestEnded) + f". {again} tries again" * bool(again)
         raise kind(f"{f'{place}: ' if place else ''}{str(error).rstrip('.')}{advice}") from error

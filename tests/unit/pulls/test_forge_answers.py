@@ -7,10 +7,10 @@ import httpx
 import pytest
 
 from zenmesh import OperationFailed
-from zenmesh.conversation.pulls.forges import Check, Found, GitHub, gitea
+from zenmesh.conversation.pulls.forges import Check, PullRequestInfo, GitHub, gitea
 from zenmesh.conversation.pulls.remotes import Remote
 
-FOUND = Found(1, "https://forge.example.org/1", "open", "main", "", "")
+FOUND = PullRequestInfo(1, "https://forge.example.org/1", "open", "main", "", "")
 REMOTE = Remote("origin", "forge.example.org", "team/shop", "origin")
 PROGRAMS = SimpleNamespace(find=list)
 SERVER = "https://forge.example.org"

@@ -87,7 +87,7 @@ def test_a_missing_or_wrong_login_names_the_page_for_tokens(server, tmp_path, pa
 
 
 def test_another_kind_of_server_gets_no_login(server, tmp_path):
-    server.version = 404, {"message": "Not Found"}
+    server.version = 404, {"message": "Not PullRequestInfo"}
     with pytest.raises(UsageError, match="whose forge is not known"):
         find(server, tmp_path, user="bob:made-up@")
     assert server.logins == [""]

@@ -6,7 +6,7 @@ from tests.support.small_forge import SmallForge
 from tests.support.trees import repository, sh, write
 from zenmesh import OperationFailed, UsageError
 from zenmesh.conversation.pulls.description import Facts
-from zenmesh.conversation.pulls.destination import Destination, Wishes
+from zenmesh.conversation.pulls.destination import Destination, PullRequestOptions
 from zenmesh.conversation.pulls.finding import Finder
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.pull import NothingNew, Pull, publish
@@ -37,19 +37,19 @@ def forge(repo):
     return SmallForge(repo.parent)
 
 
-def found(repo, owner="talk", **wishes):
-    return Finder(repo, owner, Secrets(), Wishes(**wishes)).for_push()
+def found(repo, owner="talk", **options):
+    return Finder(repo, owner, Secrets(), PullRequestOptions(**options)).for_push()
 
 
 def hers(repo, script="true", owner="talk"):
     sh(repo, script)
-    return Pull(found(repo, owner), Work(sh(repo, "git rev-parse HEAD").strip(), (), (), FACTS, is_hers=True))
+    return Pull(found(repo, owner), Work(sh(repo, "git rev-parse HEAD").strip(), (), (), FACTS, is_user_branch=True))
 
 
 def built(repo, script, branch, start="main"):
     """Make the commits anew from main, as `--pr` does."""
     made = sh(repo, f"git switch -qC {branch} main; {script}; git rev-list main..; git switch -q {start}").split()
-    to = Destination(repo, "talk", start, branch, Wishes(branch))
+    to = Destination(repo, "talk", start, branch, PullRequestOptions(branch))
     return Pull(to, Work(made[0], made, (), FACTS, is_built=True))
 
 
@@ -95,7 +95,7 @@ def test_her_branch_stays_hers_in_a_later_conversation_with_a_commit_of_a_review
 def test_the_pull_request_of_a_task_is_found_from_the_branch_it_began_on(repo, forge, start):
     sh(repo, "git branch own")
     publish([built(repo, FIRST, "one", start)])
-    assert Finder(repo, "talk", Secrets(), Wishes()).current().open.number == 1
+    assert Finder(repo, "talk", Secrets(), PullRequestOptions()).current().open.number == 1
 
 
 @pytest.mark.parametrize("remote", ["../fork", "carol"])

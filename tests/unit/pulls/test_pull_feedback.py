@@ -13,7 +13,7 @@ from zenmesh.conversation.pulls.excerpts import comment_text, failed_part
 from zenmesh.conversation.pulls.finding import current_destination
 from zenmesh.conversation.pulls.fixing import Fix
 from zenmesh.conversation.pulls.forges.forge import all_pages
-from zenmesh.conversation.pulls.standing import Standing
+from zenmesh.conversation.pulls.status import PullRequestStatus
 from zenmesh.handover.masking import Secrets
 
 OPEN = {"number": 1, "url": "http://forge/1", "state": "open", "base": "main", "title": "", "body": ""}
@@ -40,7 +40,7 @@ def repo(tmp_path, monkeypatch):
 def standing(repo, **details):
     (repo.parent / "answer").write_text(json.dumps(OPEN | details))
     to = current_destination(repo, "", Secrets())
-    return Standing(to, to.open, Secrets())
+    return PullRequestStatus(to, to.open, Secrets())
 
 
 def comment(text, **more):

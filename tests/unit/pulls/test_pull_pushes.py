@@ -12,7 +12,7 @@ from tests.support.git_talk import Talk
 from tests.support.trees import repository, sh
 from zenmesh import OperationFailed, UsageError
 from zenmesh.conversation.pulls.description import Facts
-from zenmesh.conversation.pulls.destination import Destination, Wishes
+from zenmesh.conversation.pulls.destination import Destination, PullRequestOptions
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.pull import Pull, publish
 from zenmesh.conversation.pulls.remotes import Remotes, parse_url
@@ -49,8 +49,8 @@ def repo(tmp_path, settings):
     return top
 
 
-def destination(repo, start="main", **wishes):
-    return Destination(repo, "talk", start, "fix", Wishes(**wishes))
+def destination(repo, start="main", **options):
+    return Destination(repo, "talk", start, "fix", PullRequestOptions(**options))
 
 
 def prepared(repo, script, start="main"):
@@ -144,7 +144,7 @@ def test_a_closed_pull_request_takes_no_more_work_but_an_old_one_of_that_name_do
 def test_a_refusal_names_a_command_that_shows_the_commits(repo, capsys):
     pull = prepared(repo, "echo new job > Jenkinsfile")
     with pytest.raises(OperationFailed, match="--pr-allow ci"):
-        Publisher(Wishes(), frozenset())._publish([pull])
+        Publisher(PullRequestOptions(), frozenset())._publish([pull])
     assert "+new job" in sh(repo.parent, capsys.readouterr().err.partition("to read the branch: ")[2])
 
 
@@ -223,7 +223,7 @@ def test_a_commit_that_takes_changes_back_says_so(repo):
 
 def hers(repo, script):
     made = sh(repo, f"{script}; git rev-list main..").split()
-    return Pull(destination(repo), Work(made[0], made, (), FACTS, is_hers=True))
+    return Pull(destination(repo), Work(made[0], made, (), FACTS, is_user_branch=True))
 
 
 @pytest.mark.long

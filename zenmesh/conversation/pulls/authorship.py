@@ -40,11 +40,11 @@ class Change(NamedTuple):
 
     @property
     def added(self) -> set[bytes]:
-        return words_of(self.after) - words_of(*self.before)
+        return normalized_lines(self.after) - normalized_lines(*self.before)
 
     @property
     def removed(self) -> set[bytes]:
-        return words_of(*self.before[:1]) - words_of(self.after)
+        return normalized_lines(*self.before[:1]) - normalized_lines(self.after)
 
 
 class Authorship:
@@ -91,7 +91,7 @@ class Authorship:
         with explained():
             for commit in commits:
                 for path, change in changes_of(self._top, commit).items():
-                    if path not in found and any(self._has(change, hers, path) for hers in self._hers(path)):
+                    if path not in found and any(self._has(change, user_edit, path) for user_edit in self._user_edits(path)):
                         found.add(path)
         return set(map(os.fsdecode, found))
 
@@ -105,7 +105,7 @@ class Authorship:
                 return True
         return not changes
 
-    def _hers(self, path: bytes) -> Iterator[Change]:
+    def _user_edits(self, path: bytes) -> Iterator[Change]:
         """Yield how the file differed from her commit in each turn, unless it was the agent's applied version."""
         agents = [change.after for change in self._agents.get(path, ())]
         for sent in self._sent:
@@ -125,13 +125,13 @@ class Authorship:
         files = self._heads[head]
         return files.get(path) if files else None
 
-    def _has(self, change: Change, hers: Change, path: bytes) -> bool:
+    def _has(self, change: Change, user_edit: Change, path: bytes) -> bool:
         if path not in self._agents or git.filtered_among(self._top, [path]):
             return True
-        if change.after == hers.after and not hers.added & self.added(path):  # such as her spaces, or a mode
+        if change.after == user_edit.after and not user_edit.added & self.added(path):  # such as her spaces, or a mode
             return True
-        added = change.added & (hers.added - self.added(path))
-        removed = change.removed & (hers.removed - self.removed(path))
+        added = change.added & (user_edit.added - self.added(path))
+        removed = change.removed & (user_edit.removed - self.removed(path))
         return bool(added or removed)
 
 
@@ -145,6 +145,6 @@ def changes_of(top: Path, commit: str) -> dict[bytes, Change]:
     return {path: Change([files.get(path) for files in before], after.get(path)) for path in paths}
 
 
-def words_of(*versions: Blob | None) -> set[bytes]:
+def normalized_lines(*versions: Blob | None) -> set[bytes]:
     """Return the letters and digits of each line of these files."""
     return {_FORM.sub(b"", line) for line in lines_of(*versions)} - {b""}

@@ -49,18 +49,18 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
     if private := some(list(map(clean, _private(push, work, paths, uncommitted)))):
         yield Concern("private", f"it has files that you exclude, or that look like keys or .env files: {private}")
     if removed := some(list(map(clean, work.removed))):
-        advice = "Commit your edits first" if work.is_hers else "Another turn goes on without them"
+        advice = "Commit your edits first" if work.is_user_branch else "Another turn goes on without them"
         yield Concern("removed", f"it has changes that you have taken back or corrected: {removed}. {advice}")
     unjudged = [one for one in push.new if one in made and not (work.is_built and one in work.made)]
     if lost := with_lost_lines(push.repository.top, unjudged, push.commit):
         yield Concern("removed", f"its earlier commits have lines that its diff does not show: {names_of(lost)}")
-    if work.is_hers and push.replaced:
+    if work.is_user_branch and push.replaced:
         yield Concern("removed", f"it replaces {counted(len(push.replaced), 'commit')} of the remote's branch")
     if ci := [clean(path) for path in paths if _CI.fullmatch(path)]:
         yield Concern("ci", f"it changes CI files, which a push may run with the project's secrets: {some(ci)}")
-    if hers := [clean(path) for path in paths if path in uncommitted]:
+    if own := [clean(path) for path in paths if path in uncommitted]:
         yield Concern(
-            "uncommitted", f"it has your own changes, which were uncommitted when you sent them: {some(hers)}"
+            "uncommitted", f"it has your own changes, which were uncommitted when you sent them: {some(own)}"
         )
     messages = push.messages()
 
@@ -71,7 +71,7 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
     if others := [one for one in messages if one not in made and one != push.merge]:
         text = f"it has {counted(len(others), 'earlier commit')} that {base} lacks: {named(others)}"
         head = push.repository.commit_of("HEAD")
-        if not (work.is_final or work.is_hers) and head and push.between(others[0], head):
+        if not (work.is_final or work.is_user_branch) and head and push.between(others[0], head):
             text += ". You have rebased or switched since: another turn puts the work on top of your present commit"
         yield Concern("unpushed", text)
     if secret := [one[:8] for one, message in messages.items() if work.secrets.mask(message) != message]:

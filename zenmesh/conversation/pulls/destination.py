@@ -13,8 +13,8 @@ from pathlib import Path
 
 from zenmesh.common.directories import settings_file
 from zenmesh.common.text import is_text
-from zenmesh.conversation.pulls.forges import KNOWN, Found, forge_for, setting_for
-from zenmesh.conversation.pulls.notes import HERS, Notes, Pushed
+from zenmesh.conversation.pulls.forges import KNOWN, PullRequestInfo, forge_for, setting_for
+from zenmesh.conversation.pulls.notes import USER_BRANCHES, PushRecords, PushRecord
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.remotes import Remote, Remotes
 from zenmesh.conversation.pulls.sharing import earlier_tips, is_shared
@@ -26,7 +26,7 @@ _EARLIER = 10  # pull requests of a conversation that are looked at
 
 
 @dataclass(frozen=True, slots=True)
-class Wishes:
+class PullRequestOptions:
     """The user's options. With `prompts`, git may ask for a password on the terminal."""
 
     branch: str | None = None
@@ -35,14 +35,14 @@ class Wishes:
     draft: bool = False
 
 
-class NameTaken(UsageError):
+class BranchUnavailable(UsageError):
     """The branch is the base, one that others share, or somebody else's."""
 
 
-class Ended(UsageError):
+class PullRequestEnded(UsageError):
     """The pull request of this work is merged or closed."""
 
-    def __init__(self, found: Found) -> None:
+    def __init__(self, found: PullRequestInfo) -> None:
         super().__init__(f"{found.url} is {found.state}, so it takes no more work: name a new branch for another")
         self.url = found.url
 
@@ -52,7 +52,7 @@ class Destination:
 
     `owner` names the conversation, plan or review. `start` is the user's branch on which its work began.
     `default` names the branch, unless the user does so, or has done so before. If the commits are on her branch
-    (`is_hers`), earlier names do not count. With `may_have_ended`, an ended pull request raises no error.
+    (`is_user_branch`), earlier names do not count. With `may_have_ended`, an ended pull request raises no error.
     """
 
     def __init__(
@@ -61,27 +61,27 @@ class Destination:
         owner: str,
         start: str,
         default: str,
-        wishes: Wishes,
+        options: PullRequestOptions,
         *,
-        is_hers: bool = False,
+        is_user_branch: bool = False,
         may_have_ended: bool = False,
     ) -> None:
         if os.environ.get("ZENMESH_SOCKET"):
             raise UsageError("an agent opens no pull request: only the user's own command does")
         self.top = top
         self.owner = owner
-        self.draft = wishes.draft
-        self.programs = Programs(top, prompts=wishes.prompts)
+        self.draft = options.draft
+        self.programs = Programs(top, prompts=options.prompts)
         self._start = start
-        self._wishes = wishes
-        self._is_hers = is_hers
-        self._notes = Notes(top, owner)
+        self._options = options
+        self._is_user_branch = is_user_branch
+        self._notes = PushRecords(top, owner)
         noted = self._read_notes()
         commands = KNOWN | UserSettings(settings_file(), lambda _: None).values.get(FORGES, {})
         self._choose_branch(default, commands)
-        self.pushed = noted.pop(self.branch, Pushed())
+        self.pushed = noted.pop(self.branch, PushRecord())
 
-        named, base = self.remotes.split(wishes.base or "")
+        named, base = self.remotes.split(options.base or "")
         self.source = self.remotes.source(self.pushed.source)
         self.target = self.remotes.target(self.source, named or self.pushed.target)
         self._command = self._command_in(commands)
@@ -92,7 +92,7 @@ class Destination:
         self.open = found if found and found.state == "open" else None
         self.ended = found if found and not self.open and found.url == self.pushed.url else None
         if self.ended and not may_have_ended:
-            raise Ended(self.ended)
+            raise PullRequestEnded(self.ended)
 
         self._heads, self.default = self._list_heads(self.target)
         heads = self._heads if self.source.location == self.target.location else self._list_heads(self.source)[0]
@@ -102,14 +102,14 @@ class Destination:
         if self.is_start and found and found.state == "merged" and self._was_at_remote(found):
             self.ended = found  # she has opened it by hand
             if not may_have_ended:
-                raise Ended(found)
+                raise PullRequestEnded(found)
 
     def __str__(self) -> str:
         return f"from {self.source.name}/{self.branch} into {self.base} of {self.target.host}/{self.target.path}"
 
     def taken(self) -> UsageError:
         """Return the error for a branch of the remote that has nothing to do with this work."""
-        return NameTaken(f"{self.source.name} has a branch {self.branch} with other work: name another one")
+        return BranchUnavailable(f"{self.source.name} has a branch {self.branch} with other work: name another one")
 
     def fetch(self) -> None:
         """Get the commits of the base and of the remote's branch. No ref moves."""
@@ -118,14 +118,14 @@ class Destination:
 
     def remember(self) -> None:
         """Write `pushed` to disk. A later command then needs no option to find the same pull request."""
-        if self.pushed.tips or self._wishes.base is not None:  # until the first push, a guess is made anew each time
+        if self.pushed.tips or self._options.base is not None:  # until the first push, a guess is made anew each time
             self.pushed.source, self.pushed.target, self.pushed.base = self.source.name, self.target.name, self.base
         self.pushed.start = self._start
         for name, pushed in self._merged.items():
             self._notes.save(name, pushed)
         self._notes.save(self.branch, self.pushed)
-        if self._is_hers:
-            Notes(self.top, HERS).save(self.branch, self.pushed)
+        if self._is_user_branch:
+            PushRecords(self.top, USER_BRANCHES).save(self.branch, self.pushed)
 
     def _command_in(self, commands: dict[str, str]) -> str:
         host = self.source.host
@@ -135,34 +135,34 @@ class Destination:
             self.programs.check_outside(settings_file(), f"chooses the command for {host}")
         return commands[host]
 
-    def _read_notes(self) -> dict[str, Pushed]:
+    def _read_notes(self) -> dict[str, PushRecord]:
         """Return the branches of the owner, and the one it began on if another conversation has pushed that."""
         noted = self._notes.read()
         if self._start in noted:  # it keeps its place: the newest comes last
             return noted
-        hers = Notes(self.top, HERS).read().get(self._start)
-        if hers and hers.last in earlier_tips(self.top, self._start):  # else she has used the name again
-            return {self._start: hers} | noted
+        own = PushRecords(self.top, USER_BRANCHES).read().get(self._start)
+        if own and own.last in earlier_tips(self.top, self._start):  # else she has used the name again
+            return {self._start: own} | noted
         return noted
 
     def _choose_branch(self, default: str, commands: dict[str, str]) -> None:
         self.remotes = Remotes(self.programs, self._start, commands)
         own = self.remotes.fork_branch or self._start
-        if self._wishes.branch is not None:
-            self.branch = self._wishes.branch
-        elif self._is_hers:
+        if self._options.branch is not None:
+            self.branch = self._options.branch
+        elif self._is_user_branch:
             self.branch = own
         else:
             self.branch = next(reversed(self._notes.read()), self.remotes.fork_branch or default)
         if self.branch == self._start:
             self.branch = own
-        _check_names(self.top, self.branch, self._wishes.base)
+        _check_names(self.top, self.branch, self._options.base)
         self.is_start = self.branch == own  # the head is the branch that she works on
         self.local_branch = self._start if self.is_start else self.branch
         if self.remotes.fork_branch and not self.is_start:  # a contributor's fork takes no other branch
             self.remotes = Remotes(self.programs, "", commands)
 
-    def _find_at_project(self) -> Found | None:
+    def _find_at_project(self) -> PullRequestInfo | None:
         """Look for an open pull request at the main repository. A remote may be a contributor's fork."""
         project = self.remotes.project_of(self.source)
         if project.path == self.target.path:
@@ -175,7 +175,7 @@ class Destination:
                 return found
         return None
 
-    def _choose_base(self, chosen: str, noted: dict[str, Pushed]) -> None:
+    def _choose_base(self, chosen: str, noted: dict[str, PushRecord]) -> None:
         """Set the base, and `earlier`: the other pushes, whose work may be merged by now."""
         earlier = {name: one for name, one in list(noted.items())[-_EARLIER:] if one.tips}
         merged = {name: one for name, one in earlier.items() if one.merged_in or self._is_merged(name, one)}
@@ -196,7 +196,7 @@ class Destination:
                 one.merged_in = self.base_commit
         self._merged = merged
 
-    def _is_merged(self, branch: str, pushed: Pushed) -> bool:
+    def _is_merged(self, branch: str, pushed: PushRecord) -> bool:
         found = self._find(branch) if pushed.url else None
         if found is None or found.state != "merged" or found.url != pushed.url:
             return False
@@ -212,29 +212,29 @@ class Destination:
             return ""
         return "" if self._is_shared(branch, self.default) else found.base
 
-    def _find(self, branch: str) -> Found | None:
+    def _find(self, branch: str) -> PullRequestInfo | None:
         return forge_for(self._command, self.programs, self.source, self.target, branch).find()
 
-    def _was_at_remote(self, found: Found) -> bool:
+    def _was_at_remote(self, found: PullRequestInfo) -> bool:
         return bool(self.remote_commit) and found.head in ("", self.remote_commit)
 
     def _check_head(self) -> None:
-        """Raise NameTaken unless the branch may be the head."""
+        """Raise BranchUnavailable unless the branch may be the head."""
         is_fork = self.source.path != self.target.path
         if self.branch in (self.base, self.default) and not is_fork:
-            raise NameTaken(f"a pull request needs a branch of its own, not {self.branch}: name another one")
+            raise BranchUnavailable(f"a pull request needs a branch of its own, not {self.branch}: name another one")
         if self.pushed.tips:
             return
         local = git.commit_of(self.top, f"refs/heads/{self.local_branch}")
         if self.remote_commit and not local:
             raise self.taken()
-        is_named = self._wishes.branch is not None
+        is_named = self._options.branch is not None
         if not self.is_start or (self.open and (is_fork or is_named)):
             return
         if is_named and (is_fork or local == self.remote_commit):  # no branch of the project changes
             return
         if self.branch == self.default or (self.branch in self._heads and self._is_shared(self.branch, self.base)):
-            raise NameTaken(f"others share {self.branch}, so it is a base: name another branch for the pull request")
+            raise BranchUnavailable(f"others share {self.branch}, so it is a base: name another branch for the pull request")
 
     def _is_shared(self, branch: str, base: str) -> bool:
         commit = self._heads[branch]

@@ -11,7 +11,7 @@ import msgspec
 from zenmesh.client.task import Task
 from zenmesh.common.text import clean, counted
 from zenmesh.conversation.pulls.forges import Comment
-from zenmesh.conversation.pulls.standing import Standing
+from zenmesh.conversation.pulls.status import PullRequestStatus
 from zenmesh.conversation.words import Words
 from zenmesh.files.borrower import origins
 from zenmesh.files.borrower.own_merge import start_merge
@@ -45,7 +45,7 @@ class Fix:
     """What is left to hand over. The comments of a turn that `is_lost` count as not sent, and with `again` all do."""
 
     def __init__(
-        self, standing: Standing, is_lost: Callable[[str], bool] = lambda _: False, again: bool = False
+        self, standing: PullRequestStatus, is_lost: Callable[[str], bool] = lambda _: False, again: bool = False
     ) -> None:
         self.standing = standing
         self._file = origins.state_directory() / "comments" / sha256(standing.found.url.encode()).hexdigest()[:32]

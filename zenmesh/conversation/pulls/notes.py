@@ -16,11 +16,11 @@ from zenmesh.common.structs import prepare
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 
-HERS = "the user's branches"  # the owner of a second note about each, for her later conversations
+USER_BRANCHES = "the user's branches"  # the owner of a second note about each, for her later conversations
 
 
 @dataclass
-class Pushed:
+class PushRecord:
     """One branch. Commits are noted before the push, so some may never have arrived."""
 
     source: str = ""  # the names of the remotes
@@ -36,22 +36,22 @@ class Pushed:
     merged_in: str = ""  # where the base was when the forge first said that the pull request is merged
 
 
-class Notes:
+class PushRecords:
     """The branches of one conversation, plan or review in one repository. The one that was saved last comes last."""
 
     def __init__(self, top: Path, owner: str) -> None:
         name = sha256(os.fsencode(git.directory_of(top) / owner)).hexdigest()[:32]
         self._file = origins.state_directory() / "pushed" / name
 
-    def read(self) -> dict[str, Pushed]:
+    def read(self) -> dict[str, PushRecord]:
         try:
-            return msgspec.json.decode(self._file.read_bytes(), type=dict[str, Pushed])
+            return msgspec.json.decode(self._file.read_bytes(), type=dict[str, PushRecord])
         except (OSError, msgspec.DecodeError):
             return {}
 
-    def save(self, branch: str, pushed: Pushed) -> None:
+    def save(self, branch: str, pushed: PushRecord) -> None:
         others = {name: one for name, one in self.read().items() if name != branch}
         origins.write_note(self._file, msgspec.json.encode(others | {branch: pushed}))
 
 
-prepare(Pushed)
+prepare(PushRecord)

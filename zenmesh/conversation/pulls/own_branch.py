@@ -10,7 +10,7 @@ from zenmesh.client.submission import work_of
 from zenmesh.client.task import Task
 from zenmesh.conversation.drafts import Drafts
 from zenmesh.conversation.pulls.authorship import Authorship
-from zenmesh.conversation.pulls.destination import Wishes
+from zenmesh.conversation.pulls.destination import PullRequestOptions
 from zenmesh.conversation.pulls.finding import Finder
 from zenmesh.conversation.pulls.pull import NothingNew, Pull, PullRequest, publish
 from zenmesh.conversation.pulls.sources import task_facts
@@ -39,12 +39,12 @@ from zenmesh.files.trees.errors import explained
 class OwnBranch:
     """Prepares `pull` for the conversation of `task`. No branch changes before `publish`. Raises ZenmeshError."""
 
-    def __init__(self, task: Task, drafts: Drafts, wishes: Wishes) -> None:
+    def __init__(self, task: Task, drafts: Drafts, options: PullRequestOptions) -> None:
         self._task, self._drafts, self._top = task, drafts, git.top_of(drafts.files.place)
         self._current, self._tip = check_commit(self._top), git.commit_of(self._top, "HEAD")
         if not self._tip:
             raise UsageError("your branch has no commit yet: /commit makes one")
-        to = Finder(self._top, task.info.get("conversation") or task.id, drafts.secrets, wishes).for_push()
+        to = Finder(self._top, task.info.get("conversation") or task.id, drafts.secrets, options).for_push()
         to.fetch()
         self._fork = self._git("merge-base", to.base_commit, self._tip) or to.base_commit
         with explained(self._top):
@@ -56,7 +56,7 @@ class OwnBranch:
             (),
             (),
             facts,
-            is_hers=True,
+            is_user_branch=True,
             removed=removed,
             secrets=drafts.secrets,
             drafts=drafts,
@@ -78,7 +78,7 @@ class OwnBranch:
         self.news = self.pull.news()
         if edited:
             self.news.append(f"Your uncommitted changes stay here: {names_of(edited)}")
-        if to.base == self._current != to.default and not (wishes.branch or to.open):
+        if to.base == self._current != to.default and not (options.branch or to.open):
             self.news.append(f"Others share {to.base}, so it is the base")
         if not to.is_start:
             back = f", and {to.base} goes back to {self._fork[:8]}" if to.base == self._current else ""

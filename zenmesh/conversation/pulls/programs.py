@@ -19,7 +19,7 @@ GIT_S = 1800  # for one transfer
 SIGNING = ("gpg.program", "gpg.openpgp.", "gpg.x509.", "gpg.ssh.program", "gpg.ssh.defaultkeycommand")
 
 _STDERR = 2
-_MAX_COMPLAINT = 1500  # characters
+_MAX_ERROR = 1500  # characters
 _DROPPED = (*git.OF_A_HOOK, "GH_FORCE_TTY", "CLICOLOR_FORCE")  # the last two put colours into JSON
 _QUIET = {"GH_NO_UPDATE_NOTIFIER": "1", "GLAB_CHECK_UPDATE": "false", "NO_COLOR": "1"}
 _QUIET["GLAB_SEND_TELEMETRY"] = "false"  # in a repository, it asks for the project, and can crash glab
@@ -102,7 +102,7 @@ class Programs:
             raise OperationFailed(f"{name} failed, as shown above")
         if done.returncode:
             said = " ".join((done.stderr + b" " + done.stdout).decode(errors="replace").split())
-            raise OperationFailed(f"{name} failed: {clean(shortened(said, _MAX_COMPLAINT)) or 'it said nothing'}")
+            raise OperationFailed(f"{name} failed: {clean(shortened(said, _MAX_ERROR)) or 'it said nothing'}")
         return (done.stdout or b"").decode(errors="replace")
 
     def _holds(self, file: str | Path) -> bool:

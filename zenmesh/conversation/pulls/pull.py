@@ -46,14 +46,14 @@ class Pull:
         self.description = ""  # of a new pull request, once the user has seen it
         self._is_new = to.open is None
         self._original = work.tip
-        if not work.is_hers:
+        if not work.is_user_branch:
             to.remember()
         to.fetch()
         rebased = without_merged(to, work)
         self._lacks_signature = rebased.lacks_signature
         copies = [copy for copy, original in rebased.originals.items() if original in work.made]
         self._work = work = replace(work, tip=rebased.tip, made={*work.made, *copies})
-        self._push = push = Push(to, work.tip, work.made, work.is_hers)
+        self._push = push = Push(to, work.tip, work.made, work.is_user_branch)
         base = f"{to.target.name}/{to.base}"
         if not push.between(work.tip, to.base_commit):
             raise NothingNew(f"{base} has this work already")
@@ -101,7 +101,7 @@ class Pull:
             self._work = replace(work, facts=work.facts.with_cost_of([one.info for one in drafts.asked[earlier:]]))
             template *= bool(is_private or not text)
         first, *later = [message for message in self._messages() if message != HERS] or [to.branch]
-        if work.is_hers and not later:  # she has chosen these words already
+        if work.is_user_branch and not later:  # she has chosen these words already
             title = title or split(work.secrets.mask(first))[0]
         drafted, body = split(description_of(work.secrets.mask(text or work.summary or first)))
         return "\n\n".join(filter(None, [title or drafted, body, template]))

@@ -21,20 +21,20 @@ _OPTIONS = "--quiet", "--no-follow-tags", "--no-recurse-submodules"
 class Push:
     """The push of the work that ends at `tip`, and consists of the commits `made`. Raises ZenmeshError.
 
-    A branch that `is_hers` is pushed as it is, and never merged.
+    A branch that `is_user_branch` is pushed as it is, and never merged.
     """
 
-    def __init__(self, destination: Destination, tip: str, made: Collection[str], is_hers: bool = False) -> None:
-        self._to, self._tip, self._is_hers = destination, tip, is_hers
+    def __init__(self, destination: Destination, tip: str, made: Collection[str], is_user_branch: bool = False) -> None:
+        self._to, self._tip, self._is_user_branch = destination, tip, is_user_branch
         self.repository = OwnRepository(destination.top)
         destination.fetch()
         remote = destination.remote_commit
-        if remote and is_hers:
+        if remote and is_user_branch:
             self._check_included(remote)
         elif remote and not (destination.pushed.tips or remote in made or self._continues(remote)):
             raise destination.taken()
         self._known = list(filter(None, (destination.base_commit, remote)))
-        self.commit = self._joined(remote) if remote and not (is_hers or self._may_replace(remote)) else tip
+        self.commit = self._joined(remote) if remote and not (is_user_branch or self._may_replace(remote)) else tip
         self.merge = "" if self.commit in (tip, remote) else self.commit
         self.new = self.between(self.commit, *self._known)  # the commits that the forge gets, the newest first
         self.replaced = self.between(remote, self.commit) if remote else []
@@ -62,14 +62,14 @@ class Push:
         if not self.runs_hook:
             return []
         work = self.repository.run("rev-list", "--topo-order", "--reverse", self._tip, f"^{self._to.base_commit}")
-        commits = [one for one in work.decode().split() if self._is_hers or one in made]
+        commits = [one for one in work.decode().split() if self._is_user_branch or one in made]
         return applied_files(self._to.top, self._to.base_commit, commits, uncommitted)
 
     def prepare(self) -> None:
         """Note the commits, and let the user's hook judge them. A dry run does that before anything is uploaded."""
         to = self._to
         to.pushed.tips += [self._tip] * (to.pushed.tips[-1:] != [self._tip])
-        if not self._is_hers:
+        if not self._is_user_branch:
             to.pushed.commits = list(dict.fromkeys([*to.pushed.commits, *self.new]))
         to.pushed.fork = self.repository.merge_base(to.base_commit, self._tip)
         to.remember()

@@ -16,9 +16,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from zenmesh.conversation.pulls.authorship import Change, words_of
+from zenmesh.conversation.pulls.authorship import Change, normalized_lines
 from zenmesh.conversation.pulls.destination import Destination
-from zenmesh.conversation.pulls.notes import Pushed
+from zenmesh.conversation.pulls.notes import PushRecord
 from zenmesh.conversation.pulls.programs import SIGNING, Programs
 from zenmesh.conversation.pulls.work import Work
 from zenmesh.errors import OperationFailed
@@ -70,7 +70,7 @@ def without_merged(to: Destination, work: Work) -> Rebased:
     """Return the work without what is merged. No branch changes. Raises ZenmeshError."""
     repository = OwnRepository(to.top)
     fork = repository.merge_base(to.base_commit, work.tip)
-    if not fork or (to.open and (work.is_hers or not to.pushed.original)):  # people have read these commits
+    if not fork or (to.open and (work.is_user_branch or not to.pushed.original)):  # people have read these commits
         return Rebased(work.tip)
     with explained(to.top), tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         return _Rebase(repository, to, work, fork, Path(scratch)).run()
@@ -107,7 +107,7 @@ class _Rebase:
             f"{self._to.base} in {names_of(conflicts)}. Pull {self._to.base}, and send another turn from there"
         )
 
-    def _noted(self, pushed: Pushed) -> _Merged | None:
+    def _noted(self, pushed: PushRecord) -> _Merged | None:
         """Return the work of an earlier push, if the forge or git says that it is merged."""
         repository = self._repository
         base = self._to.base_commit
@@ -155,7 +155,7 @@ class _Rebase:
         """Return True if the work has a merged edit, or the agent took it back. Else its absence is no change."""
         change = Change([edit.base], edit.result)
         authorship = self._work.authorship
-        now = words_of(files.get(path))
+        now = normalized_lines(files.get(path))
         if change.added:
             return bool(change.added & now or (authorship and change.added & authorship.removed(path)))
         if change.removed:
@@ -216,7 +216,7 @@ class _Rebase:
         if message.endswith(LEFT):  # these words were written about the merged work too
             message = f"{self._described(self._writer.tree_of(parent), tree)}\n\n{LEFT}"
         variables = dict(zip(_PEOPLE, map(os.fsdecode, people), strict=True))
-        if self._work.is_hers and self._writer.ask("config", "--bool", "--default=false", "commit.gpgSign") == "true":
+        if self._work.is_user_branch and self._writer.ask("config", "--bool", "--default=false", "commit.gpgSign") == "true":
             with suppress(OperationFailed):
                 return self._signed(tree, parent, message, variables)
             self._lacks_signature = True

@@ -17,7 +17,7 @@ from zenmesh.common.text import counted
 from zenmesh.conversation.drafts import Drafts
 from zenmesh.conversation.pulls.authorship import Authorship
 from zenmesh.conversation.pulls.description import Facts, code, review_description
-from zenmesh.conversation.pulls.destination import Destination, Ended, Wishes
+from zenmesh.conversation.pulls.destination import Destination, PullRequestEnded, PullRequestOptions
 from zenmesh.conversation.pulls.work import Work
 from zenmesh.errors import UsageError
 from zenmesh.files import Branch, DirectoryError, check_branch
@@ -39,19 +39,19 @@ if TYPE_CHECKING:
 _SPARE_NAMES = 20
 
 
-def task_destination(turn: Task | None, directory: Path | None, wishes: Wishes) -> Destination:
+def task_destination(turn: Task | None, directory: Path | None, options: PullRequestOptions) -> Destination:
     """Return the destination for the conversation of `turn`, or for a new one in `directory`."""
     if turn is None:
         assert directory is not None
         top = git.top_of(directory)
-        return Destination(top, "", git.branch_of(top), "zenmesh/ID", wishes)
+        return Destination(top, "", git.branch_of(top), "zenmesh/ID", options)
     if not (turn.info.get("repo") and (sent := turn.info.get("sent_files"))):
         raise UsageError("a pull request needs a task that was submitted with --repo")
     root, owner = bytes.fromhex(sent), turn.info.get("conversation") or turn.id
     with explained():
         place = place_of(SentTree(root, turn._session.chunks()).checkout, directory, origins.recall(root))
     start = origins.branch_of(work_of(turn.info), root) or ""
-    return Destination(git.top_of(place), owner, start, f"zenmesh/{owner[:8]}", wishes)
+    return Destination(git.top_of(place), owner, start, f"zenmesh/{owner[:8]}", options)
 
 
 def local_name(to: Destination) -> str:
@@ -106,11 +106,11 @@ def task_facts(task: Task, unchecked: Sequence[str]) -> tuple[Facts, list[Turn]]
     return facts, turns
 
 
-def plan_destination(file: PlanFile, directory: Path, start: str | None, wishes: Wishes) -> Destination:
+def plan_destination(file: PlanFile, directory: Path, start: str | None, options: PullRequestOptions) -> Destination:
     """Return the destination for one repository of a plan. Without `start`, the plan has not begun."""
     top = git.top_of(directory)
     start = git.branch_of(top) if start is None else start
-    return Destination(top, branch_owner(file.name), start, file.branch, replace(wishes, branch=file.branch))
+    return Destination(top, branch_owner(file.name), start, file.branch, replace(options, branch=file.branch))
 
 
 def plan_branches(plan: Plan) -> dict[str, Branch]:
@@ -119,8 +119,8 @@ def plan_branches(plan: Plan) -> dict[str, Branch]:
 
 
 def plan_works(
-    plan: Plan, file: PlanFile, branches: Mapping[str, Branch], wishes: Wishes
-) -> Iterator[tuple[str, Destination, Work] | Ended]:
+    plan: Plan, file: PlanFile, branches: Mapping[str, Branch], options: PullRequestOptions
+) -> Iterator[tuple[str, Destination, Work] | PullRequestEnded]:
     """Yield the directory, the destination and the work of each of a plan's branches that has commits."""
     groups: dict[str, dict[str, Task]] = {}
     for step in plan.info["steps"]:
@@ -145,21 +145,21 @@ def plan_works(
             notes=notes,
         ).with_cost_of(infos)
         try:
-            to = plan_destination(file, Path(origin.directory), origins.branch_of(last.id, root) or "", wishes)
-        except Ended as ended:  # a service is often merged before its clients
+            to = plan_destination(file, Path(origin.directory), origins.branch_of(last.id, root) or "", options)
+        except PullRequestEnded as ended:  # a service is often merged before its clients
             yield ended
         else:
             yield origin.directory, to, _work(to, last, branch, infos, facts, Drafts(last))
 
 
-def review_destination(review: Review, base: str, wishes: Wishes) -> Destination:
+def review_destination(review: Review, base: str, options: PullRequestOptions) -> Destination:
     """Return the destination for a review. `base` is that of its pool, if the owner has named one."""
     top = Path(review["repo"])
     repository = OwnRepository(top)
     if base and not repository.commit_of(f"refs/heads/{base}"):  # such as origin/main
         base = base.partition("/")[2]
     default = review["branch"] or f"zenmesh/{review['swarm']}-{review['id'][:8]}"
-    return Destination(top, f"review {review['id']}", base or repository.default_branch(), default, wishes)
+    return Destination(top, f"review {review['id']}", base or repository.default_branch(), default, options)
 
 
 def review_work(review: Review, to: Destination) -> Work:

@@ -20,7 +20,7 @@ class Work:
     uncommitted: Collection[str]  # the paths of the user's own changes in them, beside those that `authorship` finds
     facts: Facts
     is_final: bool = False  # the user cannot send another turn
-    is_hers: bool = False  # it is her own branch
+    is_user_branch: bool = False  # it is her own branch
     is_built: bool = False  # a strict `Gate` has just passed `made`
     removed: Collection[str] = ()  # the paths with changes that she has taken back since
     secrets: Secrets = field(default_factory=Secrets)

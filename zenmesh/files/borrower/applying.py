@@ -18,7 +18,7 @@ from zenmesh.files.borrower.forks import fork_on_disk
 from zenmesh.files.borrower.journal import Applied, Journal
 from zenmesh.files.borrower.merging import Merge, Overlay
 from zenmesh.files.borrower.other_work import name_other_work
-from zenmesh.files.borrower.own_work import taken_from_her
+from zenmesh.files.borrower.own_work import files_losing_user_lines
 from zenmesh.files.borrower.patch import Change, Patch, describe
 from zenmesh.files.borrower.pending import Pending, named
 from zenmesh.files.borrower.survey import Survey
@@ -100,7 +100,7 @@ def apply(
             _settle(merge.conflicts, conflicts, report)
             wanted = {**own.writes, **merge.writes}
             writes = {path: blob for path, blob in wanted.items() if blob != tree.get(path)}
-            hers = taken_from_her(conversation, store, tree, writes)
+            hers = files_losing_user_lines(conversation, store, tree, writes)
             replaced = earlier.applied if earlier is not None and earlier.applied != applied else None
             if replaced is not None:
                 origins.note_applied(replaced.sent, replaced.result, place, applied=False)

@@ -21,7 +21,7 @@ from zenmesh.files.trees.store import Chunks
 _MARKER = re.compile(rb"<{7}|={7}|>{7}|\|{7}")
 
 
-def taken_from_her(
+def files_losing_user_lines(
     conversation: Conversation, store: Chunks, tree: WorkingTree, writes: Mapping[bytes, Blob | None]
 ) -> list[bytes]:
     """Return the files that lose lines which no commit that she is on or merges has, and no earlier apply wrote.

@@ -12,10 +12,10 @@ from __future__ import annotations
 import shlex
 
 from zenmesh.common.directories import settings_file
-from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, Found
+from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, PullRequestInfo
 from zenmesh.conversation.pulls.forges.github import GitHub
 from zenmesh.conversation.pulls.forges.gitlab import GitLab
-from zenmesh.conversation.pulls.forges.own_command import OwnCommand
+from zenmesh.conversation.pulls.forges.custom_command import CustomCommand
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.remotes import Remote
 from zenmesh.errors import OperationFailed, UsageError
@@ -26,10 +26,10 @@ __all__ = [
     "Check",
     "Comment",
     "Forge",
-    "Found",
+    "PullRequestInfo",
     "GitHub",
     "GitLab",
-    "OwnCommand",
+    "CustomCommand",
     "forge_for",
     "setting_for",
 ]
@@ -45,7 +45,7 @@ def forge_for(setting: str, programs: Programs, source: Remote, target: Remote, 
         return Gitea(programs, setting, source, target, branch)
     command = shlex.split(setting)
     kinds: dict[str, type[Forge]] = {"gh": GitHub, "glab": GitLab}
-    kind = kinds.get(command[0].rpartition("/")[2], OwnCommand) if len(command) == 1 else OwnCommand
+    kind = kinds.get(command[0].rpartition("/")[2], CustomCommand) if len(command) == 1 else CustomCommand
     return kind(programs, command, source, target, branch)
 
 

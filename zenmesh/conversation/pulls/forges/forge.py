@@ -24,7 +24,7 @@ _URL = re.compile(r"https?://[^\s<>]{1,2000}")
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class PullRequestInfo:
     """A pull request, as its forge has it. Raises ValueError."""
 
     number: int
@@ -79,44 +79,44 @@ class Forge(ABC):
         self._name = self._command[0]
         self._writers: dict[str, bool] = {}
 
-    def find(self) -> Found | None:
+    def find(self) -> PullRequestInfo | None:
         """Return the open pull request, or else the newest."""
-        with self._understood():
+        with self._parsing():
             return max(self._list(), key=lambda one: (one.state == "open", one.number), default=None)
 
-    def save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
+    def save(self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool) -> PullRequestInfo:
         """Open a pull request, perhaps as a `draft`, or update `old`."""
-        with self._understood():
+        with self._parsing():
             return self._save(old, base, title, body, draft)
 
-    def checks(self, found: Found, head: str) -> list[Check]:
+    def checks(self, found: PullRequestInfo, head: str) -> list[Check]:
         """Return the checks of the commit `head`, without those that were skipped or cancelled."""
-        with self._understood():
+        with self._parsing():
             return list(self._checks(found, head))
 
     def log(self, check: Check) -> str:
         """Return the log of a check that has a `job`."""
-        with self._understood():
+        with self._parsing():
             return self._log(check.job)
 
-    def comments(self, found: Found) -> Iterator[Comment]:
+    def comments(self, found: PullRequestInfo) -> Iterator[Comment]:
         """Yield the open comments: those on lines, the texts of reviews, and those below the pull request."""
-        with self._understood():
+        with self._parsing():
             yield from (comment for comment in self._comments(found) if comment.text.strip())
 
     @abstractmethod
-    def _list(self) -> list[Found]: ...
+    def _list(self) -> list[PullRequestInfo]: ...
 
     @abstractmethod
-    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found: ...
+    def _save(self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool) -> PullRequestInfo: ...
 
-    def _checks(self, found: Found, head: str) -> Iterable[Check]:
+    def _checks(self, found: PullRequestInfo, head: str) -> Iterable[Check]:
         raise OperationFailed(f"{self._name} does not tell them")
 
     def _log(self, job: str) -> str:
         raise OperationFailed(f"{self._name} has no logs")
 
-    def _comments(self, found: Found) -> Iterable[Comment]:
+    def _comments(self, found: PullRequestInfo) -> Iterable[Comment]:
         raise OperationFailed(f"{self._name} does not tell them")
 
     def _can_write(self, user: str) -> bool:
@@ -144,7 +144,7 @@ class Forge(ABC):
         return [*self._command, "api", *host, "--method", method, path]
 
     @contextmanager
-    def _understood(self) -> Iterator[None]:
+    def _parsing(self) -> Iterator[None]:
         try:
             yield
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:

@@ -19,7 +19,7 @@ from zenmesh.errors import OperationFailed
 from zenmesh.files.git import git
 
 _CONNECT_S = 15
-_MAX_COMPLAINT = 300  # characters
+_MAX_ERROR = 300  # characters
 
 
 class GitLogin:
@@ -36,7 +36,7 @@ class GitLogin:
         login = dict(line.partition("=")[::2] for line in self._credential.split("\n"))
         answer = self._send(method, path, fields, (login.get("username", ""), login.get("password", "")))
         if not answer.is_success:
-            raise OperationFailed(self._complaint(answer))
+            raise OperationFailed(self._error_message(answer))
         if not self._is_approved:  # git's helper stores a login that she has just typed
             self._programs.git("credential", "approve", stdin=self._credential.encode())
             self._is_approved = True
@@ -57,10 +57,10 @@ class GitLogin:
         except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as error:
             raise OperationFailed(f"{self._server} cannot be reached: {clean(error) or 'no answer'}") from error
 
-    def _complaint(self, answer: httpx.Response) -> str:
+    def _error_message(self, answer: httpx.Response) -> str:
         text = f"{self._server} answers HTTP {answer.status_code}"
         with suppress(ValueError, LookupError, TypeError):
-            text += f": {clean(shortened(str(answer.json()['message']), _MAX_COMPLAINT))}"
+            text += f": {clean(shortened(str(answer.json()['message']), _MAX_ERROR))}"
         if answer.status_code == httpx.codes.UNAUTHORIZED:
             text += f". It refuses git's login. {self._advice}"
         return text

@@ -14,7 +14,7 @@ from urllib.parse import quote, urljoin, urlsplit
 
 import httpx
 
-from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, Found, State, all_pages, time_of
+from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, PullRequestInfo, State, all_pages, time_of
 from zenmesh.conversation.pulls.forges.git_login import GitLogin
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.remotes import Remote, parse_url
@@ -76,7 +76,7 @@ class Gitea(Forge):
         rows = {name: self._login.request("GET", f"/api/v1/repos/{name}").json() for name in dict.fromkeys(names)}
         return rows[names[0]], rows[names[1]]
 
-    def _list(self) -> list[Found]:
+    def _list(self) -> list[PullRequestInfo]:
         """Only a list has the head at which a pull request was merged. Elsewhere it has that of the branch."""
         closed = islice(self._pages("pulls?state=closed&sort=recentupdate"), _SEARCHED)
         ours = self._branch, self._repositories[0]["id"]
@@ -85,7 +85,7 @@ class Gitea(Forge):
                 return [self._read(row)]
         return []
 
-    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
+    def _save(self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool) -> PullRequestInfo:
         if old is not None:
             return self._read(self._call("PATCH", f"pulls/{old.number}", {"body": body, "base": base}))
         source, target = self._repositories
@@ -93,12 +93,12 @@ class Gitea(Forge):
         fields = {"title": f"WIP: {title}" if draft else title, "body": body, "base": base, "head": head}
         return self._read(self._call("POST", "pulls", fields))
 
-    def _read(self, row: Mapping[str, Any]) -> Found:
+    def _read(self, row: Mapping[str, Any]) -> PullRequestInfo:
         state = "merged" if row["merged"] else row["state"]
         base, head = row["base"]["ref"], row["head"]["sha"]
-        return Found(row["number"], row["html_url"], state, base, row["title"], row["body"] or "", head)
+        return PullRequestInfo(row["number"], row["html_url"], state, base, row["title"], row["body"] or "", head)
 
-    def _checks(self, found: Found, head: str) -> Iterator[Check]:
+    def _checks(self, found: PullRequestInfo, head: str) -> Iterator[Check]:
         for row in self._pages(f"commits/{head}/status", "statuses"):
             if state := _STATES.get(row["status"]):
                 url = urljoin(self._name, row["target_url"]) if row["target_url"] else ""
@@ -118,7 +118,7 @@ class Gitea(Forge):
             raise OperationFailed("the forge shows it only in the browser")
         return answer.text
 
-    def _comments(self, found: Found) -> Iterator[Comment]:
+    def _comments(self, found: PullRequestInfo) -> Iterator[Comment]:
         """A reviewer's next verdict marks her earlier ones as dismissed. What she has asked in them still counts."""
         reviews = sorted(self._pages(f"pulls/{found.number}/reviews"), key=lambda row: row["id"])
         last_verdicts = {_author_of(row): row for row in reviews if row["state"] in ("APPROVED", "REQUEST_CHANGES")}
@@ -132,7 +132,7 @@ class Gitea(Forge):
         for row in self._pages(f"issues/{found.number}/comments"):
             yield self._comment("comment", row, row["created_at"])
 
-    def _on_lines(self, found: Found, review: Mapping[str, Any]) -> Iterator[Comment]:
+    def _on_lines(self, found: PullRequestInfo, review: Mapping[str, Any]) -> Iterator[Comment]:
         """A thread has the comments of one review on one line. Only its first comment has the `resolver`."""
 
         def thread_of(row: Mapping[str, Any]) -> tuple[str, int, int]:

@@ -10,7 +10,7 @@ from functools import cached_property
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from zenmesh.conversation.pulls.forges.forge import MAX_PAGES, Check, Comment, Forge, Found, State, all_pages, time_of
+from zenmesh.conversation.pulls.forges.forge import MAX_PAGES, Check, Comment, Forge, PullRequestInfo, State, all_pages, time_of
 from zenmesh.errors import OperationFailed
 
 _STATES: dict[str | None, State] = {  # by the conclusion of a check run, or the state of a status
@@ -46,12 +46,12 @@ class GitHub(Forge):
     def _head(self) -> str:
         return f"{self._names[0].partition('/')[0]}:{self._branch}"
 
-    def _list(self) -> list[Found]:
+    def _list(self) -> list[PullRequestInfo]:
         source, target = self._names
         rows = self._api("GET", f"repos/{target}/pulls?{urlencode({'head': self._head, 'state': 'all'})}")
         return [self._read(row) for row in rows if (row["head"]["repo"] or {}).get("full_name") == source]
 
-    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
+    def _save(self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool) -> PullRequestInfo:
         source, target = self._names
         if old is not None:
             fields = {"body": body} | ({} if base == old.base else {"base": base})
@@ -67,12 +67,12 @@ class GitHub(Forge):
         # By default, maintainers may push to the fork. The token of an app, or of a mere member, cannot grant that.
         return self._read(self._api("POST", f"repos/{target}/pulls", new | {"maintainer_can_modify": False}))
 
-    def _read(self, row: Mapping[str, Any]) -> Found:
+    def _read(self, row: Mapping[str, Any]) -> PullRequestInfo:
         state = "merged" if row.get("merged_at") else row["state"]
         base, head = row["base"]["ref"], row["head"].get("sha") or ""
-        return Found(row["number"], row["html_url"], state, base, row["title"], row["body"] or "", head)
+        return PullRequestInfo(row["number"], row["html_url"], state, base, row["title"], row["body"] or "", head)
 
-    def _checks(self, found: Found, head: str) -> Iterator[Check]:
+    def _checks(self, found: PullRequestInfo, head: str) -> Iterator[Check]:
         for row in self._check_runs(head):
             if state := _STATES.get(row["conclusion"]):
                 summary = "\n".join(row["output"].get(part) or "" for part in ("title", "summary", "text"))
@@ -99,7 +99,7 @@ class GitHub(Forge):
             command.append(_ESCAPES)
         return self._programs.run(command)
 
-    def _comments(self, found: Found) -> Iterator[Comment]:
+    def _comments(self, found: PullRequestInfo) -> Iterator[Comment]:
         for row in self._pages(f"issues/{found.number}/comments"):
             yield self._comment(row, row["created_at"])
         for row in self._pages(f"pulls/{found.number}/reviews"):

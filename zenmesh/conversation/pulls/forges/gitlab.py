@@ -9,7 +9,7 @@ from functools import cached_property
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, Found, State, all_pages, time_of
+from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, PullRequestInfo, State, all_pages, time_of
 from zenmesh.conversation.pulls.remotes import Remote, parse_url
 from zenmesh.errors import OperationFailed
 
@@ -51,13 +51,13 @@ class GitLab(Forge):
                         return row
             raise
 
-    def _list(self) -> list[Found]:
+    def _list(self) -> list[PullRequestInfo]:
         source, target, url = self._projects
         query = urlencode({"source_branch": self._branch, "per_page": 100})
         rows = self._api("GET", f"projects/{target}/merge_requests?{query}", remote=url)
         return [self._read(row) for row in rows if row["source_project_id"] == source]
 
-    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
+    def _save(self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool) -> PullRequestInfo:
         source, target, url = self._projects
         fields: dict[str, object] = {"description": body, "target_branch": base}
         if old is not None:
@@ -65,12 +65,12 @@ class GitLab(Forge):
         fields |= {"title": "Draft: " * draft + title, "source_branch": self._branch, "target_project_id": target}
         return self._read(self._api("POST", f"projects/{source}/merge_requests", fields, url))
 
-    def _read(self, row: Mapping[str, Any]) -> Found:
+    def _read(self, row: Mapping[str, Any]) -> PullRequestInfo:
         state = "open" if row["state"] in ("opened", "locked") else row["state"]
         base, head = row["target_branch"], row.get("sha") or ""
-        return Found(row["iid"], row["web_url"], state, base, row["title"], row["description"] or "", head)
+        return PullRequestInfo(row["iid"], row["web_url"], state, base, row["title"], row["description"] or "", head)
 
-    def _checks(self, found: Found, head: str) -> list[Check]:
+    def _checks(self, found: PullRequestInfo, head: str) -> list[Check]:
         request = self._get(f"projects/{self._projects[1]}/merge_requests/{found.number}")
         if not (pipeline := request["head_pipeline"]):
             return []
@@ -100,7 +100,7 @@ class GitLab(Forge):
         url = self._projects[2]
         return self._programs.run(self._api_command("GET", f"{job}/trace", url), remote=url)
 
-    def _comments(self, found: Found) -> Iterator[Comment]:
+    def _comments(self, found: PullRequestInfo) -> Iterator[Comment]:
         for discussion in self._pages(f"projects/{self._projects[1]}/merge_requests/{found.number}/discussions"):
             for note in discussion["notes"]:
                 if note["system"] or note.get("resolved"):

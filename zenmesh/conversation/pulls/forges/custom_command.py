@@ -9,25 +9,25 @@ from typing import Any
 import msgspec
 
 from zenmesh.common.structs import prepare
-from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, Found
+from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, PullRequestInfo
 from zenmesh.errors import OperationFailed
 
 
-class OwnCommand(Forge):
+class CustomCommand(Forge):
     """Any forge, through the user's command. docs/guides/pull-requests.md defines what it reads and prints."""
 
-    def _list(self) -> list[Found]:
+    def _list(self) -> list[PullRequestInfo]:
         return [self._read(row)] if (row := self._call(action="find")) else []
 
-    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
+    def _save(self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool) -> PullRequestInfo:
         number, title = (None, title) if old is None else (old.number, old.title)
         more = {"draft": True} if draft and old is None else {}
         return self._read(self._call(action="save", number=number, base=base, title=title, body=body, **more))
 
-    def _checks(self, found: Found, head: str) -> list[Check]:
+    def _checks(self, found: PullRequestInfo, head: str) -> list[Check]:
         return msgspec.convert(self._detail("checks"), list[Check])
 
-    def _comments(self, found: Found) -> list[Comment]:
+    def _comments(self, found: PullRequestInfo) -> list[Comment]:
         return msgspec.convert(self._detail("comments"), list[Comment])
 
     def _detail(self, name: str) -> Any:
@@ -45,11 +45,11 @@ class OwnCommand(Forge):
         fields |= {"head_repository": self._source.path, "branch": self._branch}
         return json.loads(self._programs.run(self._command, json.dumps(fields).encode() + b"\n").strip() or "null")
 
-    def _read(self, row: Any) -> Found:
+    def _read(self, row: Any) -> PullRequestInfo:
         if not isinstance(row, dict):
             raise ValueError("it is no object")
         head = row.get("head") or ""
-        return Found(row["number"], row["url"], row["state"], row["base"], row["title"], row["body"] or "", head)
+        return PullRequestInfo(row["number"], row["url"], row["state"], row["base"], row["title"], row["body"] or "", head)
 
 
 prepare(Check)

@@ -12,7 +12,7 @@ from hashlib import sha256
 from zenmesh.common.text import clean
 from zenmesh.conversation.pulls.destination import Destination
 from zenmesh.conversation.pulls.excerpts import comment_text, failed_part, one_line
-from zenmesh.conversation.pulls.forges import Check, Comment, Found
+from zenmesh.conversation.pulls.forges import Check, Comment, PullRequestInfo
 from zenmesh.conversation.pulls.forges.forge import COMMIT
 from zenmesh.errors import OperationFailed
 from zenmesh.files.git import git
@@ -27,13 +27,13 @@ _HUNK = re.compile(rb"^@@ -(\d+)(?:,(\d+))? \+\d+(?:,(\d+))? @@", re.MULTILINE)
 _NO_MERGE_TREE = 129  # git's exit code for wrong arguments
 
 
-class Standing:
+class PullRequestStatus:
     """The pull request `found`, at its present head. Raises ZenmeshError.
 
     `gaps` has a sentence for each question that stays unanswered. The other answers still count.
     """
 
-    def __init__(self, to: Destination, found: Found, secrets: Secrets) -> None:
+    def __init__(self, to: Destination, found: PullRequestInfo, secrets: Secrets) -> None:
         self.to = to
         self.found = found
         self.head = to.remote_commit

@@ -7,7 +7,7 @@ from tests.support.small_forge import SmallForge
 from tests.support.trees import repository, sh
 from zenmesh.conversation.pulls.authorship import Authorship
 from zenmesh.conversation.pulls.description import Facts
-from zenmesh.conversation.pulls.destination import Destination, Wishes
+from zenmesh.conversation.pulls.destination import Destination, PullRequestOptions
 from zenmesh.conversation.pulls.pull import Pull
 from zenmesh.conversation.pulls.work import Work
 
@@ -45,8 +45,8 @@ def test_the_concerns_come_from_the_finished_commit(talk, tmp_path, monkeypatch,
     talk.apply()
     tip = talk.at_home(f"{after}; {COMMIT}; git rev-parse HEAD").strip()
     authorship = Authorship(talk.home, [{"sent_files": talk.sent.hex(), "files": talk.result.hex()}], talk.store)
-    to = Destination(talk.home, "talk", "fix", "fix", Wishes())
-    pull = Pull(to, Work(tip, (), (), FACTS, is_hers=True, authorship=authorship))
+    to = Destination(talk.home, "talk", "fix", "fix", PullRequestOptions())
+    pull = Pull(to, Work(tip, (), (), FACTS, is_user_branch=True, authorship=authorship))
     assert [concern.kind for concern in pull.concerns] == expected
 
 
