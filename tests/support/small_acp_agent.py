@@ -109,7 +109,7 @@ def ask():
 
 
 def run(text):
-    if "Mend my pull request" in text:
+    if "Fix my pull request" in text:
         text += "\n$ sed -i '/^[<=>]\\{7\\}/d' *; echo mended >> mended"
     for line in text.splitlines():
         if line.startswith("$ "):

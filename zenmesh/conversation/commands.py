@@ -123,7 +123,7 @@ async def _pr(user: User, conversation: Conversation, line: str) -> Words | None
     from zenmesh.conversation.pulls.destination import PullRequestOptions
 
     if line.split() in (["fix"], ["fix", "--again"]):  # a branch of that name needs its base too
-        return await feedback.hand_over(user, conversation, again=line != "fix")
+        return await feedback.request_fix(user, conversation, again=line != "fix")
     words, draft = _words(line, "--draft", "--title")
     title = ""
     if "--title" in words[:-1]:

@@ -45,7 +45,7 @@ class Committing:
             if chosen:
                 commits.whole.update(planned.edited)
                 planned = await waiting(user, "Comparing", commits.planned)
-        if not (planned.messages or planned.rest or planned.rewrite):
+        if not (planned.messages or planned.rest or planned.merge or planned.rewrite):
             user.tell("There is nothing of the agent's to commit")
             return True
         if planned.rewrite and planned.rewrite.pushed:
@@ -77,8 +77,10 @@ class Committing:
             user.tell(f"The agent has made {counted(len(planned.messages), 'commit')}:")
         for message in planned.messages:
             user.quote(message)
-        if planned.merge:
+        if planned.merge and planned.rest is None:
             return await approved(user, "message", planned.merge, "Conclude your merge with this message?") or None
+        if planned.merge:
+            user.tell("The first commit concludes your merge. The agent's other changes go into a second commit")
         if planned.rest is None:
             return None if await user.choose("Commit that in your name?", ["Yes"]) is None else ""
         if draft := await waiting(user, "The agent drafts a message", partial(self.drafts.commit, *planned.rest)):
@@ -110,10 +112,10 @@ class Committing:
             async with user.terminal() as has_terminal:
                 return await in_thread(partial(commits.make, message, OwnGit(hooks, True, has_terminal)))
         except CommitFailed as failure:
-            output, rewritten = failure.output, failure.rewritten - commits.whole
+            output, rewritten = failure.output, failure.rewritten
         user.quote(output)
         user.tell("git has refused the commit. Your files keep the work", warning=True)
-        options = [f"Commit again, with {names_of(rewritten)} as the hook left it"] * bool(rewritten)
+        options = [f"Commit again, with the hook's changes to {names_of(rewritten)}"] * bool(rewritten)
         chosen = (
             await user.choose("How do you go on?", [*options, "Send this output to the agent"]) if hooks else None
         )
@@ -121,7 +123,6 @@ class Committing:
             masked = without_places(self.drafts.secrets.mask(output), self.drafts.files.place)
             self.prompt = "\n> ".join([_FOR_THE_AGENT, *masked.splitlines()])
         elif chosen is not None:
-            commits.whole |= rewritten
             return await self._make(commits, message, hooks)
         return None
 

@@ -352,7 +352,7 @@ class Conversation:
         row = self._client.call("conversation/rewind", {"task": turn["id"]})
         self.task = self._client.task(row["id"])
 
-    def _begin_again(self) -> None:
+    def _begin_again(self, *, dismiss: bool = True) -> None:
         """Forget all turns. The node passes their settings on, except for those that choose the files."""
         from zenmesh.files import has_history
         from zenmesh.files.borrower import origins
@@ -365,7 +365,7 @@ class Conversation:
             if last.get("repo") and has_history(bytes.fromhex(sent), self._client._session.chunks()):
                 options["history"] = True
         self._replaced = last["id"] if "limits" in last else None  # an older node keeps no settings for a turn
-        if "dismissed" in last:
+        if dismiss and "dismissed" in last:
             self._client.call("conversation/dismiss", {"conversation": last["id"]})
         self.id = self.task = None
 

@@ -1,43 +1,67 @@
-"""`/pr` shows where the pull request stands, and `/pr fix` hands that to the agent. Nothing watches the forge."""
+"""`/pr` shows the status of a pull request, and `/pr fix` asks the agent to fix it. Nothing polls the forge.
+
+A fix always starts from the pull request: its branch is checked out at the forge's head, and the turn goes to the
+pull request's own conversation or to a new one.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from zenmesh.client.client import Client
 from zenmesh.client.submission import work_of
-from zenmesh.common.text import clean, counted
+from zenmesh.common.text import counted, shortened
 from zenmesh.conversation.conversation import Conversation
-from zenmesh.conversation.publishing import is_uncommitted
-from zenmesh.conversation.pulls.destination import PullRequestOptions
-from zenmesh.conversation.pulls.finding import current_destination
-from zenmesh.conversation.pulls.fixing import MAX_CHECKS, Fix, place_of
+from zenmesh.conversation.pulls.checkout import Checkout
+from zenmesh.conversation.pulls.excerpts import MAX_LINE, tail_of
+from zenmesh.conversation.pulls.finding import find_pull_request
+from zenmesh.conversation.pulls.fixing import MAX_CHECKS, Feedback, Fix, FixMessage, place_of
 from zenmesh.conversation.pulls.forges import Comment
+from zenmesh.conversation.pulls.forges.forge import FAILED, HARMLESS, STATES
+from zenmesh.conversation.pulls.notes import PushRecords
+from zenmesh.conversation.pulls.pushing import check_push
 from zenmesh.conversation.pulls.status import PullRequestStatus
 from zenmesh.conversation.user import User, waiting
-from zenmesh.conversation.words import Words
-from zenmesh.errors import UsageError
+from zenmesh.errors import OperationFailed, UsageError, ZenmeshError
+from zenmesh.files import Branch
+from zenmesh.files.borrower import origins
+from zenmesh.files.borrower.own_merge import start_merge
 from zenmesh.files.git import git
 from zenmesh.files.trees.errors import some
 from zenmesh.handover.masking import Secrets
 
-SHOWN_LINES = 8  # of a log. The agent gets more
+SHOWN_LINES = 8  # of a log
+
+_OUTCOMES = {
+    "failed": "failed",
+    "timed_out": "timed out",
+    "cancelled": "was cancelled",
+    "action_required": "is waiting for manual action",
+    "running": "is queued or running",
+    "unknown": "has an unknown result",
+}
 
 
 class Row(NamedTuple):
-    """A sentence of zenmesh, and the text of others below it."""
+    """A line of output, optionally followed by text quoted from the forge."""
 
     text: str
     quote: str = ""
     is_warning: bool = False
 
 
-def look(conversation: Conversation, *, again: bool = False, prompts: bool = False) -> Fix:
-    """Ask the forge about the open pull request of the user's branch, or of the conversation. Raises ZenmeshError."""
+def read_feedback(
+    conversation: Conversation, *, is_named: bool = False, again: bool = False, prompts: bool = False
+) -> Feedback:
+    """Read the pull request of the current branch, or else of the conversation. Raises ZenmeshError.
+
+    If the user chose the conversation explicitly (`is_named`), its pull request comes first.
+    """
     if work := conversation.last_work():
         top = git.top_of(conversation._place(work._roots()[0].hex()))
         secrets = work._secrets(top)
@@ -45,116 +69,199 @@ def look(conversation: Conversation, *, again: bool = False, prompts: bool = Fal
         top = git.top_of(Path(conversation._directory or "."))
         secrets = Secrets()
         secrets.add_untracked_files(top)
-    to = current_destination(top, conversation.id or "", secrets, PullRequestOptions(prompts=prompts))
-    if to.ended:
-        raise UsageError(f"{to.ended.url} is {to.ended.state}")
-    if not to.open:
-        raise UsageError("neither your branch nor this conversation has an open pull request")
-    return Fix(PullRequestStatus(to, to.open, secrets), partial(is_lost, conversation._client), again)
+    to = find_pull_request(top, conversation.id or "", prefer_owner=is_named, prompts=prompts)
+    return Feedback(PullRequestStatus(to, secrets), partial(is_lost, conversation._client), again)
 
 
 def is_lost(client: Client, turn: str) -> bool:
-    """Return True if a turn of any conversation has failed, or was taken back. Raises ZenmeshError."""
+    """Return True if a turn of any conversation failed, was cancelled or was rewound. Raises ZenmeshError."""
     try:
         lineage = Conversation(client, turn).lineage()
-    except UsageError:  # the node has forgotten it, or another node has sent it
+    except UsageError:  # the node has removed it, or another node sent it
         return False
     return all(one["id"] != turn or one["state"] in ("FAILED", "CANCELLED") for one in lineage)
 
 
-def has_uncommitted_work(conversation: Conversation, fix: Fix) -> bool:
-    """Return True if a merge must wait, since its commit would hide work of the agent."""
-    work = conversation.last_work()
-    return bool(work and fix.standing.to.is_start and is_uncommitted(conversation, work))
+def belongs_to(conversation: str, status: PullRequestStatus) -> bool:
+    """Return True if a conversation has pushed to the pull request, or was asked to fix it."""
+    return any(one.url == status.found.url for one in PushRecords(status.to.top, conversation).read().values())
 
 
-def words_for(conversation: Conversation, fix: Fix, comments: list[Comment], merges: bool) -> Words:
-    """Prepare the user's files, and return the message. Raises ZenmeshError."""
-    return fix.words(comments, merges, work_of(conversation.task.info) if conversation.task else None)
+def steps_of(fix: Fix) -> list[str]:
+    """Describe what `prepare` does to the repository."""
+    merge = f"git starts to merge {fix.status.base} into your working tree. To undo that, run `git merge --abort`"
+    return fix.status.checkout.steps() + [merge] * fix.merges
 
 
-def rows_of(fix: Fix) -> Iterator[Row]:
-    """Describe the pull request. A stranger gets one line, which has only the name."""
-    standing = fix.standing
-    yield Row(f"{standing.found.url} is open, at {standing.head[:8]}. {_checks(standing)}")
-    for check in standing.failed[:MAX_CHECKS]:
-        end = "\n".join(check.log.split("\n")[-SHOWN_LINES:])
-        yield Row(f"The check {check.name} has failed {check.url}".rstrip(), end, is_warning=True)
-    for comment in fix.comments:
+def prepare(conversation: Conversation, fix: Fix, tell: Callable[[str], None]) -> FixMessage:
+    """Check out the pull request, and return the message to send in `conversation`. Raises ZenmeshError.
+
+    A turn also receives the unapplied changes of earlier turns. So unless the conversation belongs to the pull request
+    and has none, it is left as it is, and the object starts a new conversation with the same settings.
+    """
+    status, to = fix.status, fix.status.to
+    status.checkout.check(fix.merges)
+    status.checkout.run()
+    if conversation.id is not None and (why := _why_not_continued(conversation, status)):
+        tell(f"Starting a new conversation, because conversation {conversation.id[:8]} {why}")
+        conversation._begin_again(dismiss=False)
+    if conversation.task is not None:
+        origins.move_to_branch(work_of(conversation.info()["last_turn"]), to.local_branch)
+    conflicts = start_merge(to.top, to.base_commit, status.base) if fix.merges else []
+    return FixMessage(fix.prompt(conflicts), fix=fix, conflicts=conflicts)
+
+
+def commit_fix(conversation: Conversation, tell: Callable[[str], None], *, prompts: bool = False) -> Branch:
+    """Commit a finished fix on top of the pull request's head, which may have moved during the turn.
+
+    Raises ZenmeshError.
+    """
+    work = conversation._finished_work()
+    top = git.top_of(conversation._place(work._roots()[0].hex()))
+    to = find_pull_request(top, conversation.id or "", prefer_owner=True, prompts=prompts)
+    if not to.is_start:
+        raise UsageError(f"nothing was committed, because you switched branches: run `git switch {to.local_branch}`")
+    branch = conversation.commit()
+    checkout = Checkout(to)
+    checkout.check()
+    for step in checkout.steps():
+        tell(step)
+    checkout.run()
+    return branch
+
+
+def _why_not_continued(conversation: Conversation, status: PullRequestStatus) -> str:
+    if not belongs_to(conversation.id or "", status):
+        return "does not belong to this pull request"
+    with suppress(ZenmeshError):  # its files may have expired
+        if not conversation.changes():
+            return ""
+    return "has changes that are not on this branch. They remain in that conversation"
+
+
+def rows_of(feedback: Feedback) -> Iterator[Row]:
+    """Describe the pull request. Comments from users without write access are counted, not shown."""
+    status, checkout = feedback.status, feedback.status.checkout
+    yield Row(f"{status.found.url} is open, at {status.head[:8]}. {_count_checks(status)}")
+    open_checks = (check for check in status.checks if check.state not in HARMLESS)
+    for check in sorted(open_checks, key=lambda check: STATES.index(check.state))[:MAX_CHECKS]:
+        end = "\n".join(shortened(line, MAX_LINE) for line in tail_of(check.log).splitlines()[-SHOWN_LINES:])
+        yield Row(f"{check.name}: {_OUTCOMES[check.state]} {check.url}".rstrip(), end, check.state != "running")
+    for comment in feedback.comments:
         if comment.can_write:
-            yield Row(f"{place_of(comment)}:", comment.text)
-    for author, count in Counter(comment.author for comment in fix.comments if not comment.can_write).items():
-        yield Row(f"{author} has written {counted(count, 'comment')}, and is not known to have write access")
-    if sent := len(standing.comments) - len(fix.comments):
-        yield Row(f"The agent has got {counted(sent, 'open comment')} already")
-    if standing.outdated:
-        yield Row(f"Left out: {counted(standing.outdated, 'comment')} on lines that have changed since")
-    if standing.conflicts:
-        yield Row(f"It is in conflict with {standing.base}: {some(standing.conflicts)}", is_warning=True)
-    if standing.unpushed:
-        yield Row(f"It lacks {counted(standing.unpushed, 'commit')} of your branch, which no check has seen")
-    if standing.unpulled:
-        text = f"Your branch {standing.to.local_branch} lacks {counted(standing.unpulled, 'commit')} of it"
+            yield _row_of(comment)
+    for author, count in Counter(comment.author for comment in feedback.comments if not comment.can_write).items():
+        yield Row(f"{author} wrote {counted(count, 'comment')}, and is not known to have write access")
+    if sent := len(status.comments) - len(feedback.comments):
+        yield Row(f"Already sent to the agent: {counted(sent, 'open comment')}")
+    if status.outdated:
+        yield Row(f"Skipped: {counted(status.outdated, 'comment')} on lines that have changed since")
+    if status.conflicts:
+        yield Row(f"The pull request conflicts with {status.base}: {some(status.conflicts)}", is_warning=True)
+    if checkout.unpushed:
+        yield Row(f"Your branch has {counted(checkout.unpushed, 'unpushed commit')}, which CI has not checked")
+    if checkout.unpulled:
+        text = (
+            f"Your branch {status.to.local_branch} is {counted(checkout.unpulled, 'commit')} behind the pull request"
+        )
         yield Row(text, is_warning=True)
-    for gap in standing.gaps:
-        yield Row(clean(gap), is_warning=True)
+    for warning in status.warnings:
+        yield Row(warning, is_warning=True)
+
+
+def nothing_to_send(status: PullRequestStatus) -> str:
+    """Return the message for an empty fix. It must not suggest that the checks have passed unless they have."""
+    states = {check.state for check in status.checks}.difference(HARMLESS, FAILED)
+    return "There is nothing to send" + ", but not all checks have passed" * bool(states)
+
+
+def postponed(feedback: Feedback, fix: Fix) -> str:
+    """Describe what is left for the next fix, or return an empty string."""
+    if fix.merges and (rest := feedback.select(merge=False).summary):
+        return f"The conflict is resolved first, in a commit of its own. Run the fix again afterwards for {rest}"
+    return f"Run the fix again for {counted(fix.postponed, 'more comment')}" if fix.postponed else ""
 
 
 async def show(user: User, conversation: Conversation) -> None:
     """Show the open pull request. Raises ZenmeshError."""
-    fix = await waiting(user, "Asking the forge", lambda: look(conversation))
-    _show(user, fix)
-    if fix.standing.unpushed:
+    feedback = await waiting(user, "Querying the forge", lambda: read_feedback(conversation))
+    _show(user, feedback)
+    if feedback.status.checkout.unpushed:
         return
-    if fix.parts(fix.chosen(())[0], bool(fix.standing.conflicts)):
-        user.tell("/pr fix hands that to the agent")
-    elif fix.strangers:
-        user.tell("/pr fix shows what they have written, and asks whether to send it")
+    if feedback.select(internal=True).summary:
+        user.tell("Use /pr fix to send this to the agent")
+    elif feedback.outsiders:
+        user.tell("Use /pr fix to read these comments and choose whether to send them")
 
 
-async def hand_over(user: User, conversation: Conversation, again: bool) -> Words | None:
+async def request_fix(user: User, conversation: Conversation, again: bool) -> FixMessage | None:
     """Show the pull request, and return the message for the agent if the user agrees. Raises ZenmeshError."""
     if conversation.id is not None:
-        await waiting(user, "Asking your node", lambda: conversation._check_ended("it cannot take more work"))
-    fix = await waiting(user, "Asking the forge", lambda: look(conversation, again=again))
-    _show(user, fix)
-    comments, later = fix.chosen([author for author in fix.strangers if await _trusts(user, fix, author)])
-    merges = bool(fix.standing.conflicts)
-    if merges and await waiting(user, "Comparing", lambda: has_uncommitted_work(conversation, fix)):
-        user.tell("The conflict waits until the agent's work is committed: /commit does that", warning=True)
-        merges = False
-    if not (parts := fix.parts(comments, merges)):
-        user.tell("There is nothing to send")
-        if len(fix.comments) < len(fix.standing.comments):
-            user.tell("/pr fix --again sends the earlier comments once more")
+        await waiting(user, "Querying your node", lambda: conversation._check_ended("it cannot start a fix"))
+    feedback = await waiting(user, "Querying the forge", lambda: read_feedback(conversation, again=again))
+    _show(user, feedback)
+    status, fix = feedback.status, await _select(user, feedback)
+    if not fix.summary:
+        user.tell(nothing_to_send(status))
+        if len(feedback.comments) < len(status.comments):
+            user.tell("Use /pr fix --again to resend the earlier comments")
         return None
-    if later:
-        user.tell(f"The next /pr fix sends the rest: {counted(later, 'comment')}")
-    for step in fix.steps(merges):
-        user.tell(step, warning=True)
-    if await user.choose(f"Send this to the agent: {', '.join(parts)}?", ["Yes"]) is None:
+    await waiting(user, "Comparing", lambda: status.checkout.check(fix.merges))
+    warnings = steps_of(fix)
+    try:
+        await waiting(user, "Querying the forge", lambda: check_push(status.to))
+    except OperationFailed as error:
+        warnings.append(f"The fix would stay local, because {error}")
+    if conversation.id is not None and not status.checkout.moves:
+        if why := await waiting(user, "Comparing", lambda: _why_not_continued(conversation, status)):
+            warnings.append(f"The fix starts a new conversation, because this one {why}")
+    if rest := postponed(feedback, fix):
+        user.tell(rest)
+    for warning in warnings:
+        user.tell(warning, warning=True)
+    if await user.choose(f"Send this to the agent: {fix.summary}?", ["Yes"]) is None:
         user.tell("Nothing was sent")
         return None
-    return await waiting(user, "Writing your files", lambda: words_for(conversation, fix, comments, merges))
+    told: list[str] = []
+    message = await waiting(user, "Writing your files", lambda: prepare(conversation, fix, told.append))
+    for text in told if status.checkout.moves else ():
+        user.tell(text)
+    return message
 
 
-async def _trusts(user: User, fix: Fix, author: str) -> bool:
-    for comment in fix.comments:
-        if comment.author == author:
-            user.tell(f"{place_of(comment)}:")
-            user.quote(comment.text)
-    question = f"{author} is not known to have write access. Send these words too?"
-    return await user.choose(question, ["Yes"], careful=True) is not None
+async def _select(user: User, feedback: Feedback) -> Fix:
+    """Ask about the comments that are not sent by default."""
+    if feedback.status.conflicts:
+        return feedback.select()
+    outsiders = []
+    for author in feedback.outsiders:
+        _show_rows(user, *(_row_of(comment) for comment in feedback.comments if comment.author == author))
+        question = f"{author} is not known to have write access. Send these comments too?"
+        if await user.choose(question, ["Yes"], careful=True) is not None:
+            outsiders.append(author)
+    internal = False
+    if count := sum(one.internal and (one.can_write or one.author in outsiders) for one in feedback.comments):
+        question = f"Send {counted(count, 'internal note')} too? The lender and its model provider can read them"
+        internal = await user.choose(question, ["Yes"], careful=True) is not None
+    return feedback.select(outsiders, internal=internal)
 
 
-def _show(user: User, fix: Fix) -> None:
-    for row in rows_of(fix):
+def _row_of(comment: Comment) -> Row:
+    return Row(f"{place_of(comment)}{' (internal note)' * comment.internal}:", comment.text)
+
+
+def _show(user: User, feedback: Feedback) -> None:
+    _show_rows(user, *rows_of(feedback))
+
+
+def _show_rows(user: User, *rows: Row) -> None:
+    for row in rows:
         user.tell(row.text, warning=row.is_warning)
         if row.quote:
             user.quote(row.quote)
 
 
-def _checks(standing: PullRequestStatus) -> str:
-    states = [check.state for check in standing.checks]
-    counts = [f"{states.count(state)} {state}" for state in ("failed", "running", "passed") if state in states]
+def _count_checks(status: PullRequestStatus) -> str:
+    states = Counter(check.state for check in status.checks)
+    counts = [f"{states[state]} {state.replace('_', ' ')}" for state in STATES if states[state]]
     return f"Checks: {', '.join(counts) or 'none'}"

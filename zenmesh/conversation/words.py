@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from zenmesh.client.target import StrPath
@@ -16,11 +16,7 @@ class Words:
 
     text: str
     is_typed: bool = False
-    on_sent: Callable[[Task], None] | None = None
 
     def send(self, conversation: Conversation, attach: Sequence[StrPath] = (), plan: bool = False) -> Task:
         """Raises ZenmeshError."""
-        task = conversation.send(self.text, attach=attach, plan=plan)
-        if self.on_sent:
-            self.on_sent(task)
-        return task
+        return conversation.send(self.text, attach=attach, plan=plan)

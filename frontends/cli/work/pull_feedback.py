@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal, TypedDict
 
@@ -18,58 +19,92 @@ from frontends.cli.work import task_options as shared
 from frontends.cli.work.task_branches import branch_row
 from frontends.cli.work.user_settings import NoSettingsOption
 from frontends.text.controls import harmless
-from wire.text import counted
-from zenmesh import Client, Task, TaskOptions, UsageError
+from zenmesh import Client, OperationFailed, Task, TaskOptions, UsageError
 from zenmesh.client.target import StrPath
 
 if TYPE_CHECKING:
     from zenmesh import Conversation
     from zenmesh.conversation.opening import Wishes
-    from zenmesh.conversation.pulls.fixing import Fix
+    from zenmesh.conversation.pulls.fixing import Feedback
+    from zenmesh.conversation.pulls.status import PullRequestStatus
 
 IdArgument = Annotated[
-    str | None, typer.Argument(metavar="ID", help="The conversation or any of its turns. Default: the last one here.")
+    str | None,
+    typer.Argument(
+        metavar="ID", help="A conversation or one of its turns. Default: the current branch's pull request."
+    ),
 ]
 
 
+CheckState = Literal["failed", "timed_out", "cancelled", "action_required", "running", "unknown", "passed", "skipped"]
+
+
 class PullCheck(TypedDict):
-    """A check of the forge. `log` is the part that failed."""
+    """A CI check of a pull request."""
 
     name: str
-    state: Literal["failed", "running", "passed"]
+    """The name of the job, workflow or status."""
+    state: CheckState
+    """The result, where `running` includes queued checks and only `passed` means success."""
     url: str
+    """The check's page on the forge, or an empty string."""
     log: str
+    """The masked end of the log of a check that failed or timed out."""
 
 
 class PullComment(TypedDict):
-    """An open comment. `path` is empty and `line` is 0 if it has none. `sent`: an agent has got it."""
+    """An open comment on a pull request."""
 
     author: str
+    """The author's user name."""
     can_write: bool
+    """Whether the author is known to have write access to the repository."""
+    internal: bool
+    """Whether this is an internal note, which only project members can read."""
     path: str
+    """The file that the comment is about, or an empty string."""
     line: int
+    """The line number in the current head, or 0."""
     text: str
+    """The masked text."""
     sent: bool
+    """Whether an agent has already received the comment."""
 
 
-class PullStanding(TypedDict):
-    """An open pull request at `commit`. `conflicts` has paths. `warnings` says what the forge has not told."""
+class PullStatus(TypedDict):
+    """The status of an open pull request."""
 
     url: str
+    """The pull request's page on the forge."""
     number: int
+    """The pull request's number."""
     branch: str
+    """The head branch."""
     base: str
+    """The base branch."""
     commit: str
+    """The current head commit."""
+    checks_state: CheckState | Literal["none"]
+    """The worst state of any check, or `none` if there are no checks."""
     checks: list[PullCheck]
+    """The checks of the head commit."""
     comments: list[PullComment]
+    """The open comments."""
     conflicts: list[str]
+    """The paths that conflict with the base."""
     warnings: list[str]
+    """What could not be read from the forge."""
 
 
 class NothingToFix(TypedDict):
-    """No turn was sent, since there is nothing to send."""
+    """The result of `pr fix` when there was nothing to send. This does not mean that the checks have passed."""
 
     id: None
+    """Always null, since no task was submitted."""
+    checks_state: CheckState | Literal["none"]
+    """The worst state of any check, or `none` if there are no checks."""
+    warnings: list[str]
+    """What could not be read from the forge."""
 
 
 def show(
@@ -78,26 +113,28 @@ def show(
     credentials: CredentialsOption = None,
     as_json: JsonOption = False,
 ) -> None:
-    """Show the checks, open comments and conflicts of your pull request."""
-    from zenmesh.conversation.feedback import look
+    """Show the checks, open comments and conflicts of a pull request."""
+    from zenmesh.conversation.feedback import read_feedback
 
     node = node_of(home, credentials)
-    fix = look(_conversation(node, _wishes(None, TaskOptions(), no_settings=True), id_), prompts=_has_terminal())
+    conversation = _conversation(node, _options(None, TaskOptions(), no_settings=True), id_)
+    feedback = read_feedback(conversation, is_named=id_ is not None, prompts=_has_terminal())
     if as_json:
-        print_json(_as_json(fix))
+        print_json(_as_json(feedback))
     else:
-        _show(fix, say)
+        _show(feedback, say)
 
 
 def fix(
     id_: IdArgument = None,
     trusted: Annotated[
         list[str] | None,
-        typer.Option("--from", metavar="USER", help="Also send the comments of this user without write access."),
+        typer.Option("--from", metavar="USER", help="Also send comments from this user, who has no write access."),
     ] = None,
-    again: Annotated[bool, typer.Option("--again", help="Also send the comments that were sent before.")] = False,
+    internal: Annotated[bool, typer.Option("--internal", help="Also send GitLab's internal notes.")] = False,
+    again: Annotated[bool, typer.Option("--again", help="Also send comments that were already sent.")] = False,
     type_: Annotated[
-        str | None, typer.Option("--type", metavar="TYPE", help="The kind of agent, if there is no conversation yet.")
+        str | None, typer.Option("--type", metavar="TYPE", help="The agent type, if a new conversation is started.")
     ] = None,
     max_usd: shared.MaxUsdOption = None,
     apply: shared.ApplyOption = False,
@@ -108,58 +145,54 @@ def fix(
     as_json: JsonOption = False,
     no_settings: NoSettingsOption = False,
 ) -> int:
-    """Hand failed checks, open comments and conflicts to the agent.
+    """Ask an agent to fix a pull request's failed checks, comments or conflicts.
 
-    This sends one turn and waits for it. A comment is sent once. With --apply or --pr, a conflict is merged in your
-    working tree, on the branch of the pull request. On that branch, --pr also commits the agent's work.
+    Checks out the pull request's branch, sends one turn and waits for it. Each comment is sent once. With --apply or
+    --pr, a merge conflict is resolved first, in a turn of its own. --pr commits and pushes the result.
     """
-    from frontends.cli.first_steps.chat import begin
     from frontends.cli.work.tasks import deliver
+    from zenmesh.conversation import feedback as fixes
     from zenmesh.conversation.conversation import check_ended
-    from zenmesh.conversation.feedback import has_uncommitted_work, look, words_for
 
     if apply and pr:
-        raise UsageError("--apply and --pr exclude each other")
+        raise UsageError("--apply cannot be used with --pr")
     publisher = pulls.Publisher.of(pr, None, None, pr_allow)
     node = node_of(home, credentials, restricted=not no_settings)
-    wishes = _wishes(type_, TaskOptions(max_usd=max_usd, checks="changes"), no_settings)
-    conversation = _conversation(node, wishes, id_)
-    if conversation.id is not None:
-        check_ended(conversation, "it cannot take more work")
-    found = look(conversation, again=again, prompts=_has_terminal())
-    _show(found, warn)
+    settings = TaskOptions(max_usd=max_usd, checks="changes")
+    conversation = _conversation(node, _options(None, settings, no_settings), id_)
+    feedback = fixes.read_feedback(conversation, is_named=id_ is not None, again=again, prompts=_has_terminal())
+    status = feedback.status
+    _show(feedback, warn)
 
-    comments, later = found.chosen(trusted or ())
-    if set(found.strangers).difference(trusted or ()):
-        warn("the comments of users without write access stay here: --from USER sends them")
-    if later:
-        warn(f"the next `zenmesh pr fix` sends the rest: {counted(later, 'comment')}")
-    merges = bool(found.standing.conflicts)
-    if merges and not (apply or pr):
-        warn("the conflict stays: with --apply or --pr, the base is merged into your files for the agent")
-        merges = False
-    elif merges and has_uncommitted_work(conversation, found):
-        warn("the conflict waits until the agent's work is committed")
-        merges = False
-    if not found.parts(comments, merges):
-        warn("there is nothing to send")
+    chosen = feedback.select(trusted or (), internal=internal, merge=apply or pr)
+    if set(feedback.outsiders).difference(trusted or ()):
+        warn("comments from users without write access are not sent: use --from USER to include them")
+    if not internal and any(comment.internal for comment in feedback.comments):
+        warn("internal notes are not sent: use --internal to include them")
+    if status.conflicts and not chosen.merges:
+        warn("the conflict is not sent: use --apply or --pr to merge the base and have the agent resolve it")
+    if not chosen.summary:
+        warn(fixes.nothing_to_send(status))
         if as_json:
-            print_json(NothingToFix(id=None))
+            print_json(NothingToFix(id=None, checks_state=status.checks_state, warnings=status.warnings))
         return 0
 
-    if conversation.id is None:
-        conversation = begin(node, wishes)
-    if publisher and (merges or found.standing.to.is_start):
-        publisher = _CommittingPublisher(publisher.wishes, publisher.allowed, conversation)
-    for step in found.steps(merges):
-        warn(step)
-    turn = words_for(conversation, found, comments, merges).send(conversation)
+    _check_push(status, publisher)
+    status.checkout.check(chosen.merges)
+    conversation = _conversation_for(status, node, _options(type_, settings, no_settings), conversation, id_)
+    if conversation.id is not None:
+        check_ended(conversation, "it cannot start a fix")
+    for text in filter(None, [fixes.postponed(feedback, chosen), *fixes.steps_of(chosen)]):
+        warn(text)
+    turn = fixes.prepare(conversation, chosen, warn).send(conversation)
+    if publisher:
+        publisher = _CommittingPublisher(publisher.options, publisher.allowed, conversation)
     return deliver(turn, apply=apply, publisher=publisher, as_json=as_json)
 
 
 @dataclass(frozen=True, slots=True)
 class _CommittingPublisher(pulls.Publisher):
-    """Does as `/commit` and `/pr` do, for a branch that is checked out. No hook runs for the commit."""
+    """Commits on the checked-out branch and pushes it, like `/commit --no-hooks` followed by `/pr`."""
 
     conversation: Conversation
 
@@ -167,15 +200,41 @@ class _CommittingPublisher(pulls.Publisher):
         self, task: Task, repo: StrPath | None, source: str | None = None, include: Sequence[str] = ()
     ) -> Result:
         from zenmesh.conversation.drafts import Drafts
+        from zenmesh.conversation.feedback import commit_fix
         from zenmesh.conversation.pulls.own_branch import OwnBranch
 
-        with pulls.explained("The work is kept. In `zenmesh chat --continue`, /pr"):
-            branch = self.conversation.commit()
-            (saved,) = self._publish([OwnBranch(task, Drafts(task), self.wishes).pull])
-        return {"branch": branch_row(branch), "pull_request": saved}
+        with pulls.explained(f"/pr in `zenmesh chat --resume {task.id[:8]}`"):
+            branch = commit_fix(self.conversation, warn, prompts=self.options.prompts)
+            pull = OwnBranch(task, Drafts(task), self.options).pull
+            (saved,) = self._publish([pull])
+        commits = pull.commits()[-len(branch.commits) :] if branch.commits else []  # a rebase changes their IDs
+        return {"branch": branch_row(replace(branch, commits=commits)), "pull_request": saved}
 
 
-def _wishes(type_: str | None, options: TaskOptions, no_settings: bool) -> Wishes:
+def _check_push(status: PullRequestStatus, publisher: pulls.Publisher | None) -> None:
+    """Report before the turn what would stop the push after it. Without --pr, that is only a warning."""
+    from zenmesh.conversation.pulls.hook import has_hook
+    from zenmesh.conversation.pulls.pushing import check_push
+
+    try:
+        check_push(status.to)
+    except OperationFailed as error:
+        if publisher:
+            raise OperationFailed(f"nothing was sent, because {error}") from error
+        warn(f"the fix will stay local, because {error}")
+    if publisher is None or publisher.options.prompts:
+        return
+    foreseen = {
+        "unpushed": status.checkout.unpushed and "the push would include your unpushed commits",
+        "hook": has_hook(status.to.top) and "your pre-push hook may run the agent's changes",
+    }
+    if reasons := {kind: why for kind, why in foreseen.items() if why and kind not in publisher.allowed}:
+        raise OperationFailed(
+            f"nothing was sent, because {' and '.join(reasons.values())}. To allow that, add --pr-allow {','.join(reasons)}"
+        )
+
+
+def _options(type_: str | None, options: TaskOptions, no_settings: bool) -> Wishes:
     from frontends.cli.first_steps.chat import directory_of
     from zenmesh.conversation.opening import Wishes
     from zenmesh.conversation.settings import user_settings
@@ -183,48 +242,71 @@ def _wishes(type_: str | None, options: TaskOptions, no_settings: bool) -> Wishe
     return Wishes(directory_of(None, needed=False), type_, options, settings=user_settings(warn, ignored=no_settings))
 
 
-def _conversation(node: Client, wishes: Wishes, id_: str | None) -> Conversation:
-    """Return the named conversation, else the last one here, else an empty one."""
+def _conversation(node: Client, options: Wishes, id_: str | None) -> Conversation:
+    """Return the conversation by which the pull request is found: the named one, the last one here, or an empty one."""
     if id_ is not None:
-        return wishes.resumed(node, id_)
-    if any(next(iter(node.conversations(directory=place)), None) for place in {Path.cwd(), wishes.directory}):
-        return wishes.resumed(node, "last")
-    return wishes.new(node, wishes.type or "")
+        return options.resumed(node, id_)
+    if any(next(iter(node.conversations(directory=place)), None) for place in {Path.cwd(), options.directory}):
+        return options.resumed(node, "last")
+    return options.new(node, options.type or "")
+
+
+def _conversation_for(
+    status: PullRequestStatus, node: Client, options: Wishes, found_by: Conversation, id_: str | None
+) -> Conversation:
+    """Return the conversation for the fix: the named one, the pull request's own, or a new one."""
+    from frontends.cli.first_steps.chat import begin
+    from zenmesh.conversation.feedback import belongs_to
+    from zenmesh.conversation.pulls.notes import PullRequestRecord
+
+    if id_ is not None:
+        return options.resumed(node, id_)
+    for candidate in filter(None, [PullRequestRecord.read(status.found.url).conversation, found_by.id]):
+        with suppress(UsageError):  # a plan or review opened it, the node has removed it, or it has another type
+            if belongs_to(candidate, status):
+                return options.resumed(node, candidate)
+    return begin(node, options)
 
 
 def _has_terminal() -> bool:
     return sys.stdin is not None and sys.stdin.isatty()
 
 
-def _show(fix: Fix, write: Callable[[str], None]) -> None:
+def _show(feedback: Feedback, write: Callable[[str], None]) -> None:
     from zenmesh.conversation.feedback import rows_of
 
-    for row in rows_of(fix):
+    for row in rows_of(feedback):
         write(row.text)
         for line in row.quote.splitlines():
             write(f"  | {harmless(line.expandtabs(4))}".rstrip())
 
 
-def _as_json(fix: Fix) -> PullStanding:
-    standing, new = fix.standing, {comment.id for comment in fix.comments}
-    return PullStanding(
-        url=standing.found.url,
-        number=standing.found.number,
-        branch=standing.to.branch,
-        base=standing.to.base,
-        commit=standing.head,
-        checks=[PullCheck(name=one.name, state=one.state, url=one.url, log=one.log) for one in standing.checks],
+def _as_json(feedback: Feedback) -> PullStatus:
+    from zenmesh.conversation.pulls.excerpts import tail_of
+
+    status, new = feedback.status, {comment.id for comment in feedback.comments}
+    return PullStatus(
+        url=status.found.url,
+        number=status.found.number,
+        branch=status.to.branch,
+        base=status.to.base,
+        commit=status.head,
+        checks_state=status.checks_state,
+        checks=[
+            PullCheck(name=one.name, state=one.state, url=one.url, log=tail_of(one.log)) for one in status.checks
+        ],
         comments=[
             PullComment(
                 author=one.author,
                 can_write=one.can_write,
+                internal=one.internal,
                 path=one.path,
                 line=one.line,
                 text=one.text,
                 sent=one.id not in new,
             )
-            for one in standing.comments
+            for one in status.comments
         ],
-        conflicts=standing.conflicts,
-        warnings=standing.gaps,
+        conflicts=status.conflicts,
+        warnings=status.warnings,
     )

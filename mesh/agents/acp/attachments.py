@@ -22,6 +22,7 @@ from zenmesh.presets.preset import Ability
 
 MAX_TEXT = 100_000  # bytes of a text in the prompt
 MAX_INLINE = 5 << 20  # bytes of an image or a PDF in the prompt; vendors refuse more
+_CI_LOG = ".ci.log"  # from `pr fix`, whose prompt already has the end of the log
 _PDF = "application/pdf"
 _TYPES = {
     rb"\x89PNG": "image/png",
@@ -66,7 +67,7 @@ def _blocks(file: Path, accepts: schema.PromptCapabilities, preset: str) -> list
     if type_ and fits and accepts.embedded_context and dialect_of(preset).pdf == "resource":
         blob = schema.BlobResourceContents(uri=file.as_uri(), mime_type=_PDF, blob=base64.b64encode(data).decode())
         return [text_block(f"{named}:"), schema.EmbeddedResourceContentBlock(type="resource", resource=blob)]
-    if not type_ and len(data) <= MAX_TEXT and b"\0" not in data:
+    if not type_ and len(data) <= MAX_TEXT and b"\0" not in data and not file.name.endswith(_CI_LOG):
         with suppress(UnicodeDecodeError):
             return [text_block(f"{named}:\n<attached_file>\n{data.decode()}\n</attached_file>")]
     return [text_block(f"{named}. Read it with your tools.")]

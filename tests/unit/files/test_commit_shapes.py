@@ -151,14 +151,9 @@ def test_her_own_merge_is_concluded_with_the_agents_resolution(talk):
     with pytest.raises(files.DirectoryError, match=r"resolve the conflict in b$"):
         talk.commit()
     talk.work(f"{RESOLVE}; echo y >> mate; git commit -qam resolved")
-    assert talk.commit() == ["Merge origin/main into topic"]
-    assert talk.at_home("git rev-parse HEAD^2; git diff --name-only HEAD^2 HEAD").split() == [
-        theirs,
-        "a",
-        "b",
-        "mate",
-        "n",
-    ]
+    assert talk.commit("Follow the review") == ["Merge origin/main into topic", "Follow the review"]
+    assert talk.at_home("git rev-parse HEAD~^2; git diff --name-only HEAD~^2 HEAD~").split() == [theirs, "a", "b"]
+    assert talk.changed("show --format= HEAD") == ["+y", "+new"]
     assert (status(talk), talk.commit()) == (" M c\n", [])
     talk.work("echo 2 >> n")
     assert (talk.commit(), status(talk)) == (["the prompt"], " M c\n")

@@ -97,7 +97,7 @@ def test_a_filter_is_off_while_its_script_has_uncommitted_changes(talk, command)
 def test_a_changed_program_neither_signs_nor_logs_in(talk):
     talk.at_home("git config gpg.program ./tool; git config commit.gpgSign true; git config core.sshCommand ./tool")
     mark = change_the_tool(talk)
-    with pytest.raises(files.DirectoryError, match=r"gpg\.program may run"):
+    with pytest.raises(files.DirectoryError, match=r"may run the uncommitted changes to tool"):
         talk.commit()
     with pytest.raises(files.DirectoryError, match=r"may run"):
         Programs(talk.home, prompts=False).git("fetch", "localhost:shop")

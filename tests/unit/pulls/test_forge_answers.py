@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from zenmesh import OperationFailed
-from zenmesh.conversation.pulls.forges import Check, PullRequestInfo, GitHub, gitea
+from zenmesh.conversation.pulls.forges import Check, GitHub, PullRequestInfo, gitea
 from zenmesh.conversation.pulls.remotes import Remote
 
 FOUND = PullRequestInfo(1, "https://forge.example.org/1", "open", "main", "", "")

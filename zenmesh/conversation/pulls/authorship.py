@@ -91,7 +91,9 @@ class Authorship:
         with explained():
             for commit in commits:
                 for path, change in changes_of(self._top, commit).items():
-                    if path not in found and any(self._has(change, user_edit, path) for user_edit in self._user_edits(path)):
+                    if path not in found and any(
+                        self._has(change, user_edit, path) for user_edit in self._user_edits(path)
+                    ):
                         found.add(path)
         return set(map(os.fsdecode, found))
 
@@ -128,7 +130,9 @@ class Authorship:
     def _has(self, change: Change, user_edit: Change, path: bytes) -> bool:
         if path not in self._agents or git.filtered_among(self._top, [path]):
             return True
-        if change.after == user_edit.after and not user_edit.added & self.added(path):  # such as her spaces, or a mode
+        if change.after == user_edit.after and not user_edit.added & self.added(
+            path
+        ):  # such as her spaces, or a mode
             return True
         added = change.added & (user_edit.added - self.added(path))
         removed = change.removed & (user_edit.removed - self.removed(path))

@@ -20,7 +20,7 @@ from zenmesh.files.git.inert import BREAK, inert
 
 if TYPE_CHECKING:
     from zenmesh.handover.masking import Secrets
-    from zenmesh.results import ModelCost, ProjectCheck, Review, TaskInfo, Tokens
+    from zenmesh.results import ModelCost, ProjectCheck, Review, Tokens
 
 BEGIN, END = PULL_REQUEST_MARKS
 
@@ -48,8 +48,9 @@ class Facts:
     usage: Tokens | None
     cost: ModelCost | None
     notes: Sequence[str] = ()  # Markdown
+    turns: Sequence[str] = ()  # the IDs of the conversation's turns so far
 
-    def with_cost_of(self, tasks: Sequence[TaskInfo]) -> Facts:
+    def with_cost_of(self, tasks: Sequence[Mapping[str, Any]]) -> Facts:
         """Return the facts with the tokens and the cost of `tasks` added."""
         usage = _total([self.usage, *(task.get("usage") for task in tasks)])
         cost = _total([self.cost, *(task.get("cost") for task in tasks)])

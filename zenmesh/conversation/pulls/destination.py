@@ -14,7 +14,7 @@ from pathlib import Path
 from zenmesh.common.directories import settings_file
 from zenmesh.common.text import is_text
 from zenmesh.conversation.pulls.forges import KNOWN, PullRequestInfo, forge_for, setting_for
-from zenmesh.conversation.pulls.notes import USER_BRANCHES, PushRecords, PushRecord
+from zenmesh.conversation.pulls.notes import USER_BRANCHES, PushRecord, PushRecords
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.remotes import Remote, Remotes
 from zenmesh.conversation.pulls.sharing import earlier_tips, is_shared
@@ -127,6 +127,15 @@ class Destination:
         if self._is_user_branch:
             PushRecords(self.top, USER_BRANCHES).save(self.branch, self.pushed)
 
+    def adopt(self, conversation: str) -> None:
+        """Record that a conversation works on the open pull request, so that its next push updates it."""
+        assert self.open is not None
+        records = PushRecords(self.top, conversation)
+        pushed = records.read().get(self.branch, PushRecord())
+        pushed.source, pushed.target, pushed.base = self.source.name, self.target.name, self.base
+        pushed.url, pushed.start = self.open.url, self.local_branch
+        records.save(self.branch, pushed)
+
     def _command_in(self, commands: dict[str, str]) -> str:
         host = self.source.host
         if host not in commands:
@@ -195,6 +204,8 @@ class Destination:
             if one.base == base and not one.merged_in:
                 one.merged_in = self.base_commit
         self._merged = merged
+        below = (one for name, one in earlier.items() if name in merged or name == base)
+        self.earlier_turns = {turn for one in below for turn in one.turns}  # other pull requests show their cost
 
     def _is_merged(self, branch: str, pushed: PushRecord) -> bool:
         found = self._find(branch) if pushed.url else None
@@ -223,7 +234,7 @@ class Destination:
         is_fork = self.source.path != self.target.path
         if self.branch in (self.base, self.default) and not is_fork:
             raise BranchUnavailable(f"a pull request needs a branch of its own, not {self.branch}: name another one")
-        if self.pushed.tips:
+        if self.pushed.tips or (self.open and self.open.url == self.pushed.url):
             return
         local = git.commit_of(self.top, f"refs/heads/{self.local_branch}")
         if self.remote_commit and not local:
@@ -234,7 +245,9 @@ class Destination:
         if is_named and (is_fork or local == self.remote_commit):  # no branch of the project changes
             return
         if self.branch == self.default or (self.branch in self._heads and self._is_shared(self.branch, self.base)):
-            raise BranchUnavailable(f"others share {self.branch}, so it is a base: name another branch for the pull request")
+            raise BranchUnavailable(
+                f"others share {self.branch}, so it is a base: name another branch for the pull request"
+            )
 
     def _is_shared(self, branch: str, base: str) -> bool:
         commit = self._heads[branch]

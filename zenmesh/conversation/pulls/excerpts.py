@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import re
 
-from zenmesh.common.text import clean, counted, shortened
+from zenmesh.common.text import clean, shortened
 from zenmesh.handover.masking import Secrets
 
 MAX_COMMENT = 4_000  # characters
 MAX_LINE = 300  # characters
-LAST_LINES = 60  # of a log
-EARLIER_LINES = 20  # that name an error
+MAX_LOG = 2_000_000  # characters, counted from the end
+LOG_TAIL = 4_000  # characters
 
-_READ = 2_000_000  # characters at the end of a log
+_MARGIN = 20_000  # characters that are masked before a log is truncated, so that no private key is cut in half
 _ESCAPE = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\))")
 _TIME = re.compile(r"^\ufeff?\d{4}-\d\d-\d\dT[\d:.]+Z (?:[0-9a-f]{2}[OE][ +])?", re.MULTILINE)
 # The group takes the rest of a line whose comment has no end. Else each `<!--` in it would be searched to that end.
 _HIDDEN = re.compile(r"^ {0,3}<!--.*?(?:-->|\Z)|<!--[^\n`]*?-->|(<!--[^\n`]*)", re.DOTALL | re.MULTILINE)
-_ERROR = re.compile(r"\b(?:error|fail(?:ed|ure)?|fatal|panic|traceback|not ok)\b|Error\b", re.IGNORECASE)
-_END_OF_STEP = "##[error]"  # GitHub's mark. Only clean-up follows the last one
+_LAST_ERROR = re.compile(r"(?s:.*)^##\[error\].*", re.MULTILINE)
 
 
 def one_line(text: str, secrets: Secrets) -> str:
@@ -31,20 +30,19 @@ def comment_text(text: str, secrets: Secrets) -> str:
     return shortened(_masked("\n".join(lines).strip(), secrets), MAX_COMMENT)
 
 
-def failed_part(log: str, secrets: Secrets) -> str:
-    """Return the end of a log, and before it the first lines that name an error."""
-    text = _TIME.sub("", _ESCAPE.sub("", log[-_READ:]))
+def log_text(log: str, secrets: Secrets) -> str:
+    """Return a whole log, masked, without timestamps and terminal control sequences."""
+    text = _TIME.sub("", _ESCAPE.sub("", log[-MAX_LOG - _MARGIN :]))
     shown = [_printable(line.rstrip("\r").rpartition("\r")[2]) for line in text.split("\n")]  # as in a terminal
-    masked = _masked("\n".join(shown), secrets)  # before the cut, which could split a private key
-    lines = [shortened(line, MAX_LINE) for line in masked.split("\n") if line.strip()]
-    ends = [number for number, line in enumerate(lines, 1) if line.startswith(_END_OF_STEP)]
-    lines = lines[: max(ends, default=len(lines))]
-    earlier = lines[:-LAST_LINES]
-    if not earlier:
-        return "\n".join(lines)
-    errors = [line for line in earlier if _ERROR.search(line)][:EARLIER_LINES]
-    cut = f"[{counted(len(earlier) - len(errors), 'earlier line')} left out]"
-    return "\n".join([*errors, cut, *lines[-LAST_LINES:]])
+    masked = _masked("\n".join(shown), secrets).strip("\n")
+    is_truncated = len(log) > MAX_LOG + _MARGIN or len(masked) > MAX_LOG
+    return "[the beginning of this log was truncated]\n" * is_truncated + masked[-MAX_LOG:]
+
+
+def tail_of(log: str, limit: int = LOG_TAIL) -> str:
+    """Return the last lines of a log. On GitHub, the cleanup steps after the last error annotation do not count."""
+    text = found[0] if (found := _LAST_ERROR.match(log)) else log
+    return text if len(text) <= limit else text[-limit:].partition("\n")[2] or text[-limit:]
 
 
 def _masked(text: str, secrets: Secrets) -> str:

@@ -7,7 +7,12 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
-from zenmesh.conversation.pulls.destination import Destination, PullRequestEnded, BranchUnavailable, PullRequestOptions
+from zenmesh.conversation.pulls.destination import (
+    BranchUnavailable,
+    Destination,
+    PullRequestEnded,
+    PullRequestOptions,
+)
 from zenmesh.conversation.pulls.notes import PushRecords
 from zenmesh.errors import UsageError
 from zenmesh.files import check_branch
@@ -16,13 +21,38 @@ from zenmesh.files.trees.errors import DirectoryError
 from zenmesh.handover.masking import Secrets
 
 _WORDS = 6  # of a subject in the name of a branch
-_OF_A_FORGE = ("refs/pull/", "refs/merge-requests/")
-_DEFAULT_OPTIONS = PullRequestOptions()
+_FORGE_REFS = ("refs/pull/", "refs/merge-requests/")
 
 
-def current_destination(top: Path, owner: str, secrets: Secrets, options: PullRequestOptions = _DEFAULT_OPTIONS) -> Destination:
-    """Return the destination of the conversation `owner`, also if its pull request has ended. Raises ZenmeshError."""
-    return Finder(top, owner, secrets, options).current()
+def find_pull_request(top: Path, owner: str, *, prefer_owner: bool = False, prompts: bool = False) -> Destination:
+    """Return the open pull request of the current branch, whoever opened it, or else that of the conversation `owner`.
+
+    `prefer_owner` reverses that order. Raises ZenmeshError.
+    """
+    current = git.branch_of(top)
+    pushed = [name for name, record in PushRecords(top, owner).read().items() if record.url][-1:]
+    ended = None
+    for name in filter(None, dict.fromkeys([*pushed, current] if prefer_owner else [current, *pushed])):
+        options = PullRequestOptions(name, prompts=prompts)
+        with suppress(BranchUnavailable):  # the default branch, or a shared one without a pull request
+            to = Destination(top, owner, current, name, options, is_user_branch=True, may_have_ended=True)
+            if to.open:
+                return to
+            if name == current:
+                _check_pushable(to, current)
+            if ended := to.ended:
+                break
+    if ended:
+        raise UsageError(f"{ended.url} is {ended.state}")
+    raise UsageError("no open pull request was found for your branch or this conversation: check out its branch")
+
+
+def _check_pushable(to: Destination, branch: str) -> None:
+    if to.remotes.tracked_ref.startswith(_FORGE_REFS):
+        raise UsageError(
+            f"{branch} is a pull request from a fork that you cannot push to. "
+            "Use `/pr BRANCH` to open a new one with its commits and yours"
+        )
 
 
 class Finder:
@@ -38,7 +68,7 @@ class Finder:
         self._options = options
         self._current = git.branch_of(self._top)
 
-    def current(self) -> Destination:
+    def _find(self) -> Destination:
         """Return the named branch, else her own or the conversation's if it has a pull request, else one for that."""
         if self._options.branch:
             return self._named(self._options.branch)
@@ -56,7 +86,7 @@ class Finder:
 
     def for_push(self) -> Destination:
         """Return a destination that takes work. After a merged pull request, that is a new branch."""
-        to = self.current()
+        to = self._find()
         if to.ended and (self._options.branch or to.ended.state != "merged"):
             raise PullRequestEnded(to.ended)
         if to.ended:
@@ -67,13 +97,15 @@ class Finder:
 
     def _current_branch(self) -> Destination:
         to = Destination(
-            self._top, self._owner, self._current, self._current, self._options, is_user_branch=True, may_have_ended=True
+            self._top,
+            self._owner,
+            self._current,
+            self._current,
+            self._options,
+            is_user_branch=True,
+            may_have_ended=True,
         )
-        if to.remotes.tracked_ref.startswith(_OF_A_FORGE):
-            raise UsageError(
-                f"{self._current} is a pull request of a fork that you cannot push to: "
-                "`/pr BRANCH` opens another one, with its commits and yours"
-            )
+        _check_pushable(to, self._current)
         return to
 
     def _new(self) -> Destination:
@@ -89,4 +121,6 @@ class Finder:
 
     def _named(self, name: str) -> Destination:
         options = replace(self._options, branch=name)
-        return Destination(self._top, self._owner, self._current, name, options, is_user_branch=True, may_have_ended=True)
+        return Destination(
+            self._top, self._owner, self._current, name, options, is_user_branch=True, may_have_ended=True
+        )

@@ -9,6 +9,7 @@ import os
 from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -34,6 +35,27 @@ class PushRecord:
     fork: str = ""  # the commit of the base that the work is on
     original: str = ""  # the commit from which the last tip was made, if merged work was left out
     merged_in: str = ""  # where the base was when the forge first said that the pull request is merged
+    turns: list[str] = field(default_factory=list)  # the conversation's turns at the last push
+
+
+@dataclass
+class PullRequestRecord:
+    """What this machine knows about one pull request, across all conversations that have worked on it."""
+
+    url: str
+    heads: list[str] = field(default_factory=list)  # the heads that were checked out or pushed
+    spent: dict[str, dict[str, Any]] = field(default_factory=dict)  # the usage, cost and agents of each owner
+    conversation: str = ""  # the owner that last pushed to it or was asked to fix it
+
+    @classmethod
+    def read(cls, url: str) -> PullRequestRecord:
+        try:
+            return msgspec.json.decode(_file_of(url).read_bytes(), type=cls)
+        except (OSError, msgspec.DecodeError):
+            return cls(url)
+
+    def save(self) -> None:
+        origins.write_note(_file_of(self.url), msgspec.json.encode(self))
 
 
 class PushRecords:
@@ -54,4 +76,9 @@ class PushRecords:
         origins.write_note(self._file, msgspec.json.encode(others | {branch: pushed}))
 
 
+def _file_of(url: str) -> Path:
+    return origins.state_directory() / "pull-requests" / sha256(url.encode()).hexdigest()[:32]
+
+
 prepare(PushRecord)
+prepare(PullRequestRecord)

@@ -49,7 +49,7 @@ class OwnBranch:
         self._fork = self._git("merge-base", to.base_commit, self._tip) or to.base_commit
         with explained(self._top):
             edited = uncommitted(self._top, git.known_in(self._top))
-            facts, turns = task_facts(task, self._unchecked())
+            facts, turns = task_facts(task, self._unchecked(), to)
             removed = self._removed(edited)
         work = Work(
             self._tip,

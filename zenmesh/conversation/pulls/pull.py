@@ -12,6 +12,7 @@ from zenmesh.common.text import clean, counted
 from zenmesh.conversation.pulls.concerns import concerns_of
 from zenmesh.conversation.pulls.description import BEGIN, END, description_of, split, text_of, within
 from zenmesh.conversation.pulls.destination import Destination
+from zenmesh.conversation.pulls.notes import PullRequestRecord
 from zenmesh.conversation.pulls.pushing import Push
 from zenmesh.conversation.pulls.rebasing import without_merged
 from zenmesh.conversation.pulls.templates import template_in
@@ -130,8 +131,12 @@ class Pull:
                 found = to.forge.save(old, to.base, title, body, to.draft)
         except OperationFailed as error:
             raise OperationFailed(f"{to.branch} is pushed, but its pull request is not saved: {error}") from error
-        to.open, to.pushed.url = found, found.url
+        facts, record = self._work.facts, PullRequestRecord.read(found.url)
+        to.open, to.pushed.url, to.pushed.turns = found, found.url, list(facts.turns)
         to.remember()
+        record.heads, record.conversation = list(dict.fromkeys([*record.heads, self._original, commit])), to.owner
+        record.spent[to.owner] = {"usage": facts.usage, "cost": facts.cost, "agents": list(facts.agents)}
+        record.save()
         return PullRequest(
             url=found.url, number=found.number, opened=self._is_new, branch=to.branch, base=to.base, commit=commit
         )
@@ -164,7 +169,10 @@ class Pull:
 
     def _facts(self, links: Sequence[str]) -> str:
         subjects = [self._work.secrets.mask(message).partition("\n")[0] for message in self._messages()]
-        facts = self._work.facts
+        spent = PullRequestRecord.read(self.url).spent if self.url else {}
+        others = [one for owner, one in spent.items() if owner != self.to.owner]
+        facts = self._work.facts.with_cost_of(others)
+        facts = replace(facts, agents=[*(agent for one in others for agent in one["agents"]), *facts.agents])
         if facts.check:
             self._work.secrets.add_seen(command := facts.check["command"])
             facts = replace(facts, check=facts.check | {"command": self._work.secrets.mask(command)})

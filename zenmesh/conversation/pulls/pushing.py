@@ -18,13 +18,25 @@ from zenmesh.files.trees.errors import Unusable
 _OPTIONS = "--quiet", "--no-follow-tags", "--no-recurse-submodules"
 
 
+def check_push(to: Destination) -> None:
+    """Raise OperationFailed unless the remote accepts pushes with the user's credentials. Nothing is sent."""
+    try:
+        to.programs.git(
+            "push", "--dry-run", *_OPTIONS, "--", to.source.for_push, f"{to.remote_commit}:refs/heads/{to.branch}"
+        )
+    except OperationFailed as error:
+        raise OperationFailed(f"you cannot push to {to.source.name}/{to.branch}: {error}") from error
+
+
 class Push:
     """The push of the work that ends at `tip`, and consists of the commits `made`. Raises ZenmeshError.
 
     A branch that `is_user_branch` is pushed as it is, and never merged.
     """
 
-    def __init__(self, destination: Destination, tip: str, made: Collection[str], is_user_branch: bool = False) -> None:
+    def __init__(
+        self, destination: Destination, tip: str, made: Collection[str], is_user_branch: bool = False
+    ) -> None:
         self._to, self._tip, self._is_user_branch = destination, tip, is_user_branch
         self.repository = OwnRepository(destination.top)
         destination.fetch()

@@ -216,7 +216,10 @@ class _Rebase:
         if message.endswith(LEFT):  # these words were written about the merged work too
             message = f"{self._described(self._writer.tree_of(parent), tree)}\n\n{LEFT}"
         variables = dict(zip(_PEOPLE, map(os.fsdecode, people), strict=True))
-        if self._work.is_user_branch and self._writer.ask("config", "--bool", "--default=false", "commit.gpgSign") == "true":
+        if (
+            self._work.is_user_branch
+            and self._writer.ask("config", "--bool", "--default=false", "commit.gpgSign") == "true"
+        ):
             with suppress(OperationFailed):
                 return self._signed(tree, parent, message, variables)
             self._lacks_signature = True

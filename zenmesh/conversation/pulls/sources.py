@@ -81,28 +81,33 @@ def task_work(
         task._session.warn(Coded(Code.BRANCH_TAKEN, text))
     drafts = Drafts(task, directory)
     branch = task._branch(name, directory, source, include, describe=drafts.commit)
-    facts, turns = task_facts(task, branch.unchecked)
+    facts, turns = task_facts(task, branch.unchecked, to)
     return branch, _work(to, task, branch, turns, facts, drafts)
 
 
-def task_facts(task: Task, unchecked: Sequence[str]) -> tuple[Facts, list[Turn]]:
+def task_facts(task: Task, unchecked: Sequence[str], to: Destination) -> tuple[Facts, list[Turn]]:
     """Return the facts about a conversation up to `task`, and its turns."""
     conversation = cast("ConversationTurns", task._session.retry("conversation/show", {"conversation": task.id}))
     turns = _lineage(conversation["turns"], task.id)
+    earlier_turns = to.earlier_turns - {task.id}
     notes = []
     if (state := task.info["state"]) != "DONE":
         notes.append(f"**The turn {UNFINISHED.get(state, 'has not ended')}, so the work may be unfinished.**")
     if earlier := {one for turn in turns for one in turn.get("after", ())} - {turn["id"] for turn in turns}:
         notes.append(f"It builds on {counted(len(earlier), 'earlier task')}, which the cost leaves out.")
     facts = Facts(
-        agents=[_agent(turn) for turn in turns if turn["swarm"]],
+        agents=[_agent(turn) for turn in turns if turn["swarm"] and turn["id"] not in earlier_turns],
         check=task.info.get("check"),
         checker=_checker(task.info),
         remarks=unchecked,
         usage=conversation["usage"],
         cost=conversation["cost"],
         notes=notes,
+        turns=[turn["id"] for turn in conversation["turns"]],
     )
+    if earlier_turns:
+        own = [turn for turn in conversation["turns"] if turn["id"] not in earlier_turns]
+        facts = replace(facts, usage=None, cost=None).with_cost_of(own)
     return facts, turns
 
 

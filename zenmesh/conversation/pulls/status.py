@@ -1,6 +1,6 @@
-"""Finds where an open pull request stands: its checks, its open comments, and its conflicts with the base.
+"""Reads the status of an open pull request: its checks, its open comments, and its conflicts with the base.
 
-It asks when the user does, and writes nothing. All that others wrote is printable, masked and short from here on.
+Nothing is written. All text from the forge is masked, made printable and limited in size here.
 """
 
 from __future__ import annotations
@@ -8,12 +8,14 @@ from __future__ import annotations
 import os
 import re
 from hashlib import sha256
+from typing import Literal
 
 from zenmesh.common.text import clean
+from zenmesh.conversation.pulls.checkout import Checkout
 from zenmesh.conversation.pulls.destination import Destination
-from zenmesh.conversation.pulls.excerpts import comment_text, failed_part, one_line
-from zenmesh.conversation.pulls.forges import Check, Comment, PullRequestInfo
-from zenmesh.conversation.pulls.forges.forge import COMMIT
+from zenmesh.conversation.pulls.excerpts import comment_text, log_text, one_line
+from zenmesh.conversation.pulls.forges import Check, Comment
+from zenmesh.conversation.pulls.forges.forge import COMMIT, FAILED, STATES, State
 from zenmesh.errors import OperationFailed
 from zenmesh.files.git import git
 from zenmesh.files.git.git_merge import merge_files
@@ -28,47 +30,42 @@ _NO_MERGE_TREE = 129  # git's exit code for wrong arguments
 
 
 class PullRequestStatus:
-    """The pull request `found`, at its present head. Raises ZenmeshError.
+    """The open pull request of `to`, at its current head. Raises ZenmeshError.
 
-    `gaps` has a sentence for each question that stays unanswered. The other answers still count.
+    `warnings` lists what could not be read. The other results are still valid.
     """
 
-    def __init__(self, to: Destination, found: PullRequestInfo, secrets: Secrets) -> None:
+    def __init__(self, to: Destination, secrets: Secrets) -> None:
+        assert to.open is not None
         self.to = to
-        self.found = found
+        self.found = to.open
         self.head = to.remote_commit
         self.base = f"{to.target.name}/{to.base}"
-        self.gaps: list[str] = []
-        self.comments: list[Comment] = []  # their lines count in `head`
-        self.outdated = 0  # comments on lines that have changed since
+        self.comments: list[Comment] = []  # their line numbers refer to `head`
+        self.outdated = 0  # the number of comments on lines that have changed since
         self._secrets = secrets
         self._repository = OwnRepository(to.top)
-        if not self.head:
-            raise OperationFailed(f"{found.url} is open, but {to.source.name} has no branch {to.branch}")
-        to.fetch()
-        own = self._repository.commit_of(f"refs/heads/{to.local_branch}") or self.head
-        self.unpushed = self._count(f"{self.head}..{own}")
-        self.unpulled = self._count(f"{own}..{self.head}")
-        self.tip = own if self.unpushed else self.head  # the commit on which the work goes on
+        self._warnings: list[str] = []
+        self.checkout = Checkout(to)
         self.checks = self._read_checks()
         self._read_comments()
-        self.conflicts = self._conflicts(self.tip)
+        # A rebase puts the unpushed commits on top of the head, and cannot be predicted.
+        self.conflicts = self._conflicts(self.checkout.tip or self.head)
+        self.warnings = [clean(secrets.mask(text)) for text in (*to.forge.warnings, *self._warnings)]
 
     @property
     def failed(self) -> list[Check]:
-        return [check for check in self.checks if check.state == "failed"]
+        return [check for check in self.checks if check.state in FAILED]
 
-    def _count(self, commits: str) -> int:
-        return int(self._repository.run("rev-list", "--count", commits, "--"))
+    @property
+    def checks_state(self) -> State | Literal["none"]:
+        """The worst state of any check."""
+        return min((check.state for check in self.checks), key=STATES.index) if self.checks else "none"
 
     def _read_checks(self) -> list[Check]:
-        try:
-            checks = self.to.forge.checks(self.found, self.head)
-        except OperationFailed as error:
-            self.gaps.append(f"The checks are not known: {error}")
-            return []
-        with_log = [check for check in checks if check.state == "failed"][:MAX_LOGS]
-        return [self._with_log(check, check in with_log) for check in checks]
+        checks = self.to.forge.checks(self.found, self.head)
+        with_log = [check for check in checks if check.state in FAILED][:MAX_LOGS]
+        return [self._with_log(check, any(check is one for one in with_log)) for check in checks]
 
     def _with_log(self, check: Check, with_log: bool) -> Check:
         name = one_line(check.name, self._secrets)
@@ -77,21 +74,18 @@ class PullRequestStatus:
             try:
                 log = self.to.forge.log(check) or log
             except OperationFailed as error:
-                self.gaps.append(f"The log of {name} is missing: {error}")
-        return Check(name, check.state, one_line(check.url, self._secrets), failed_part(log, self._secrets))
+                self._warnings.append(f"Cannot read the log of {name}: {error}")
+        return Check(name, check.state, one_line(check.url, self._secrets), log_text(log, self._secrets))
 
     def _read_comments(self) -> None:
         committed = int(self._repository.run("log", "-1", "--format=%ct", self.head, "--"))
-        try:
-            for comment in self.to.forge.comments(self.found):
-                line = self._line_at_head(comment)
-                is_later = comment.written is not None and comment.written.timestamp() > committed
-                if line is None and not is_later:  # a later one may say that the change is not enough
-                    self.outdated += 1
-                else:
-                    self._add(comment, line or 0)
-        except OperationFailed as error:
-            self.gaps.append(f"Comments may be missing: {error}")
+        for comment in self.to.forge.comments(self.found):
+            line = self._line_at_head(comment)
+            is_later = comment.written is not None and comment.written.timestamp() > committed
+            if line is None and not is_later:  # a later comment may say that the change is not enough
+                self.outdated += 1
+            else:
+                self._add(comment, line or 0)
 
     def _add(self, comment: Comment, line: int) -> None:
         """An edited comment gets another id. What is masked in it does not matter for that."""
@@ -99,7 +93,7 @@ class PullRequestStatus:
             id_ = sha256(f"{comment.id}\n{comment.text}".encode(errors="replace")).hexdigest()[:32]
             author = one_line(comment.author, self._secrets) or "a deleted user"
             path = one_line(comment.path, self._secrets)
-            self.comments.append(Comment(id_, author, text, comment.can_write, path, line))
+            self.comments.append(Comment(id_, author, text, comment.can_write, path, line, internal=comment.internal))
 
     def _line_at_head(self, comment: Comment) -> int | None:
         """Return the number that a comment's line has now, or None if the line has changed."""
@@ -124,7 +118,7 @@ class PullRequestStatus:
         top, base = self.to.top, self.to.base_commit
         fork = self._repository.run("merge-base", tip, base, may_fail=True).decode().strip()
         if not fork:
-            self.gaps.append(f"Conflicts are not known: this clone has no commit that it shares with {self.base}")
+            self._warnings.append(f"Cannot check for conflicts: this clone has no commit in common with {self.base}")
         if fork in ("", base):
             return []
         options = "--write-tree", "-z", "--name-only", "--no-messages"

@@ -31,6 +31,7 @@ from zenmesh.files.git.branch_names import check_name
 from zenmesh.files.git.building import Gate, Step, build, lines_of, names_of, summary_of
 from zenmesh.files.git.commit_writer import CommitWriter, plain_message, subject_of
 from zenmesh.files.git.commits import BASE, OF_A_STEP, Commit, GitData, Work
+from zenmesh.files.git.hooks import changed_program
 from zenmesh.files.git.inert import inert as made_inert
 from zenmesh.files.git.inert import quoted
 from zenmesh.files.git.returned import edits_of
@@ -161,6 +162,9 @@ def make_branch(
         if old and writer.ask("rev-list", "-1", old, f"^{tip}"):
             tell(f"commits of {shown(os.fsencode(name))} were replaced by the agent's new ones; it was at {old[:12]}")
         commits = [(one.id, one.message.partition("\n")[0]) for one in builder.log(tip)]
+        top = git.top_of(opened.place)
+        if (head := git.commit_of(top, "HEAD")) and (change := changed_program(top, changed_between(top, head, tip))):
+            tell(Serious(Code.OTHER_FILES, f"the branch changes {change}. Review it before you check the branch out"))
         if builder.removed:
             tell(
                 Serious(

@@ -17,6 +17,7 @@ from zenmesh.files.borrower.branch_files import BranchFiles, Changes
 from zenmesh.files.borrower.conversation import Conversation
 from zenmesh.files.borrower.git_files import GitFiles
 from zenmesh.files.borrower.git_sending import committed_between
+from zenmesh.files.borrower.hook_edits import HookEdits
 from zenmesh.files.borrower.merging import Merge, Overlay
 from zenmesh.files.borrower.own_merge import OwnMerge, merge_heads
 from zenmesh.files.borrower.patch import Patch
@@ -39,6 +40,7 @@ from zenmesh.files.trees.errors import DirectoryError, Tell, some
 from zenmesh.files.trees.store import Chunks
 
 REST = "rest"  # the step for what the agent left uncommitted
+MERGE = "merge"  # the step that concludes the user's merge
 _MARKER = re.compile(rb"^<{7} ", re.MULTILINE)  # of a conflict, from `apply` or from git
 
 
@@ -83,6 +85,7 @@ class Plan:
         self.changed = uncommitted(disk.directory, known, self.start)
         self._unreachable = _unreachable(known)
         self.refused: dict[bytes, str] = {}  # the agent's changes that stay uncommitted, and why
+        self._caches = set[bytes]()  # new files that look like a tool's cache
         self._offered: dict[bytes, Edit] = {}  # the agent's changes since her last commit
         turn_steps = [self._step_of(turn, store, is_last=turn is turns[-1]) for turn in turns]
         self.turn_edits = [step.edits for step in turn_steps]
@@ -94,17 +97,21 @@ class Plan:
         self._agents = {path: one.result for edits in (*line_edits, *self.turn_edits) for path, one in edits.items()}
         self.files = GitFiles(disk.directory, writer, lambda path: began.get(path) or base.base(path))
         self._old = self.files.read(self.start, self._agents)
+        self._hook_edits = HookEdits(disk)
+        self._before_hooks = self._hook_edits.originals(self._old)
+        self._working = Overlay(disk, self._before_hooks)  # the working tree without the edits of a failed hook
         self.mixed = set[bytes]()  # the user's edits cannot be told from the agent's here
         self._prompts: dict[bytes, str] = {}
         self.final = self._replay_turns(turn_steps)
         self._replayed = self._replay_commits(line_edits, edits_of(base.tree, turns[-1].result, store))
         wanted = self._on_disk(self._edits_to(self.final))
-        held = Merge(wanted, disk)  # she may have edited or removed some of the agent's lines
+        held = Merge(wanted, self._working)  # she may have edited or removed some of the agent's lines
         self.mixed.update(held.writes, held.conflicts)
         self.final = {path: one.result for path, one in wanted.edits.items()}
         self.whole = self._old.keys() & whole
-        self.final |= {path: disk.get(path) for path in self.mixed | self.whole}
-        self.final = {path: blob for path, blob in self.final.items() if blob != self._old[path]}
+        self.final |= {path: self._working.get(path) for path in self.mixed | self.whole}
+        self.final = self._with_hook_edits({path: one for path, one in self.final.items() if one != self._old[path]})
+        self.refused |= dict.fromkeys((self._caches & self.changed) - self.final.keys(), "looks like a tool's cache")
         if self.is_rewrite:
             self._check_rewrite()
 
@@ -141,7 +148,7 @@ class Plan:
             )
 
     def steps(self, message: str, strict: bool, tell: Tell) -> tuple[list[Step], Step]:
-        """Return the agent's commits, and the one with what it left uncommitted. That follows `history.last`."""
+        """Return the agent's commits or the user's merge, and the commit for the agent's uncommitted changes."""
         gate = Gate(self._old.get, self._final_or_old, strict=strict, is_public=self.history.is_public)
         gate.folded |= self.mixed
         changes = {commit.id: self._changes_of(commit) for commit in self.history.commits}
@@ -157,7 +164,11 @@ class Plan:
                 step = self._on_line(step, commit, done)
             steps.append(step)
         gate.tell(tell)
-        return _leading_to(self.history.last, steps), self._rest(message, done)
+        rest = self._rest(message, done)
+        if self.merge:  # it contains only the conflict resolutions, since `git log -p` and a rebase skip merges
+            text = rest.message if message and not (rest.changes or rest.entries) else self.merge.message
+            return [Step(MERGE, (BASE, *self.merge.heads), text, {})], rest
+        return _leading_to(self.history.last, steps), rest
 
     def lacking(self) -> set[bytes]:
         """Return the agent's files that no commit gets, although no rule refuses them."""
@@ -235,7 +246,8 @@ class Plan:
         """Return the files that a commit may have: those of the diff, and beside the line also public ones."""
         if (replayed := self._replayed.get(commit.id)) is not None:
             paths = replayed.keys() & self.final
-            return {path: self.final[path] if path in self.whole else replayed[path] for path in paths}
+            changes = self._with_hook_edits({path: replayed[path] for path in paths})
+            return changes | {path: self.final[path] for path in paths & self.whole}
         changes = {one.path: self._data.blob(one) for one in self.history.own_part(commit).changes}
         return {
             path: blob
@@ -257,10 +269,10 @@ class Plan:
         return step._replace(parents=(first, *merged), changes=new, may_be_empty=False)
 
     def _rest(self, message: str, done: Changes) -> Step:
-        """Return the step from the agent's last commit to `final`. Her merge gets its further parents here."""
+        """Return the step from the agent's last commit to `final`."""
         rest = {path: blob for path, blob in self.final.items() if self.is_rewrite or blob != done[path]}
         prompt = next((prompt for path, prompt in self._prompts.items() if path in rest), "")
-        text = self.merge.message if self.merge else subject_of(prompt)
+        text = subject_of(prompt)
         if message:
             text = plain_message(message.encode(errors="replace"))
         entries = Entries()
@@ -268,7 +280,12 @@ class Plan:
             entries = {path: entry for path, entry in self.history.hers().items() if path not in self.final}
         entries |= self.history.theirs_among(rest)
         rest = {path: blob for path, blob in rest.items() if path not in entries}
-        return Step(REST, (BASE, *(self.merge.heads if self.merge else ())), text, rest, entries=entries)
+        return Step(REST, (BASE,), text, rest, entries=entries)
+
+    def _with_hook_edits(self, files: Changes) -> Changes:
+        originals = self._before_hooks
+        edited = files.keys() & originals.keys()
+        return files | {path: self._hook_edits.repeat(path, originals[path], files[path]) for path in edited}
 
     def _final_or_old(self, path: bytes) -> Blob | None:
         return self.final.get(path, self._old.get(path))
@@ -303,8 +320,11 @@ class Plan:
         edits = {
             path: Edit(edit.sent, edit.sent, edit.result)
             for path, edit in edits_of(tree.tree, turn.result, store).items()
-            if edit.sent != edit.result and (tree.base(path) or not is_cache(path))
+            if edit.sent != edit.result
         }
+        caches = {path for path in edits if not tree.base(path) and is_cache(path)}
+        self._caches |= caches
+        edits = {path: edit for path, edit in edits.items() if path not in caches}
         if tree.record and tree.record.head == self.head:
             for path, edit in edits.items():
                 sent = self._offered.get(path, edit).sent
@@ -339,7 +359,7 @@ class Plan:
         files, stuck, last, found = dict(self._old), set[bytes](), Changes(), dict[str, Changes]()
         for commit, given in zip(self.line, line_edits, strict=True):
             edits = given
-            if all(edit.base == edit.result == self.disk.get(path) for path, edit in edits.items()):
+            if all(edit.base == edit.result == self._working.get(path) for path, edit in edits.items()):
                 edits = {path: Edit(files[path], files[path], edit.result) for path, edit in edits.items()}  # hers
             merge = Merge(Edits(edits), Overlay(self.disk, files))
             stuck.update(merge.conflicts)
@@ -356,7 +376,7 @@ class Plan:
     def _on_disk(self, edits: Mapping[bytes, Edit]) -> Edits:
         """Return the edits of which the working tree has anything. The user has taken the others back."""
         back = {path: Edit(edit.result, edit.result, edit.base) for path, edit in edits.items()}
-        merge = Merge(Edits(back), self.disk)
+        merge = Merge(Edits(back), self._working)
         return Edits({path: one for path, one in edits.items() if path in merge.writes or path in merge.conflicts})
 
     def _edits_to(self, files: Changes) -> dict[bytes, Edit]:

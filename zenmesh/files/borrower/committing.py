@@ -17,9 +17,10 @@ from zenmesh.codes import Code, Serious
 from zenmesh.common.text import counted
 from zenmesh.files.borrower.branch import Branch
 from zenmesh.files.borrower.commit_notes import CommitNotes, Made
-from zenmesh.files.borrower.commit_plan import REST, Plan
+from zenmesh.files.borrower.commit_plan import MERGE, REST, Plan
 from zenmesh.files.borrower.commit_plan import Turn as Turn
 from zenmesh.files.borrower.conversation import Conversation
+from zenmesh.files.borrower.hook_edits import HookEdits, read_files
 from zenmesh.files.borrower.later_work import LaterWork
 from zenmesh.files.borrower.merging import Merge, Overlay
 from zenmesh.files.borrower.own_merge import merge_heads, unmerged
@@ -29,7 +30,7 @@ from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git import git
 from zenmesh.files.git.building import Step, build
 from zenmesh.files.git.commit_writer import CommitWriter, variables_of
-from zenmesh.files.git.hooks import check_programs, commit_hooks
+from zenmesh.files.git.hooks import ENABLED_PROGRAMS, check_programs, commit_hooks
 from zenmesh.files.git.own_commit import CommitFailed, OwnGit
 from zenmesh.files.git.versions import changed_between
 from zenmesh.files.trees.blobs import Edit, Edits
@@ -47,7 +48,7 @@ def check_commit(place: Path, *, concludes_merge: bool = False) -> str:
         raise DirectoryError("nothing was committed: you are on no branch. `git switch -c NAME` makes one")
     if not is_merging and unmerged(place):
         raise DirectoryError("nothing was committed: resolve the conflicts that `git status` shows first")
-    check_programs(place, ("filter", "gpg"))
+    check_programs(place, ENABLED_PROGRAMS)
     return branch
 
 
@@ -93,7 +94,7 @@ class Commits:
             nonlocal trees
             if step.id == REST:
                 trees = plan.writer.tree_of(parents[0]), tree
-            else:
+            elif step.id != MERGE:
                 messages.append(self.mask(step.message))
             return tree
 
@@ -113,16 +114,14 @@ class Commits:
                     "have pushed. /commit in the chat asks about that, and `rewrite=True` allows it"
                 )
             top = git.top_of(conversation.place)
-            for path in sorted(plan.lacking()):
-                report(path, "lacks the agent's change in your files, or git ignores it: not committed")
             maker = _Maker(plan, own, self.mask, self.tell, report)
-            tip = maker.make(*plan.steps(message, self.strict, self.tell), is_her_message=bool(message))
+            tip = maker.make(*plan.steps(message, self.strict, self.tell), user_message=message)
             made = maker.made
             if made and not own.hooks and (names := commit_hooks(top)):
                 self.tell(f"your hooks did not run ({', '.join(names)})")
             elif rewrite and made.keys() - {REST} and commit_hooks(top):
                 self.tell("as with `git rebase`, your hooks did not run for the agent's commits")
-            if made and message and REST not in made:
+            if made and message and made.keys().isdisjoint((REST, MERGE)):
                 self.tell(
                     "the agent has committed all its work, so its messages stay: `git commit --amend` edits one"
                 )
@@ -146,6 +145,8 @@ class Commits:
                 plan.admit(conversation)
                 for path, why in sorted(plan.refused.items()):
                     report(path, f"{why}: not committed")
+                for path in sorted(plan.lacking()):
+                    report(path, "lacks the agent's change in your files, or git ignores it: not committed")
                 yield conversation, plan, report
 
 
@@ -160,16 +161,18 @@ class _Maker:
         self._plan, self._own, self._mask, self._tell, self._report = plan, own, mask, tell, report
         self._place = plan.disk.directory
         self._top = git.top_of(self._place)
-        self._on_branch = {REST, *(commit.id for commit in plan.line)}
+        self._on_branch = {MERGE, REST, *(commit.id for commit in plan.line)}
         self._head = plan.head
-        self._is_her_message = False
+        self._user_step = ""  # the step whose message the user wrote
+        self._is_merging = bool(plan.merge)
         self._later = LaterWork(plan, ())
         self.made: dict[str, Made] = {}
 
-    def make(self, steps: Sequence[Step], rest: Step, *, is_her_message: bool) -> str:
+    def make(self, steps: Sequence[Step], rest: Step, *, user_message: str) -> str:
         """Return the last commit. If git refuses one, the notes are about those before it."""
         plan = self._plan
-        self._is_her_message = is_her_message
+        if user_message:
+            self._user_step = MERGE if plan.merge and not (rest.changes or rest.entries) else REST
         if self._own.hooks:
             self._later = LaterWork(plan, [step for step in (*steps, rest) if step.id in self._on_branch])
         if plan.merge:
@@ -183,20 +186,22 @@ class _Maker:
             if self.made and self._head != plan.head:
                 notes = CommitNotes(self._place, plan.start, plan.turn_edits, self._mask)
                 notes.tell(list(self.made.values()), self._head, plan.mixed, plan.whole, self._report)
+        HookEdits(plan.disk).clear()
         for path in sorted(plan.agents_files() & uncommitted(self._place, git.known_in(self._place))):
             self._report(path, "still has uncommitted changes")
         return tip
 
     def _commit(self, step: Step, tree: str, parents: Sequence[str]) -> str:
         writer, masked = self._plan.writer, self._mask(step.message)
-        is_hers = step.author or (self._is_her_message and step.id == REST)
-        text = step.message if is_hers else masked  # a password may be a word: "postgres"
+        is_users = step.author or step.id == self._user_step
+        text = step.message if is_users else masked  # a password may be a word: "postgres"
         if step.id in self._on_branch:
             merged = () if self._plan.merge else parents[1:]
             with self._staged(parents[0], tree):
                 tip = self._head = self._own.commit(self._top, tree, text, writer.identity, self._tell, merged)
+            self._is_merging = False
             if own_tree := self._later.left_out(step, tree, tip):
-                tip = self._head = self._amend(tip, own_tree, parents)
+                tip = self._head = self._amend(tip, own_tree)
             _reset(self._top, "HEAD", changed_between(self._top, tree, "HEAD"))  # a hook has staged these
             self._plan.changed.update(changed_between(self._place, tree, "HEAD"))
         else:
@@ -209,13 +214,12 @@ class _Maker:
         self.made[step.id] = Made(tip, writer.ask("log", "-1", "--format=%s", tip, "--"), tree)
         return tip
 
-    def _amend(self, tip: str, tree: str, parents: Sequence[str]) -> str:
+    def _amend(self, tip: str, tree: str) -> str:
         """Give the last commit another tree. It keeps the message that her hooks have left."""
         writer = self._plan.writer
         message = writer.ask("log", "-1", "--encoding=UTF-8", "--format=%B", tip, "--")
-        amended = self._own.commit_aside(
-            self._top, tree, list(filter(None, parents)), message, writer.identity, self._tell
-        )
+        parents = writer.ask("rev-parse", f"{tip}^@").split()
+        amended = self._own.commit_aside(self._top, tree, parents, message, writer.identity, self._tell)
         writer.ask("update-ref", "-m", "zenmesh: leave out the work of later commits", "HEAD", amended, tip)
         return amended
 
@@ -238,7 +242,7 @@ class _Maker:
         That comes first, so that a kill leaves the work staged, and not its reverse. A failure restores the index.
         """
         plan, place = self._plan, self._place
-        if git.commit_of(place, "HEAD") != self._head or bool(merge_heads(place)) != bool(plan.merge):
+        if git.commit_of(place, "HEAD") != self._head or bool(merge_heads(place)) != self._is_merging:
             raise DirectoryError("your branch has moved meanwhile: commit again")
         start = plan.writer.tree_of(parent)
         index = git.run(place, "write-tree").stdout.decode().strip()
@@ -254,13 +258,20 @@ class _Maker:
             for one in hers - both.keys()
             if staged[one] not in (None, plan.disk.get(one), plan.agents_version(one))
         ]
-        before = _digests(place, paths)
+        resolved = plan.merge.resolved if plan.merge and self._is_merging else []
+        with working_tree(place) as disk:
+            before = read_files(disk, [*paths, *resolved] if self._own.hooks else ())
         _reset(place, plan.writer.tree(tree, both), paths)
         try:
             yield
         except CommitFailed as failure:
             _reset(place, index, paths)
-            failure.rewritten = {path for path, _ in before.items() ^ _digests(place, paths).items()}
+            with working_tree(place) as disk:
+                failure.rewritten = HookEdits(disk).record(before)
+                if formatted := read_files(
+                    disk, failure.rewritten.intersection(resolved)
+                ):  # a merge commits the index
+                    _reset(place, plan.writer.tree(index, formatted), formatted)
             raise
         for path in sorted(lost):
             self._report(path, f"was staged with other lines. `git show {index[:12]}:./FILE` has them")
@@ -268,7 +279,7 @@ class _Maker:
 
 def _build_history(plan: Plan, steps: Sequence[Step], commit: Callable[[Step, str, Sequence[str]], str]) -> str:
     """Build the agent's commits, and return the last."""
-    last = plan.history.last
+    last = MERGE if plan.merge else plan.history.last
     return build(plan.writer, plan.start, steps, commit).get(last, last)
 
 
@@ -287,8 +298,3 @@ def _reset(place: Path, tree: str, paths: Collection[bytes]) -> None:
             names.write(b"".join(b":(literal)%s\0" % path for path in paths))
             names.flush()
             git.run(place, "reset", "-q", f"--pathspec-from-file={names.name}", "--pathspec-file-nul", tree)
-
-
-def _digests(place: Path, paths: Collection[bytes]) -> dict[bytes, bytes]:
-    with working_tree(place) as disk:
-        return {path: blob.digest for path in paths if (blob := disk.get(path))}

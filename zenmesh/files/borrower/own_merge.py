@@ -16,7 +16,8 @@ from zenmesh.files.borrower.working_tree import WorkingTree
 from zenmesh.files.git import git
 from zenmesh.files.git.building import names_of
 from zenmesh.files.git.commit_writer import CommitWriter, missing_identity, plain_message
-from zenmesh.files.git.hooks import check_programs
+from zenmesh.files.git.hooks import check_checkout
+from zenmesh.files.git.versions import changed_between
 from zenmesh.files.trees.errors import DirectoryError
 
 _OPTIONS = "--quiet", "--no-ff", "--no-commit", "--no-squash", "--no-autostash", "--no-overwrite-ignore"
@@ -30,7 +31,7 @@ def start_merge(top: Path, commit: str, name: str) -> list[str]:
     if merge_heads(top) != [commit]:
         if command := unfinished_command(top):
             raise DirectoryError(f"{name} was not merged: finish your {command} first, or abort it")
-        check_programs(top)
+        check_checkout(top, merged_paths(top, "HEAD", commit), name)
         message = f"Merge {name} into {git.branch_of(top) or 'HEAD'}"
         done = git.run(
             top, "merge", *_OPTIONS, "-m", message, commit, codes=(0, 1, 2, 128), variables=missing_identity(top)
@@ -39,6 +40,12 @@ def start_merge(top: Path, commit: str, name: str) -> list[str]:
             why = " ".join(plain_message(done.stderr).split())
             raise DirectoryError(f"{name} was not merged. git says: {why}")
     return list(map(os.fsdecode, unmerged(top)))
+
+
+def merged_paths(top: Path, ours: str, theirs: str) -> list[bytes]:
+    """Return the paths that merging `theirs` into `ours` may write."""
+    forks = git.run(top, "merge-base", "--all", ours, theirs, codes=(0, 1)).stdout.decode().split()
+    return [path for fork in forks for path in changed_between(top, fork, theirs)]
 
 
 def merge_heads(place: Path) -> list[str]:

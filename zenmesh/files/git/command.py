@@ -78,9 +78,9 @@ def scratch_command(directory: Path, arguments: Sequence[str]) -> list[str]:
     return _command(directory, _ALWAYS | _NO_HOOKS, arguments)
 
 
-def named_programs(directory: Path, environment: Mapping[str, str]) -> list[Setting]:
+def named_programs(directory: Path, environment: Mapping[str, str], pattern: str = _NAMED_PROGRAMS) -> list[Setting]:
     """Return the settings that define hooks, filters, merge drivers, and programs that sign or log in."""
-    rows = _read(directory, {}, ["config", "-z", "--show-origin", "--get-regexp", _NAMED_PROGRAMS], environment)
+    rows = _read(directory, {}, ["config", "-z", "--show-origin", "--get-regexp", pattern], environment)
     fields, found = rows.split("\0")[:-1], []
     for origin, row in zip(fields[::2], fields[1::2], strict=True):
         variable, _, value = row.partition("\n")

@@ -1,14 +1,19 @@
-"""Lists the user's hooks, which stand in a directory or, since git 2.54, in her config. Checks her programs."""
+"""Finds the hooks and other programs that the user's git runs outside the sandbox.
+
+zenmesh trusts a program's files only in the version that the user has committed or checked out with git. So it never
+moves HEAD to another version of them, neither with a commit (`check_programs`) nor with a checkout (`check_checkout`).
+"""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Container, Sequence
+from collections.abc import Container, Iterable, Sequence
 from pathlib import Path
 
 from zenmesh.common.manifest import shown
 from zenmesh.files.git import git
-from zenmesh.files.git.command import changed_files, named_programs, refusal
+from zenmesh.files.git.command import Setting, changed_files, named_programs, refusal
+from zenmesh.files.git.loading import Loaded, files_within, loaded_by
 from zenmesh.files.trees.errors import DirectoryError
 
 OF_A_COMMIT = (
@@ -19,22 +24,25 @@ OF_A_COMMIT = (
     "post-index-change",
     "reference-transaction",
 )
+# The config sections whose programs zenmesh's git runs. Hooks and merge drivers are disabled.
+ENABLED_PROGRAMS = ("filter", "gpg", "credential", "core", "remote", "lfs")
+_INCLUDES = r"^include(if\..+)?\.path$"
 
 
 def hooks_directory(place: Path) -> Path:
-    """Return the directory of her hooks. Git names it only while they are on."""
+    """Return the hooks directory. Git reports it only while hooks are enabled."""
     return place / os.fsdecode(git.run(place, "rev-parse", "--git-path", "hooks", hooks=True).stdout[:-1])
 
 
 def commit_hooks(place: Path) -> list[str]:
-    """Name the hooks that a commit would run. Each name is safe to print."""
+    """Return the names of the hooks that a commit would run. They are safe to print."""
     directory = hooks_directory(place)
     files = [event for event in OF_A_COMMIT if os.access(directory / event, os.X_OK)]
     return [*files, *(shown(os.fsencode(name)) for name in configured_hooks(place, OF_A_COMMIT))]
 
 
 def configured_hooks(place: Path, events: Sequence[str]) -> dict[str, str]:
-    """Return the name and the command of each hook in the config that git would run at one of these events."""
+    """Return the name and command of each hook in the config (git 2.54 and later) that runs on one of `events`."""
     settings = [one for one in named_programs(place, git.environment()) if one.section == "hook"]
     commands = {one.name: one.value for one in settings if one.key == "command"}
     listed = set[str]()
@@ -45,12 +53,40 @@ def configured_hooks(place: Path, events: Sequence[str]) -> dict[str, str]:
     return {name: command for name, command in commands.items() if name in listed}
 
 
-def check_programs(place: Path, sections: Container[str] = ("filter",)) -> None:
-    """Raise DirectoryError if a program in these sections of her config may load a file with uncommitted changes.
+def check_programs(place: Path, sections: Container[str] = ("filter",), outcome: str = "committed") -> None:
+    """Raise DirectoryError if a program in these config sections may load a file with uncommitted changes.
 
-    Such a filter is off, so a commit would have files that she has git encrypt or strip.
+    Such a filter is disabled, so a commit would contain files that git should have encrypted or stripped.
     """
     environment = git.environment()
     settings = [one for one in named_programs(place, environment) if one.section in sections]
     for setting, file in changed_files(place, settings, environment).items():
-        raise DirectoryError(f"nothing was committed: {refusal(setting, file)}")
+        raise DirectoryError(f"nothing was {outcome}: {refusal(setting, file)}")
+
+
+def check_checkout(top: Path, paths: Iterable[bytes], source: str) -> None:
+    """Raise DirectoryError unless git can write `paths` from the branch `source` without running code from it."""
+    check_programs(top, ENABLED_PROGRAMS, "checked out")
+    if change := changed_program(top, paths):
+        raise DirectoryError(
+            f"nothing was checked out: {source} changes {change}. Review that change, then update your branch with git"
+        )
+
+
+def changed_program(top: Path, paths: Iterable[bytes]) -> str:
+    """Describe the first of `paths` that a configured program may load. Return an empty string if there is none."""
+    environment = git.environment()
+    incoming = {top / os.fsdecode(path) for path in paths}
+    loads: dict[Setting, Loaded] = {}
+    for setting in named_programs(top, environment):
+        if setting.section in ENABLED_PROGRAMS:
+            loads[setting] = loaded_by(setting.value, top, top, environment.get("PATH", os.defpath), incoming)
+            loads[setting].files |= files_within(top, [top / setting.file])
+    for setting in named_programs(top, environment, _INCLUDES):  # an included file can define any program
+        included = (top / setting.file).parent / os.path.expanduser(setting.value)
+        loads[setting] = Loaded(files_within(top, [included], incoming))
+    for setting, loaded in loads.items():
+        for file in sorted(loaded.among(incoming)):
+            variable = shown(os.fsencode(".".join(filter(None, setting[:3]))))
+            return f"{shown(os.fsencode(file.relative_to(top)))}, which git's {variable} may run outside the sandbox"
+    return ""

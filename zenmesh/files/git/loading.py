@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -32,13 +32,23 @@ class Loaded:
     files: set[Path] = field(default_factory=set)
     kinds: set[tuple[Path, str]] = field(default_factory=set)
 
+    def among(self, paths: Set[Path]) -> set[Path]:
+        """Return the paths that the program may load, directly or through a symlink to a directory."""
+        named = {path for file in self.files for path in (file, *file.parents) if path in paths}
+        kinds = ((path, directory) for directory, suffix in self.kinds for path in paths if path.suffix == suffix)
+        return named | {path for path, directory in kinds if path.is_relative_to(directory)}
 
-def loaded_by(command: str, directory: Path, top: Path, search_path: str) -> Loaded:
+
+def loaded_by(
+    command: str, directory: Path, top: Path, search_path: str, incoming: Set[Path] = frozenset()
+) -> Loaded:
     """Return what a command that starts in `directory` may load from the working tree `top`."""
     loaded = Loaded()
     programs = (shutil.which(word, path=search_path) for word in _SHELL_WORD.findall(command))
-    waiting = _named_in(command, [directory], top) | files_within(top, map(Path, filter(None, programs)))
-    if modules := _modules_in(command, directory, top):
+    waiting = _named_in(command, [directory], top, incoming) | files_within(top, map(Path, filter(None, programs)))
+    if incoming:  # these paths count as files, since a checkout is about to create them
+        waiting |= _named_in(command, [directory / one for one in search_path.split(os.pathsep)], top, incoming)
+    if modules := _modules_in(command, directory, top, incoming):
         waiting |= modules
         loaded.kinds.add((directory, ".py"))
     while waiting:
@@ -47,7 +57,7 @@ def loaded_by(command: str, directory: Path, top: Path, search_path: str) -> Loa
         text = _text_of(file)
         if suffix := _language_of(file, text):
             loaded.kinds.add((file.parent, suffix))
-            waiting |= _named_in(_COMMENT.sub("", text), [directory, file.parent], top) - loaded.files
+            waiting |= _named_in(_COMMENT.sub("", text), [directory, file.parent], top, incoming) - loaded.files
     return loaded
 
 
@@ -56,26 +66,31 @@ def runs_installed_module(command: str, directory: Path) -> bool:
     return bool(_PYTHON_WITHOUT_SCRIPT.search(command)) and not _modules_in(command, directory, directory)
 
 
-def files_within(top: Path, places: Iterable[Path]) -> set[Path]:
+def files_within(top: Path, places: Iterable[Path], incoming: Set[Path] = frozenset()) -> set[Path]:
     """Return the files of the working tree among `places`, and those to which they link."""
     ways = os.path.abspath, os.path.realpath
-    files = {Path(way(place)) for place in places if os.path.isfile(place) for way in ways}
+    files = set[Path]()
+    for place in places:
+        if (is_file := os.path.isfile(place)) or incoming:
+            spellings = {Path(way(place)) for way in ways}
+            if is_file or any(not incoming.isdisjoint((one, *one.parents)) for one in spellings):
+                files |= spellings
     return {file for file in files if file.is_relative_to(top) and ".git" not in file.relative_to(top).parts}
 
 
-def _named_in(text: str, directories: Iterable[Path], top: Path) -> set[Path]:
+def _named_in(text: str, directories: Iterable[Path], top: Path, incoming: Set[Path]) -> set[Path]:
     text = _VARIABLE.sub(" ", text)
     words = {*_SHELL_WORD.findall(text), *map("".join, _QUOTED.findall(text))}
     names = {os.path.expanduser(word) for word in words} | {word.lstrip("/") for word in words}  # as in "$PWD/x.sh"
-    return files_within(top, (directory / name for directory in directories for name in names))
+    return files_within(top, (directory / name for directory in directories for name in names), incoming)
 
 
-def _modules_in(command: str, directory: Path, top: Path) -> set[Path]:
+def _modules_in(command: str, directory: Path, top: Path, incoming: Set[Path] = frozenset()) -> set[Path]:
     if not (python := _PYTHON_WITHOUT_SCRIPT.search(command)):
         return set()
     stems = [module.replace(".", "/") for module in _MODULE.findall(command, python.end())]
     endings = ".py", "/__init__.py", "/__main__.py"
-    return files_within(top, (directory / f"{stem}{ending}" for stem in stems for ending in endings))
+    return files_within(top, (directory / f"{stem}{ending}" for stem in stems for ending in endings), incoming)
 
 
 def _text_of(file: Path) -> str:

@@ -12,10 +12,10 @@ from __future__ import annotations
 import shlex
 
 from zenmesh.common.directories import settings_file
+from zenmesh.conversation.pulls.forges.custom_command import CustomCommand
 from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, PullRequestInfo
 from zenmesh.conversation.pulls.forges.github import GitHub
 from zenmesh.conversation.pulls.forges.gitlab import GitLab
-from zenmesh.conversation.pulls.forges.custom_command import CustomCommand
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.remotes import Remote
 from zenmesh.errors import OperationFailed, UsageError
@@ -25,11 +25,11 @@ __all__ = [
     "KNOWN",
     "Check",
     "Comment",
+    "CustomCommand",
     "Forge",
-    "PullRequestInfo",
     "GitHub",
     "GitLab",
-    "CustomCommand",
+    "PullRequestInfo",
     "forge_for",
     "setting_for",
 ]

@@ -9,12 +9,12 @@ from typing import Any
 import msgspec
 
 from zenmesh.common.structs import prepare
-from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, PullRequestInfo
+from zenmesh.conversation.pulls.forges.forge import STATES, Check, Comment, Forge, PullRequestInfo
 from zenmesh.errors import OperationFailed
 
 
 class CustomCommand(Forge):
-    """Any forge, through the user's command. docs/guides/pull-requests.md defines what it reads and prints."""
+    """Any forge, through the user's command. docs/reference/pull-requests.md defines what it reads and prints."""
 
     def _list(self) -> list[PullRequestInfo]:
         return [self._read(row)] if (row := self._call(action="find")) else []
@@ -25,7 +25,8 @@ class CustomCommand(Forge):
         return self._read(self._call(action="save", number=number, base=base, title=title, body=body, **more))
 
     def _checks(self, found: PullRequestInfo, head: str) -> list[Check]:
-        return msgspec.convert(self._detail("checks"), list[Check])
+        rows = [row | {"state": "unknown"} if row["state"] not in STATES else row for row in self._detail("checks")]
+        return msgspec.convert(rows, list[Check])
 
     def _comments(self, found: PullRequestInfo) -> list[Comment]:
         return msgspec.convert(self._detail("comments"), list[Comment])
@@ -49,7 +50,9 @@ class CustomCommand(Forge):
         if not isinstance(row, dict):
             raise ValueError("it is no object")
         head = row.get("head") or ""
-        return PullRequestInfo(row["number"], row["url"], row["state"], row["base"], row["title"], row["body"] or "", head)
+        return PullRequestInfo(
+            row["number"], row["url"], row["state"], row["base"], row["title"], row["body"] or "", head
+        )
 
 
 prepare(Check)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.remotes import Remote
@@ -17,7 +17,10 @@ from zenmesh.errors import OperationFailed
 
 MAX_PAGES = 100  # of one list
 
-State = Literal["failed", "running", "passed"]
+State = Literal["failed", "timed_out", "cancelled", "action_required", "running", "unknown", "passed", "skipped"]
+STATES: tuple[State, ...] = get_args(State)  # the worst first
+FAILED: tuple[State, ...] = ("failed", "timed_out")
+HARMLESS: tuple[State, ...] = ("passed", "skipped")
 
 COMMIT = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 _URL = re.compile(r"https?://[^\s<>]{1,2000}")
@@ -68,6 +71,7 @@ class Comment:
     line: int = 0
     commit: str = ""
     written: datetime | None = None
+    internal: bool = False  # only project members can read it
 
 
 class Forge(ABC):
@@ -78,6 +82,7 @@ class Forge(ABC):
         self._source, self._target, self._branch = source, target, branch
         self._name = self._command[0]
         self._writers: dict[str, bool] = {}
+        self.warnings: list[str] = []  # what `checks` and `comments` could not read
 
     def find(self) -> PullRequestInfo | None:
         """Return the open pull request, or else the newest."""
@@ -90,9 +95,11 @@ class Forge(ABC):
             return self._save(old, base, title, body, draft)
 
     def checks(self, found: PullRequestInfo, head: str) -> list[Check]:
-        """Return the checks of the commit `head`, without those that were skipped or cancelled."""
-        with self._parsing():
-            return list(self._checks(found, head))
+        """Return the checks of the commit `head`. If some cannot be read, an `unknown` check stands for them."""
+        checks, earlier = list[Check](), len(self.warnings)
+        with self._optional("the checks"):
+            checks.extend(self._checks(found, head))
+        return checks + [Check("unreadable checks", "unknown")] * (len(self.warnings) > earlier)
 
     def log(self, check: Check) -> str:
         """Return the log of a check that has a `job`."""
@@ -100,24 +107,26 @@ class Forge(ABC):
             return self._log(check.job)
 
     def comments(self, found: PullRequestInfo) -> Iterator[Comment]:
-        """Yield the open comments: those on lines, the texts of reviews, and those below the pull request."""
-        with self._parsing():
+        """Yield the open comments: inline comments, review summaries other than approvals, and general comments."""
+        with self._optional("the comments"):
             yield from (comment for comment in self._comments(found) if comment.text.strip())
 
     @abstractmethod
     def _list(self) -> list[PullRequestInfo]: ...
 
     @abstractmethod
-    def _save(self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool) -> PullRequestInfo: ...
+    def _save(
+        self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool
+    ) -> PullRequestInfo: ...
 
     def _checks(self, found: PullRequestInfo, head: str) -> Iterable[Check]:
-        raise OperationFailed(f"{self._name} does not tell them")
+        raise OperationFailed(f"{self._name} does not report checks")
 
     def _log(self, job: str) -> str:
         raise OperationFailed(f"{self._name} has no logs")
 
     def _comments(self, found: PullRequestInfo) -> Iterable[Comment]:
-        raise OperationFailed(f"{self._name} does not tell them")
+        raise OperationFailed(f"{self._name} does not report comments")
 
     def _can_write(self, user: str) -> bool:
         """Ask once about each user. A forge may refuse the question, and the user then counts as a stranger."""
@@ -144,12 +153,26 @@ class Forge(ABC):
         return [*self._command, "api", *host, "--method", method, path]
 
     @contextmanager
+    def _optional(self, what: str) -> Iterator[None]:
+        """Turn a failure into a warning. A token may be allowed to read some endpoints and not others."""
+        try:
+            with self._parsing():
+                yield
+        except OperationFailed as error:
+            self.warnings.append(f"Cannot read {what}: {error}")
+
+    @contextmanager
     def _parsing(self) -> Iterator[None]:
         try:
             yield
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
             why = f"it lacks {error}" if isinstance(error, KeyError) else error
             raise OperationFailed(f"{self._name} did not print the JSON of a pull request: {why}") from error
+
+
+def unexplained(parent: Check, jobs: Iterable[Check]) -> list[Check]:
+    """Return a workflow run or pipeline as a check of its own, if it did not pass and none of its jobs shows why."""
+    return [parent] if parent.state not in HARMLESS and all(job.state in HARMLESS for job in jobs) else []
 
 
 def all_pages(page: Callable[[int], Iterable[Any] | None]) -> Iterator[Any]:
@@ -165,6 +188,14 @@ def all_pages(page: Callable[[int], Iterable[Any] | None]) -> Iterator[Any]:
         seen.update(row["id"] for row in rows)
         yield from rows
     raise OperationFailed(f"the forge has more than {MAX_PAGES} pages of one list")
+
+
+def last_approvals(reviews: Iterable[tuple[int, str, str]]) -> dict[str, int]:
+    """Return the ID of each reviewer's last approval, given the ID, author and state of every review.
+
+    An approval asks for no change, and supersedes the summaries of that reviewer's earlier reviews.
+    """
+    return {author: id_ for id_, author, state in sorted(reviews) if state == "APPROVED"}
 
 
 def time_of(text: str | None) -> datetime | None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import netrc
 import os
+import re
 import ssl
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cached_property
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]
 
 import httpx
@@ -19,6 +21,7 @@ from zenmesh.errors import OperationFailed
 from zenmesh.files.git import git
 
 _CONNECT_S = 15
+_EXTRA_HEADERS = r"^http\.(.+\.)?extraheader$"
 _MAX_ERROR = 300  # characters
 
 
@@ -29,33 +32,63 @@ class GitLogin:
         self._programs = programs
         self._server = server
         self._url = url
+        self._config_url = re.sub(r"(?<=://)([^/:@]*)(:[^/]*)?@", r"\1@", url)  # other users can read command lines
         self._is_approved = False
 
     def request(self, method: str, path: str, fields: Mapping[str, object] | None = None) -> httpx.Response:
-        """Return a successful answer. A redirect to another server gets no login."""
-        login = dict(line.partition("=")[::2] for line in self._credential.split("\n"))
-        answer = self._send(method, path, fields, (login.get("username", ""), login.get("password", "")))
+        """Return a successful response. A redirect to another server receives no credentials.
+
+        As in git, an `Authorization` header in `http.extraHeader` comes first, then `~/.netrc`, then the helpers.
+        """
+        answer = None
+        if "Authorization" in self._headers:
+            answer = self._send(method, path, fields, None, self._headers)
+        elif self._netrc_login:
+            answer = self._send(method, path, fields, self._netrc_login, self._headers)
+            if answer.status_code == httpx.codes.UNAUTHORIZED:
+                answer = self._netrc_login = None
+        if answer is None:
+            login = dict(line.partition("=")[::2] for line in self._credential.split("\n"))
+            pair = login.get("username", ""), login.get("password", "")
+            answer = self._send(method, path, fields, pair, self._headers)
+            if answer.is_success and not self._is_approved:  # the helper stores a password that the user has typed
+                self._programs.git("credential", "approve", stdin=self._credential.encode())
+                self._is_approved = True
         if not answer.is_success:
             raise OperationFailed(self._error_message(answer))
-        if not self._is_approved:  # git's helper stores a login that she has just typed
-            self._programs.git("credential", "approve", stdin=self._credential.encode())
-            self._is_approved = True
         return answer
 
     def anonymous(self, path: str) -> httpx.Response:
-        """Return any answer to a request without the login."""
-        return self._send("GET", path, None, None)
+        """Send a request without credentials, and return the response whatever its status."""
+        headers = self._headers.copy()  # a proxy in front of the server may require the other headers
+        headers.pop("Authorization", None)
+        return self._send("GET", path, None, None, headers)
 
     def _send(
-        self, method: str, path: str, fields: Mapping[str, object] | None, login: tuple[str, str] | None
+        self,
+        method: str,
+        path: str,
+        fields: Mapping[str, object] | None,
+        login: tuple[str, str] | None,
+        headers: httpx.Headers,
     ) -> httpx.Response:
-        timeout = httpx.Timeout(FORGE_S, connect=_CONNECT_S)
+        def drop_headers_after_redirect(request: httpx.Request) -> None:
+            server = httpx.URL(self._server)
+            if request.url.netloc != server.netloc or request.url.scheme not in (server.scheme, "https"):
+                for name in headers:
+                    request.headers.pop(name, None)
+
+        timeout, hooks = httpx.Timeout(FORGE_S, connect=_CONNECT_S), {"request": [drop_headers_after_redirect]}
         try:
-            with httpx.Client(verify=self._tls, proxy=self._proxy, timeout=timeout, trust_env=False) as client:
-                url = self._server + path
-                return client.request(method, url, json=fields, auth=login, follow_redirects=method == "GET")
+            with httpx.Client(
+                verify=self._tls, proxy=self._proxy, timeout=timeout, trust_env=False, event_hooks=hooks
+            ) as client:
+                url, follows = self._server + path, method == "GET"
+                return client.request(method, url, json=fields, auth=login, headers=headers, follow_redirects=follows)
+        except httpx.LocalProtocolError as error:  # its message would show the header's value
+            raise OperationFailed("git's http.extraHeader is not a valid HTTP header: correct it") from error
         except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as error:
-            raise OperationFailed(f"{self._server} cannot be reached: {clean(error) or 'no answer'}") from error
+            raise OperationFailed(f"cannot connect to {self._server}: {clean(error) or 'no response'}") from error
 
     def _error_message(self, answer: httpx.Response) -> str:
         text = f"{self._server} answers HTTP {answer.status_code}"
@@ -79,6 +112,37 @@ class GitLogin:
         except OperationFailed:
             how = "On a terminal, `zenmesh pr show` asks for it"
             raise OperationFailed(f"git has no login for {self._server}. {self._advice}. {how}") from None
+
+    @cached_property
+    def _netrc_login(self) -> tuple[str, str] | None:
+        """The login that git's curl finds in `~/.netrc`. A password or another user name in the URL overrides it."""
+        url = urlsplit(self._url)
+        with suppress(OSError, ValueError, netrc.NetrcParseError):
+            entry = netrc.netrc(os.path.expanduser("~/.netrc")).authenticators(url.hostname or "")
+            if entry and entry[2] and not url.password and unquote(url.username or entry[0]) == entry[0]:
+                return entry[0], entry[2]
+        return None
+
+    @cached_property
+    def _headers(self) -> httpx.Headers:
+        """The values of `http.extraHeader` that apply to the repository. An empty value resets the list.
+
+        `--get-urlmatch` prints only the last value that applies. So git is asked again after each further setting.
+        """
+        listed = git.run(self._programs.top, "config", "-z", "--get-regexp", _EXTRA_HEADERS, codes=(0, 1)).stdout
+        headers, variables = list[tuple[bytes, bytes]](), dict[str, str]()
+        for number, row in enumerate(git.names(listed)):
+            key, _, header = row.partition(b"\n")
+            variables |= {
+                "GIT_CONFIG_COUNT": str(number + 1),
+                f"GIT_CONFIG_KEY_{number}": os.fsdecode(key).replace("http", "zenmesh", 1),
+                f"GIT_CONFIG_VALUE_{number}": str(number),
+            }
+            question = "config", "--get-urlmatch", "zenmesh.extraheader", self._config_url
+            if git.run(self._programs.top, *question, codes=(0, 1), variables=variables).stdout == b"%d\n" % number:
+                name, _, value = header.partition(b":")
+                headers = [*headers, (name.strip(), value.strip())] if header else []
+        return httpx.Headers(headers)
 
     @cached_property
     def _tls(self) -> ssl.SSLContext | bool:
@@ -105,6 +169,6 @@ class GitLogin:
         return proxy or None
 
     def _setting(self, name: str, kind: str, default: str = "") -> str:
-        question = "config", f"--type={kind}", "--get-urlmatch", name, f"{self._server}/"
+        question = "config", f"--type={kind}", "--get-urlmatch", name, self._config_url
         done = git.run(self._programs.top, *question, codes=(0, 1))
         return default if done.returncode else os.fsdecode(done.stdout).strip()

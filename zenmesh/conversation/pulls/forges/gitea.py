@@ -14,7 +14,16 @@ from urllib.parse import quote, urljoin, urlsplit
 
 import httpx
 
-from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, PullRequestInfo, State, all_pages, time_of
+from zenmesh.conversation.pulls.forges.forge import (
+    Check,
+    Comment,
+    Forge,
+    PullRequestInfo,
+    State,
+    all_pages,
+    last_approvals,
+    time_of,
+)
 from zenmesh.conversation.pulls.forges.git_login import GitLogin
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.remotes import Remote, parse_url
@@ -24,7 +33,15 @@ from zenmesh.files.git import git
 _SEARCHED = 200  # closed pull requests, or failed jobs: the API can filter neither by branch
 _VERSION = "/api/v1/version"
 _ATTEMPT = re.compile(r"/attempt/\d+$")
-_STATES: dict[str, State] = {"pending": "running", "success": "passed", "failure": "failed", "error": "failed"}
+_STATES: dict[str, State] = {
+    "pending": "running",
+    "success": "passed",
+    "failure": "failed",
+    "error": "failed",
+    "skipped": "skipped",
+}
+# Actions reports a cancelled job as a failure, and older versions report a skipped job as a success.
+_DESCRIPTIONS: dict[str, State] = {"Has been cancelled": "cancelled", "Has been skipped": "skipped"}
 
 
 def gitea_of(programs: Programs, remote: Remote) -> str:
@@ -100,11 +117,12 @@ class Gitea(Forge):
 
     def _checks(self, found: PullRequestInfo, head: str) -> Iterator[Check]:
         for row in self._pages(f"commits/{head}/status", "statuses"):
-            if state := _STATES.get(row["status"]):
-                url = urljoin(self._name, row["target_url"]) if row["target_url"] else ""
-                is_job = url.startswith(f"{self._name}/{self._repositories[1]['full_name']}/actions/runs/")
-                page = url.removeprefix(self._name) if is_job else ""
-                yield Check(row["context"], state, url, row["description"], page)
+            state = _DESCRIPTIONS.get(row["description"]) or _STATES.get(row["status"], "unknown")
+            url = urljoin(self._name, row["target_url"]) if row["target_url"] else ""
+            is_job = url.startswith(f"{self._name}/{self._repositories[1]['full_name']}/actions/runs/")
+            yield Check(
+                row["context"], state, url, row["description"], url.removeprefix(self._name) if is_job else ""
+            )
 
     def _log(self, job: str) -> str:
         """`job` is the path of its page. The API tells the job's id only to the repository's administrators."""
@@ -119,18 +137,26 @@ class Gitea(Forge):
         return answer.text
 
     def _comments(self, found: PullRequestInfo) -> Iterator[Comment]:
-        """A reviewer's next verdict marks her earlier ones as dismissed. What she has asked in them still counts."""
+        with self._optional("the reviews"):
+            yield from self._reviews(found)
+        with self._optional("the general comments"):
+            for row in self._pages(f"issues/{found.number}/comments"):
+                yield self._comment("comment", row, row["created_at"])
+
+    def _reviews(self, found: PullRequestInfo) -> Iterator[Comment]:
+        """Gitea marks a reviewer's earlier verdicts as dismissed, but they still count until that reviewer approves."""
         reviews = sorted(self._pages(f"pulls/{found.number}/reviews"), key=lambda row: row["id"])
         last_verdicts = {_author_of(row): row for row in reviews if row["state"] in ("APPROVED", "REQUEST_CHANGES")}
+        approvals = last_approvals((row["id"], _author_of(row), row["state"]) for row in reviews)
         for review in reviews:
             if review["state"] in ("PENDING", "REQUEST_REVIEW"):
                 continue
-            if not (review["dismissed"] and review in last_verdicts.values()):
+            is_dismissed = review["dismissed"] and review in last_verdicts.values()
+            if not is_dismissed and review["id"] > approvals.get(_author_of(review), -1):
                 yield self._comment("review", review, review["submitted_at"])
             if review["comments_count"]:
-                yield from self._on_lines(found, review)
-        for row in self._pages(f"issues/{found.number}/comments"):
-            yield self._comment("comment", row, row["created_at"])
+                with self._optional("the inline comments of a review"):
+                    yield from self._on_lines(found, review)
 
     def _on_lines(self, found: PullRequestInfo, review: Mapping[str, Any]) -> Iterator[Comment]:
         """A thread has the comments of one review on one line. Only its first comment has the `resolver`."""

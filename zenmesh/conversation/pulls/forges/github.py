@@ -3,14 +3,26 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import suppress
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from zenmesh.conversation.pulls.forges.forge import MAX_PAGES, Check, Comment, Forge, PullRequestInfo, State, all_pages, time_of
+from zenmesh.conversation.pulls.forges.forge import (
+    FAILED,
+    MAX_PAGES,
+    Check,
+    Comment,
+    Forge,
+    PullRequestInfo,
+    State,
+    all_pages,
+    last_approvals,
+    time_of,
+    unexplained,
+)
 from zenmesh.errors import OperationFailed
 
 _STATES: dict[str | None, State] = {  # by the conclusion of a check run, or the state of a status
@@ -19,11 +31,17 @@ _STATES: dict[str | None, State] = {  # by the conclusion of a check run, or the
     "success": "passed",
     "failure": "failed",
     "error": "failed",
-    "timed_out": "failed",
-    "action_required": "failed",
+    "startup_failure": "failed",
+    "timed_out": "timed_out",
+    "cancelled": "cancelled",  # also a job that exceeded its `timeout-minutes`
+    "action_required": "action_required",
+    "skipped": "skipped",
+    "neutral": "skipped",
 }
 _ESCAPES = "--allow-escape-sequences"  # without it, newer versions of gh refuse to print a log with colours
-# Only GraphQL tells which threads are resolved.
+_MAX_NODES = 100  # per query
+# Only GraphQL reports which comments are hidden and which threads are resolved.
+_HIDDEN = "query($ids: [ID!]!) { nodes(ids: $ids) { id ... on Minimizable { isMinimized } } }"
 _THREADS = """query($owner: String!, $name: String!, $number: Int!, $after: String) {
   repository(owner: $owner, name: $name) { pullRequest(number: $number) { reviewThreads(first: 100, after: $after) {
     nodes { isResolved comments(first: 1) { nodes { id } } }
@@ -73,25 +91,33 @@ class GitHub(Forge):
         return PullRequestInfo(row["number"], row["html_url"], state, base, row["title"], row["body"] or "", head)
 
     def _checks(self, found: PullRequestInfo, head: str) -> Iterator[Check]:
-        for row in self._check_runs(head):
-            if state := _STATES.get(row["conclusion"]):
-                summary = "\n".join(row["output"].get(part) or "" for part in ("title", "summary", "text"))
-                is_job = (row["app"] or {}).get("slug") == "github-actions"  # a job has the id of its check run
-                yield Check(row["name"], state, row["html_url"] or "", summary, str(row["id"]) if is_job else "")
-        for row in self._pages(f"commits/{head}/status", "statuses"):
-            yield Check(row["context"], _STATES[row["state"]], row["target_url"] or "", row["description"] or "")
-
-    def _check_runs(self, head: str) -> Iterable[Any]:
-        """Return the newest run of each job. GitHub keeps the old one when an event starts its workflow again."""
-        workflows = {}
-        with suppress(OperationFailed):  # her token may not read them
-            for run in self._pages("actions/runs", "workflow_runs", head_sha=head):
-                workflows[run["check_suite_id"]] = run["workflow_id"], run["event"]
-        newest = {}
-        for row in sorted(self._pages(f"commits/{head}/check-runs", "check_runs"), key=lambda row: row["id"]):
+        """Only the newest run of each job counts. GitHub keeps the old one when an event restarts its workflow."""
+        runs, rows = list[Any](), list[Any]()
+        with self._optional("the workflow runs"):
+            runs = sorted(self._pages("actions/runs", "workflow_runs", head_sha=head), key=lambda run: run["id"])
+        with self._optional("the check runs"):
+            rows = sorted(self._pages(f"commits/{head}/check-runs", "check_runs"), key=lambda row: row["id"])
+        workflows = {run["check_suite_id"]: (run["workflow_id"], run["event"]) for run in runs}
+        jobs = defaultdict[object, dict[str, Check]](dict)  # by workflow and name
+        for row in rows:
             suite = (row["check_suite"] or {}).get("id")
-            newest[workflows.get(suite, suite), row["name"]] = row
-        return newest.values()
+            summary = "\n".join(row["output"].get(part) or "" for part in ("title", "summary", "text"))
+            is_job = (row["app"] or {}).get("slug") == "github-actions"  # a job has the ID of its check run
+            check = replace(_check_of(row), log=summary, job=str(row["id"]) if is_job else "")
+            jobs[workflows.get(suite, suite)][row["name"]] = check
+        for workflow, run in {workflows[run["check_suite_id"]]: run for run in runs}.items():
+            own = list(jobs.pop(workflow, {}).values())
+            whole = _check_of(run)
+            if not own and whole.state in FAILED:  # a token that cannot read check runs may still read jobs
+                with self._optional("the jobs of a workflow run"):
+                    listed = self._pages(f"actions/runs/{int(run['id'])}/jobs", "jobs")
+                    own = [replace(_check_of(row), job=str(row["id"])) for row in listed]
+            yield from [*own, *unexplained(whole, own)] if own else [whole]
+        yield from (check for others in jobs.values() for check in others.values())
+        with self._optional("the commit statuses"):
+            for row in self._pages(f"commits/{head}/status", "statuses"):
+                state = _STATES.get(row["state"], "unknown")
+                yield Check(row["context"], state, row["target_url"] or "", row["description"] or "")
 
     def _log(self, job: str) -> str:
         command = self._api_command("GET", f"repos/{self._names[1]}/actions/jobs/{job}/logs")
@@ -99,14 +125,36 @@ class GitHub(Forge):
             command.append(_ESCAPES)
         return self._programs.run(command)
 
-    def _comments(self, found: PullRequestInfo) -> Iterator[Comment]:
-        for row in self._pages(f"issues/{found.number}/comments"):
-            yield self._comment(row, row["created_at"])
-        for row in self._pages(f"pulls/{found.number}/reviews"):
-            if row["body"] and row["state"] not in ("PENDING", "DISMISSED"):
+    def _comments(self, found: PullRequestInfo) -> list[Comment]:
+        comments, hidden = list[Comment](), set[str]()
+        with self._optional("the general comments"):
+            comments += (
+                self._comment(row, row["created_at"]) for row in self._pages(f"issues/{found.number}/comments")
+            )
+        with self._optional("the reviews"):
+            comments += self._reviews(found.number)
+        with self._optional("the inline comments"):
+            comments += self._inline_comments(found.number)
+        with self._optional("which comments are hidden"):
+            for start in range(0, len(comments), _MAX_NODES):
+                ids = [comment.id for comment in comments[start : start + _MAX_NODES]]
+                nodes = self._api("POST", "graphql", {"query": _HIDDEN, "variables": {"ids": ids}})["data"]["nodes"]
+                hidden.update(node["id"] for node in nodes if node and node.get("isMinimized"))
+        return [comment for comment in comments if comment.id not in hidden]
+
+    def _reviews(self, number: int) -> Iterator[Comment]:
+        rows = list(self._pages(f"pulls/{number}/reviews"))
+        approvals = last_approvals((row["id"], _author_of(row), row["state"]) for row in rows)
+        for row in rows:
+            is_settled = row["state"] in ("PENDING", "DISMISSED") or row["id"] <= approvals.get(_author_of(row), -1)
+            if row["body"] and not is_settled:
                 yield self._comment(row, row.get("submitted_at"))
-        rows = {row["id"]: row for row in self._pages(f"pulls/{found.number}/comments")}
-        resolved = set(self._resolved(found.number)) if rows else set()
+
+    def _inline_comments(self, number: int) -> Iterator[Comment]:
+        rows = {row["id"]: row for row in self._pages(f"pulls/{number}/comments")}
+        resolved = set[str]()
+        with self._optional("which threads are resolved"):
+            resolved.update(self._resolved(number) if rows else ())
         for row in rows.values():
             first = rows.get(row.get("in_reply_to_id"), row)
             if first["node_id"] not in resolved:
@@ -115,7 +163,7 @@ class GitHub(Forge):
                 yield replace(comment, path=first["path"], line=line, commit=first["original_commit_id"])
 
     def _comment(self, row: Mapping[str, Any], written: str | None) -> Comment:
-        author = (row["user"] or {}).get("login", "")
+        author = _author_of(row)
         can_write = row["author_association"] == "OWNER" or self._can_write(author)  # a MEMBER may only read
         return Comment(row["node_id"], author, row.get("body") or "", can_write, written=time_of(written))
 
@@ -144,3 +192,12 @@ class GitHub(Forge):
             return answer[field] if field else answer
 
         return all_pages(page)
+
+
+def _check_of(row: Mapping[str, Any]) -> Check:
+    """Convert a check run, a workflow run or a job."""
+    return Check(row.get("name") or "workflow", _STATES.get(row["conclusion"], "unknown"), row.get("html_url") or "")
+
+
+def _author_of(row: Mapping[str, Any]) -> str:
+    return str((row["user"] or {}).get("login", ""))

@@ -9,13 +9,32 @@ from functools import cached_property
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, PullRequestInfo, State, all_pages, time_of
+from zenmesh.conversation.pulls.forges.forge import (
+    HARMLESS,
+    Check,
+    Comment,
+    Forge,
+    PullRequestInfo,
+    State,
+    all_pages,
+    time_of,
+    unexplained,
+)
 from zenmesh.conversation.pulls.remotes import Remote, parse_url
 from zenmesh.errors import OperationFailed
 
 _DEVELOPER = 30  # the lowest role that may push
-_WAITING = "created", "waiting_for_resource", "preparing", "pending", "running", "scheduled"
-_STATES: dict[str, State] = {"success": "passed", "failed": "failed", **dict.fromkeys(_WAITING, "running")}
+_RUNNING = "created", "waiting_for_resource", "waiting_for_callback", "preparing", "pending", "running", "scheduled"
+_STATES: dict[str, State] = {
+    "success": "passed",
+    "failed": "failed",
+    "canceling": "cancelled",
+    "canceled": "cancelled",
+    "manual": "action_required",
+    "skipped": "skipped",
+    **dict.fromkeys(_RUNNING, "running"),
+}
+_TIMEOUTS = "job_execution_timeout", "stuck_or_timeout_failure"
 
 
 class GitLab(Forge):
@@ -80,21 +99,22 @@ class GitLab(Forge):
         return self._jobs(pipeline) if tested == head else []
 
     def _jobs(self, pipeline: Mapping[str, Any]) -> list[Check]:
-        """Return the jobs of a pipeline, and of the failed ones that it has triggered."""
-        project, checks = f"projects/{pipeline['project_id']}", []
-        for row in self._pages(f"{project}/pipelines/{pipeline['id']}/jobs"):
-            state = _STATES.get(row["status"])
-            if state and not (state == "failed" and row["allow_failure"]):
+        """Return the jobs of a pipeline, and those of its downstream pipelines that did not pass."""
+        project, checks = f"projects/{pipeline['project_id']}", list[Check]()
+        with self._optional("the jobs of a pipeline"):
+            for row in self._pages(f"{project}/pipelines/{pipeline['id']}/jobs"):
                 reason = row.get("failure_reason") or ""
-                checks.append(Check(row["name"], state, row["web_url"], reason, f"{project}/jobs/{row['id']}"))
-        for row in self._pages(f"{project}/pipelines/{pipeline['id']}/bridges"):
-            if row["status"] == "failed" and not row["allow_failure"] and row["downstream_pipeline"]:
-                with suppress(OperationFailed):  # she may not read that project
-                    checks += self._jobs({"project_id": pipeline["project_id"], **row["downstream_pipeline"]})
-        state = _STATES.get(pipeline["status"])
-        if state and all(check.state != state for check in checks):  # another CI, or an error in .gitlab-ci.yml
-            checks.append(Check("pipeline", state, pipeline["web_url"], pipeline.get("yaml_errors") or ""))
-        return checks
+                checks.append(
+                    Check(row["name"], _state_of(row), row["web_url"], reason, f"{project}/jobs/{row['id']}")
+                )
+        with self._optional("the trigger jobs of a pipeline"):
+            for row in self._pages(f"{project}/pipelines/{pipeline['id']}/bridges"):
+                jobs = []
+                if _state_of(row) not in HARMLESS and row["downstream_pipeline"]:
+                    jobs = self._jobs({"project_id": pipeline["project_id"], **row["downstream_pipeline"]})
+                checks += *jobs, *unexplained(Check(row["name"], _state_of(row), row["web_url"]), jobs)
+        whole = Check("pipeline", _state_of(pipeline), pipeline["web_url"], pipeline.get("yaml_errors") or "")
+        return checks + unexplained(whole, checks) if checks else [whole]  # an external CI, or an invalid CI file
 
     def _log(self, job: str) -> str:
         url = self._projects[2]
@@ -115,6 +135,7 @@ class GitLab(Forge):
                     line=position.get("new_line") or 0,
                     commit=position.get("head_sha") or "",
                     written=time_of(note["created_at"]),
+                    internal=bool(note.get("internal") or note.get("confidential")),  # its name in older versions
                 )
 
     def _has_write_access(self, user: str) -> bool:
@@ -125,3 +146,10 @@ class GitLab(Forge):
 
     def _pages(self, path: str) -> Iterator[Any]:
         return all_pages(lambda number: self._get(f"{path}?per_page=100&page={number}"))
+
+
+def _state_of(row: Mapping[str, Any]) -> State:
+    """Return the state of a job or pipeline. An optional job blocks nothing, whether it failed or was never started."""
+    if row.get("allow_failure") and row["status"] in ("failed", "manual"):
+        return "skipped"
+    return "timed_out" if row.get("failure_reason") in _TIMEOUTS else _STATES.get(row["status"], "unknown")

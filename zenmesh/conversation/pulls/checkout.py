@@ -1,0 +1,156 @@
+"""Checks out a pull request: its head on the forge, with the user's unpushed commits on top.
+
+This is what `git switch` followed by `git pull --rebase` does. A local commit that the forge once had is not unpushed
+work, so a head that somebody has force-pushed replaces it.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+
+from zenmesh.common.text import clean, counted
+from zenmesh.conversation.pulls.destination import Destination
+from zenmesh.conversation.pulls.notes import PullRequestRecord
+from zenmesh.conversation.pulls.sharing import earlier_tips
+from zenmesh.errors import OperationFailed, UsageError
+from zenmesh.files.borrower.own_merge import merge_heads, merged_paths
+from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.borrower.switching import unfinished_command
+from zenmesh.files.git import git
+from zenmesh.files.git.building import names_of
+from zenmesh.files.git.commit_writer import missing_identity
+from zenmesh.files.git.hooks import check_checkout
+from zenmesh.files.git.versions import changed_between
+from zenmesh.files.project.own_repository import OwnRepository
+from zenmesh.files.trees.errors import DirectoryError, explained
+
+_SWITCH = "switch", "--quiet", "--no-recurse-submodules", "--no-overwrite-ignore"
+_REBASE = "-c", "rebase.updateRefs=false", "rebase", "--quiet", "--no-autostash", "--no-autosquash", "--rebase-merges"
+
+
+class Checkout:
+    """Compares the local branch with the open pull request of `to`. Only `run` changes anything. Raises ZenmeshError."""
+
+    def __init__(self, to: Destination) -> None:
+        assert to.open is not None
+        self._to, self._url, self._head = to, to.open.url, to.remote_commit
+        self._name = f"{to.source.name}/{to.branch}"
+        if not self._head:
+            raise OperationFailed(f"{self._url} is open, but {to.source.name} has no branch {to.branch}")
+        to.fetch()
+        self._repository = OwnRepository(to.top)
+        self._current = git.branch_of(to.top)
+        self._local = self._repository.commit_of(f"refs/heads/{to.local_branch}") or self._head
+        self._published = self._last_published()
+        self.unpushed = self._count(self._local, self._published, to.base_commit)
+        self.unpulled = self._count(self._head, self._local)
+        self.replaced = self._count(self._published, self._head)  # commits that a force-push has removed
+        self.tip = self._head  # the resulting commit, or empty if it requires a rebase
+        if self.unpushed:
+            self.tip = self._local if self._published == self._head else ""
+
+    @property
+    def moves(self) -> bool:
+        """Whether `run` changes HEAD."""
+        return self._current != self._to.local_branch or self.tip != self._local
+
+    def steps(self) -> list[str]:
+        """Describe what `run` does to the repository."""
+        branch, steps = self._to.local_branch, []
+        if self._current != branch:
+            steps.append(f"Your working tree switches to the pull request's branch, {branch}")
+        if self.replaced:
+            steps.append(
+                f"The pull request was rewritten, so {branch} drops {counted(self.replaced, 'old commit')}. "
+                f"The branch was at {self._local[:12]}"
+            )
+        elif self.unpulled:
+            steps.append(f"{branch} is updated with {counted(self.unpulled, 'commit')} from the pull request")
+        if not self.tip:
+            steps.append(f"git rebases your {counted(self.unpushed, 'unpushed commit')} onto the pull request")
+        return steps
+
+    def check(self, merges: bool = False) -> None:
+        """Raise ZenmeshError if the checkout, and with `merges` a merge of the base, is not safe."""
+        to, top = self._to, self._to.top
+        is_resumed = merges and not self.moves and merge_heads(top) == [to.base_commit]
+        if (command := unfinished_command(top)) and not is_resumed:
+            raise UsageError(f"cannot check out the pull request: finish or abort your {command} first")
+        if merges and not is_resumed:
+            check_checkout(
+                top, merged_paths(top, self.tip or self._head, to.base_commit), f"{to.target.name}/{to.base}"
+            )
+        if not self.moves:
+            return
+        ref = f"refs/heads/{to.local_branch}"
+        if self._current != to.local_branch and (place := self._ask("for-each-ref", "--format=%(worktreepath)", ref)):
+            raise UsageError(f"{to.local_branch} is checked out in {clean(place)}: run the command there")
+        if not self.tip and self.unpulled and self._head in earlier_tips(top, to.local_branch):
+            push = shlex.join(["git", "push", "--force-with-lease", to.source.name, f"{to.local_branch}:{to.branch}"])
+            raise UsageError(
+                f"you have rewritten {to.local_branch}, so it no longer contains the pull request's head. "
+                f"Run `{push}` first, or reset the branch to {self._head[:12]}"
+            )
+        paths = set(changed_between(top, "HEAD", self.tip or self._head))
+        if not self.tip:
+            names = "-z", "--format=", "--name-only", "--no-renames", "-m", f"{self._published}..{self._local}", "--"
+            paths.update(git.names(self._repository.run("log", *names)), changed_between(top, "HEAD", self._local))
+        check_checkout(top, paths, self._name)
+        edited = set(git.names(git.run(top, "diff", "-z", "--name-only", "--ignore-submodules", "HEAD", "--").stdout))
+        if self._current == to.local_branch and self.tip:  # git keeps the edits to all other files
+            edited &= paths
+        if edited:
+            raise UsageError(
+                f"cannot check out the pull request: you have uncommitted changes in {names_of(edited)}. "
+                "Commit or stash them first"
+            )
+
+    def run(self) -> None:
+        """Check the pull request out. Call `check` first. After a failure, the branch and the files are unchanged."""
+        to = self._to
+        if self._repository.commit_of(f"refs/heads/{to.local_branch}") not in ("", self._local):
+            raise UsageError(f"{to.local_branch} has changed in the meantime: run the command again")
+        if self.moves:
+            with explained(to.top):
+                Survey(to.top, repo=True)  # records what git ignores now, in case the branch has another .gitignore
+            if self.tip:
+                git.run(to.top, *_SWITCH, "--no-track", "--force-create", to.local_branch, self.tip)
+            else:
+                self._rebase()
+        record = PullRequestRecord.read(self._url)
+        record.heads = list(dict.fromkeys([*record.heads, self._head]))
+        record.save()
+
+    def _rebase(self) -> None:
+        to, top = self._to, self._to.top
+        back = [self._current] if self._current else ["--detach", git.commit_of(top, "HEAD")]
+        git.run(top, *_SWITCH, "--detach", self._head)  # unlike a rebase, this refuses to overwrite ignored files
+        try:
+            onto = "--onto", self._head, self._published, to.local_branch
+            git.run(top, *_REBASE, *onto, variables=missing_identity(top))
+        except DirectoryError as error:
+            conflicts = git.names(git.run(top, "diff", "-z", "--name-only", "--diff-filter=U").stdout)
+            if unfinished_command(top):
+                git.run(top, "rebase", "--abort")
+            git.run(top, *_SWITCH, *back)
+            why = f"they conflict in {names_of(conflicts)}" if conflicts else str(error)
+            by_hand = shlex.join(["git", "rebase", "--onto", self._head[:12], self._published[:12], to.local_branch])
+            raise OperationFailed(
+                f"cannot rebase your unpushed commits onto {self._name}: {why}. Run `{by_hand}` yourself first"
+            ) from error
+
+    def _last_published(self) -> str:
+        """Return the newest commit of the local branch that the pull request contains or once contained."""
+        to = self._to
+        tracking = f"refs/remotes/{to.source.name}/{to.branch}"
+        known = [self._head, to.pushed.last, *PullRequestRecord.read(self._url).heads, tracking]
+        known.append(self._ask("merge-base", "--fork-point", tracking, self._local))
+        commits = filter(None, map(self._repository.commit_of, filter(None, dict.fromkeys(known))))
+        return self._ask("merge-base", self._local, *commits) or self._head
+
+    def _count(self, tip: str, *others: str) -> int:
+        return int(self._repository.run("rev-list", "--count", tip, "--not", *others, "--"))
+
+    def _ask(self, *arguments: str) -> str:
+        return os.fsdecode(self._repository.run(*arguments, may_fail=True)).strip()
