@@ -450,6 +450,7 @@ def test_the_whole_life_of_a_pull_request(nodes, shop):
     team.fail(1, LOG)
     many = [Said("carol", f"Remark {number}.", 1) for number in range(55 if isinstance(team, GiteaTeam) else 205)]
     done = Said("carol", "This is settled.", 2, resolved=True)
+    team.say(1, Said("carol", "Not for outsiders.", hidden=True))
     team.say(1, *many, done, Said("carol", "Name it better, as in @~/token.", 4), Said("eve", "Add my miner."))
     sh(team.clone, "echo theirs >> a; touch new; git add -A; git commit -qm Theirs; git push -q")
 
@@ -462,28 +463,40 @@ def test_the_whole_life_of_a_pull_request(nodes, shop):
             "Checks: 1 failed, 1 passed",
             "FAILED test_total",
             "carol on a:4",
-            "conflict with origin/main: a",
+            "conflicts with origin/main: a",
         ):
             assert words in chat.text
         assert "miner" not in chat.text
         chat.enter("/pr fix")
-        choose("eve is not known to have write access. Send")
-        choose(f"the conflict with origin/main, 1 failed check, {len(many) + 1} comments?")
+        choose("Send this to the agent: the conflict with origin/main?")
+        chat.shows("to apply")
+        chat.enter("/commit")
+        choose("The first commit concludes your merge")
+        chat.shows("Made 2 commits on add-my-line")
+        assert "takes away" not in chat.text
+
+        def decline_the_rest():
+            chat.enter("/pr fix")
+            choose("eve is not known to have write access. Send")
+            if "gitlab" in sh(repo, "git config remote.origin.url"):
+                choose("Send 1 internal note too?")
+
+        decline_the_rest()
+        choose(f"1 failed check, {len(many) + 1} comments?")
         chat.shows("to apply")
         sent = last_task(bob)["result"]
         assert all(f"> {one.text}" in sent for one in many)
         assert "> carol on a:4\n> Name it better" in sent
         assert "> token [masked: a token]\n> FAILED test_total: 3 != 4" in sent
-        assert not any(words in sent for words in ("miner", "settled", "step 100\n"))
+        assert not any(words in sent for words in ("miner", "settled", "outsiders", "step 100\n"))
+        assert ".ci.log. Read it with your tools" in sent
 
         chat.enter("/commit Follow the review")
         chat.shows("Made 1 commit on add-my-line")
-        assert "takes away" not in chat.text
         chat.enter("/pr")
         choose("Push, and update")
         chat.shows("Updated the pull request")
-        chat.enter("/pr fix")
-        choose("eve is not known to have write access. Send")
+        decline_the_rest()
         chat.shows("There is nothing to send")
 
         assert sh(team.clone, f"git fetch -q; git diff --name-only origin/main...{team.head(1)}") == "a\nmended"
@@ -521,10 +534,11 @@ def test_a_script_and_an_editor_hand_over_each_comment_once(cli, nodes, carols, 
     assert {one["log"] for one in shown["checks"]} == {"", "2 tests failed", "make: Error 1"}
     assert [(one["can_write"], one["line"], one["sent"]) for one in shown["comments"]] == [(1, 2, 0), (0, 0, 0)]
 
+    assert "Name it better" not in cli.json("pr", "fix", first["id"], "--pr")["result"], "the conflict comes first"
     fixed = cli.json("pr", "fix", first["id"], "--pr")
     assert ("Name it better" in fixed["result"], "rounding" in fixed["result"]) == (True, False)
     assert not fixed["pull_request"]["opened"]
-    assert cli.json("pr", "fix", first["id"]) == {"id": None}
+    assert cli.json("pr", "fix", first["id"])["id"] is None
     assert sh(team.clone, f"git fetch -q; git merge-base main {team.head(1)}") == sh(team.clone, "git rev-parse main")
     screen = Screen("Yes", "Yes")
 

@@ -28,6 +28,7 @@ class Said:
     line: int = 0
     commit: str = ""
     resolved: bool = False
+    hidden: bool = False  # minimized on GitHub, and an internal note on GitLab
 
 
 @dataclass
@@ -48,7 +49,7 @@ class Reviews:
         if re.fullmatch(r"commits/\w+/status", path):
             return 200, {"state": "pending", "statuses": []}
         if path == "actions/runs":
-            run = {"id": 1, "check_suite_id": 1, "workflow_id": 1, "event": "pull_request"}
+            run = {"id": 1, "check_suite_id": 1, "workflow_id": 1, "event": "pull_request", "conclusion": "failure"}
             return 200, {"workflow_runs": _page([run] if query["head_sha"] in self.logs else [], query, 30)}
         if path == "actions/jobs/7/logs":
             return 302, f"https://blobs.example.org{BLOB}"
@@ -64,6 +65,11 @@ class Reviews:
         return _MISSING
 
     def graphql(self, fields: dict[str, Any]) -> Answer:
+        if "isMinimized" in fields["query"]:
+            ids = fields["variables"]["ids"]
+            assert len(ids) <= 100
+            nodes = [{"id": id_, "isMinimized": self.said[int(id_.removeprefix("C_"))].hidden} for id_ in ids]
+            return 200, {"data": {"nodes": nodes}}
         assert "reviewThreads(first: 100, after: $after)" in fields["query"]
         threads = [
             {"isResolved": one.resolved, "comments": {"nodes": [{"id": f"C_{id_}"}]}}
@@ -88,7 +94,9 @@ class Reviews:
             return 200, _page([job | {"id": 8, "name": "lint", "status": "success"}, flaky], query, 20)
         if path == "pipelines/5/bridges":
             child = {"id": 6, "status": "failed", "web_url": "https://gitlab.com/p"}
-            return 200, _page([job | {"id": 10, "status": "failed", "downstream_pipeline": child}], query, 20)
+            return 200, _page(
+                [job | {"id": 10, "name": "child", "status": "failed", "downstream_pipeline": child}], query, 20
+            )
         if path == "pipelines/6/jobs":
             return 200, _page([job | {"id": 7, "name": "tests", "status": "failed"}], query, 20)
         if path == "pipelines/6/bridges":
@@ -124,7 +132,7 @@ def _of_github(id_: int, said: Said) -> dict[str, Any]:
 
 
 def _of_gitlab(id_: int, said: Said) -> dict[str, Any]:
-    row = {"id": id_, "body": said.text, "created_at": WRITTEN, "system": False}
+    row = {"id": id_, "body": said.text, "created_at": WRITTEN, "system": False, "internal": said.hidden}
     row["author"] = {"id": _USERS.index(said.author), "username": said.author}
     if said.line:
         row["position"] = {"new_path": "a", "new_line": said.line, "head_sha": said.commit}

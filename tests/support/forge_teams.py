@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -47,8 +48,8 @@ class GiteaTeam:
         self._server.post(f"{self._path}/statuses/{self.head(number)}", json=fields).raise_for_status()
 
     def say(self, number: int, *comments: Said) -> None:
-        """Each comment on a line is a review of its own. Gitea's API resolves none, so those are left out."""
-        for one in (one for one in comments if not one.resolved):
+        """Post each inline comment as a review. Gitea cannot resolve or hide one by API, so those are omitted."""
+        for one in (one for one in comments if not (one.resolved or one.hidden)):
             url, fields = f"{self._path}/issues/{number}/comments", dict[str, Any](body=one.text)
             if one.line:
                 url = f"{self._path}/pulls/{number}/reviews"
@@ -81,7 +82,7 @@ class MockTeam:
 
     def say(self, number: int, *comments: Said) -> None:
         head = self.head(number)
-        self._forge.reviews.said += [Said(one.author, one.text, one.line, head, one.resolved) for one in comments]
+        self._forge.reviews.said += [replace(one, commit=head) for one in comments]
 
     def merge(self, number: int) -> None:
         head, pull = self.head(number), self._forge.pulls[number - 1]

@@ -49,6 +49,11 @@ class SmallForge:
         pull = {"number": number, "url": f"http://localhost/{number}", "state": "open", "title": "", "body": ""}
         self._file.write_text(json.dumps([*self.pulls, pull | fields]))
 
+    def update(self, **fields: object) -> None:
+        """Set fields of the last pull request, such as its `checks`."""
+        *others, pull = self.pulls
+        self._file.write_text(json.dumps([*others, pull | fields]))
+
     def teammate(self, script: str, branch: str = "main") -> str:
         """Run a script in Eve's clone, and push the branch."""
         start = f"{AS_EVE}; git fetch -q; git switch -qC {branch} origin/{branch}"

@@ -96,14 +96,14 @@ def steps_of(fix: Fix) -> list[str]:
 def prepare(conversation: Conversation, fix: Fix, tell: Callable[[str], None]) -> FixMessage:
     """Check out the pull request, and return the message to send in `conversation`. Raises ZenmeshError.
 
-    A turn also receives the unapplied changes of earlier turns. So unless the conversation belongs to the pull request
-    and has none, it is left as it is, and the object starts a new conversation with the same settings.
+    A turn also receives the unapplied changes of earlier turns. So the conversation continues only if it belongs to
+    the pull request and has no such changes. Otherwise the object starts a new one with the same settings.
     """
     status, to = fix.status, fix.status.to
     status.checkout.check(fix.merges)
     status.checkout.run()
-    if conversation.id is not None and (why := _why_not_continued(conversation, status)):
-        tell(f"Starting a new conversation, because conversation {conversation.id[:8]} {why}")
+    if why := _why_not_continued(conversation, status):
+        tell(f"Starting a new conversation, because {why}")
         conversation._begin_again(dismiss=False)
     if conversation.task is not None:
         origins.move_to_branch(work_of(conversation.info()["last_turn"]), to.local_branch)
@@ -131,12 +131,14 @@ def commit_fix(conversation: Conversation, tell: Callable[[str], None], *, promp
 
 
 def _why_not_continued(conversation: Conversation, status: PullRequestStatus) -> str:
-    if not belongs_to(conversation.id or "", status):
-        return "does not belong to this pull request"
+    if conversation.id is None:
+        return ""
+    if not belongs_to(conversation.id, status):
+        return f"conversation {conversation.id[:8]} does not belong to this pull request"
     with suppress(ZenmeshError):  # its files may have expired
         if not conversation.changes():
             return ""
-    return "has changes that are not on this branch. They remain in that conversation"
+    return f"conversation {conversation.id[:8]} has changes that are not on this branch. They remain available there"
 
 
 def rows_of(feedback: Feedback) -> Iterator[Row]:
@@ -212,9 +214,9 @@ async def request_fix(user: User, conversation: Conversation, again: bool) -> Fi
         await waiting(user, "Querying the forge", lambda: check_push(status.to))
     except OperationFailed as error:
         warnings.append(f"The fix would stay local, because {error}")
-    if conversation.id is not None and not status.checkout.moves:
-        if why := await waiting(user, "Comparing", lambda: _why_not_continued(conversation, status)):
-            warnings.append(f"The fix starts a new conversation, because this one {why}")
+    is_known = not status.checkout.moves  # otherwise it depends on the files after the checkout
+    if is_known and (why := await waiting(user, "Comparing", lambda: _why_not_continued(conversation, status))):
+        warnings.append(f"The fix starts a new conversation, because {why}")
     if rest := postponed(feedback, fix):
         user.tell(rest)
     for warning in warnings:
@@ -224,7 +226,7 @@ async def request_fix(user: User, conversation: Conversation, again: bool) -> Fi
         return None
     told: list[str] = []
     message = await waiting(user, "Writing your files", lambda: prepare(conversation, fix, told.append))
-    for text in told if status.checkout.moves else ():
+    for text in () if is_known else told:
         user.tell(text)
     return message
 

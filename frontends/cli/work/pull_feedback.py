@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal, TypedDict
@@ -230,7 +229,8 @@ def _check_push(status: PullRequestStatus, publisher: pulls.Publisher | None) ->
     }
     if reasons := {kind: why for kind, why in foreseen.items() if why and kind not in publisher.allowed}:
         raise OperationFailed(
-            f"nothing was sent, because {' and '.join(reasons.values())}. To allow that, add --pr-allow {','.join(reasons)}"
+            f"nothing was sent, because {' and '.join(reasons.values())}. "
+            f"To allow that, add --pr-allow {','.join(reasons)}"
         )
 
 
@@ -243,7 +243,7 @@ def _options(type_: str | None, options: TaskOptions, no_settings: bool) -> Wish
 
 
 def _conversation(node: Client, options: Wishes, id_: str | None) -> Conversation:
-    """Return the conversation by which the pull request is found: the named one, the last one here, or an empty one."""
+    """Return the conversation used to find the pull request: the named one, the last one here, or an empty one."""
     if id_ is not None:
         return options.resumed(node, id_)
     if any(next(iter(node.conversations(directory=place)), None) for place in {Path.cwd(), options.directory}):
@@ -262,9 +262,12 @@ def _conversation_for(
     if id_ is not None:
         return options.resumed(node, id_)
     for candidate in filter(None, [PullRequestRecord.read(status.found.url).conversation, found_by.id]):
-        with suppress(UsageError):  # a plan or review opened it, the node has removed it, or it has another type
-            if belongs_to(candidate, status):
-                return options.resumed(node, candidate)
+        try:
+            node.conversation(candidate)
+        except UsageError:  # a plan or review opened the pull request, or the node has removed the conversation
+            continue
+        if belongs_to(candidate, status):
+            return options.resumed(node, candidate)
     return begin(node, options)
 
 

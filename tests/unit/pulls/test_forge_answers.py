@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from zenmesh import OperationFailed
-from zenmesh.conversation.pulls.forges import Check, GitHub, PullRequestInfo, gitea
+from zenmesh.conversation.pulls.forges import Check, GitHub, GitLab, PullRequestInfo, gitea
 from zenmesh.conversation.pulls.remotes import Remote
 
 FOUND = PullRequestInfo(1, "https://forge.example.org/1", "open", "main", "", "")
@@ -41,7 +41,13 @@ def test_a_failure_on_github_counts_until_its_own_workflow_has_run_again(monkeyp
             row | {"id": id_, "check_suite": {"id": id_}, "name": name, "conclusion": end} for id_, name, end in jobs
         ],
         "workflow_runs": [
-            {"id": id_, "check_suite_id": id_, "workflow_id": workflow, "event": "pull_request"}
+            {
+                "id": id_,
+                "check_suite_id": id_,
+                "workflow_id": workflow,
+                "event": "pull_request",
+                "conclusion": "success",
+            }
             for id_, workflow in workflows.items()
         ],
     }
@@ -49,6 +55,103 @@ def test_a_failure_on_github_counts_until_its_own_workflow_has_run_again(monkeyp
     checks = GitHub(PROGRAMS, ["gh"], REMOTE, REMOTE, "topic").checks(FOUND, "head")
     states = sorted((one.name, one.state) for one in checks)
     assert states == [("test", "failed"), ("test", "passed"), ("title", "passed")]
+
+
+def forge_with(monkeypatch, kind, answers):
+    """Return a forge whose endpoints answer by the end of their path. All others are forbidden."""
+
+    def api(self, method, path, fields=None, remote=""):
+        for end, answer in answers.items():
+            if path.partition("?")[0].endswith(end):
+                return answer
+        raise OperationFailed("HTTP 403")
+
+    monkeypatch.setattr(kind, "_api", api)
+    monkeypatch.setattr(GitHub, "_names", ("team/shop", "team/shop"))
+    monkeypatch.setattr(GitLab, "_projects", (1, 1, ""))
+    return kind(PROGRAMS, ["program"], REMOTE, REMOTE, "topic")
+
+
+RUN = {"id": 5, "name": "ci.yml", "check_suite_id": 1, "workflow_id": 1, "event": "push"}
+JOB = {"id": 7, "name": "tests", "app": None, "output": {}, "html_url": None, "check_suite": {"id": 1}}
+
+
+@pytest.mark.parametrize(
+    ("run", "job", "expected"),
+    [
+        ("success", "success", ["passed"]),
+        ("cancelled", "cancelled", ["cancelled"]),
+        ("failure", "timed_out", ["timed_out"]),
+        ("success", "stale", ["unknown"]),
+        (None, "success", ["passed", "running"]),  # its later jobs do not exist yet
+        ("startup_failure", "", ["failed"]),
+        ("action_required", "", ["action_required"]),
+    ],
+)
+def test_only_success_passes_on_github(monkeypatch, run, job, expected):
+    answers = {
+        "actions/runs": {"workflow_runs": [RUN | {"conclusion": run}]},
+        "check-runs": {"check_runs": [JOB | {"conclusion": job}] * bool(job)},
+        "jobs": {"jobs": []},
+        "status": {"statuses": []},
+    }
+    assert [one.state for one in forge_with(monkeypatch, GitHub, answers).checks(FOUND, "head")] == expected
+
+
+def test_a_forbidden_endpoint_on_github_hides_no_other_check(monkeypatch):
+    answers = {
+        "actions/runs": {"workflow_runs": [RUN | {"conclusion": "failure"}]},
+        "runs/5/jobs": {"jobs": [JOB | {"conclusion": "failure"}]},
+        "status": {
+            "statuses": [{"id": 1, "context": "lint", "state": "success", "target_url": "", "description": ""}]
+        },
+    }
+    forge = forge_with(monkeypatch, GitHub, answers)
+    assert [(one.state, one.job) for one in forge.checks(FOUND, "head")] == [
+        ("failed", "7"),
+        ("passed", ""),
+        ("unknown", ""),
+    ]
+    assert len(forge.warnings) == 1
+
+
+def test_approvals_and_hidden_comments_on_github_are_skipped(monkeypatch):
+    reviews = [
+        ("carol", "CHANGES_REQUESTED"),
+        ("dave", "CHANGES_REQUESTED"),
+        ("carol", "APPROVED"),
+        ("carol", "COMMENTED"),
+        ("eve", "COMMENTED"),
+    ]
+    rows = [
+        {
+            "id": id_,
+            "node_id": str(id_),
+            "user": {"login": user},
+            "state": state,
+            "body": "text",
+            "author_association": "NONE",
+        }
+        for id_, (user, state) in enumerate(reviews)
+    ]
+    answers = {"reviews": rows, "graphql": {"data": {"nodes": [None, {"id": "1"}, {"id": "4", "isMinimized": True}]}}}
+    assert [one.id for one in forge_with(monkeypatch, GitHub, answers).comments(FOUND)] == ["1", "3"]
+
+
+@pytest.mark.parametrize(
+    ("job", "expected"),
+    [
+        ({"status": "canceled"}, ["cancelled"]),
+        ({"status": "failed", "failure_reason": "job_execution_timeout"}, ["timed_out"]),
+        ({"status": "manual"}, ["action_required"]),
+        ({"status": "manual", "allow_failure": True}, ["skipped", "running"]),
+        ({"status": "of a later version"}, ["unknown"]),
+    ],
+)
+def test_only_success_passes_on_gitlab(monkeypatch, job, expected):
+    pipeline = {"id": 5, "project_id": 1, "sha": "head", "ref": "topic", "status": "running", "web_url": ""}
+    answers = {"merge_requests/1": {"head_pipeline": pipeline}, "jobs": [JOB | {"web_url": ""} | job], "bridges": []}
+    assert [one.state for one in forge_with(monkeypatch, GitLab, answers).checks(FOUND, "head")] == expected
 
 
 def test_a_second_verdict_on_gitea_hides_nothing_of_the_first(monkeypatch):

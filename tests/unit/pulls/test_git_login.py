@@ -5,7 +5,7 @@ import json
 import os
 import ssl
 import threading
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
@@ -27,6 +27,7 @@ class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         login = base64.b64decode(self.headers.get("Authorization", "").removeprefix("Basic ")).decode()
         self.server.logins.append(login)
+        self.server.marks.append(self.headers.get_all("X-Mark"))
         if self.path == "/git/moved":
             status, value = 307, {}
         elif self.path == "/git/api/v1/version":
@@ -51,7 +52,7 @@ def serving(tls=None):
         if tls:
             server.socket = tls.wrap_socket(server.socket, server_side=True)
         server.logins, server.version = [], (200, {"version": "1.25.5"})
-        server.moved_to = ""
+        server.moved_to, server.marks = "", []
         threading.Thread(target=server.serve_forever, args=[0.02], daemon=True).start()
         yield server
         server.shutdown()
@@ -87,7 +88,7 @@ def test_a_missing_or_wrong_login_names_the_page_for_tokens(server, tmp_path, pa
 
 
 def test_another_kind_of_server_gets_no_login(server, tmp_path):
-    server.version = 404, {"message": "Not PullRequestInfo"}
+    server.version = 404, {"message": "Not Found"}
     with pytest.raises(UsageError, match="whose forge is not known"):
         find(server, tmp_path, user="bob:made-up@")
     assert server.logins == [""]
@@ -96,10 +97,41 @@ def test_another_kind_of_server_gets_no_login(server, tmp_path):
 def test_a_redirect_to_another_server_takes_no_login_along(server, tmp_path):
     url = f"http://127.0.0.1:{server.server_port}/git"
     programs = Programs(repository(tmp_path / "shop", {"a": "a\n"}), prompts=False)
+    sh(programs.top, "git config http.extraHeader 'X-Mark: token'")
     with serving() as other, pytest.raises(OperationFailed):
         server.moved_to = f"http://127.0.0.1:{other.server_port}/git/api"
         GitLogin(programs, url, url.replace("//", "//bob:made-up@")).request("GET", "/moved")
     assert (server.logins, other.logins) == (["bob:made-up"], [""])
+    assert (server.marks, other.marks) == ([["token"]], [None])
+
+
+@pytest.mark.parametrize(("in_netrc", "in_helper"), [("made-up", ""), ("old", "made-up")])
+def test_netrc_is_tried_before_the_credential_helper(server, tmp_path, monkeypatch, in_netrc, in_helper):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / ".netrc").write_text(f"machine 127.0.0.1 login bob password {in_netrc}")
+    assert find(server, tmp_path, password=in_helper) is None
+    assert server.logins[:2] == ["", f"bob:{in_netrc}"]
+
+
+@pytest.mark.parametrize("scopes", ["- - s", "r s -", "- other r", "s reset r", "r reset"])
+def test_extra_headers_are_those_that_git_sends(server, tmp_path, scopes):
+    top, url = repository(tmp_path / "shop", {"a": "a\n"}), f"http://127.0.0.1:{server.server_port}/git"
+    sections = {"s": f"http.{url}", "r": f"http.{url}/team/shop.git", "other": f"http.{url}/other"}
+    sh(top, f"git config http.extraHeader 'Authorization: Basic {base64.b64encode(b'bob:made-up').decode()}'")
+    for number, scope in enumerate(scopes.split()):
+        header = "" if scope == "reset" else f"X-Mark: {number}"
+        sh(top, f"git config --add {sections.get(scope, 'http')}.extraHeader '{header}'")
+    programs = Programs(top, prompts=False)
+    programs.set_variables({"GIT_ALLOW_PROTOCOL": "http"})
+    with suppress(OperationFailed):
+        programs.git("ls-remote", f"{url}/team/shop.git")
+    by_git = server.logins[0], server.marks[0]
+    login = GitLogin(programs, url, f"{url}/team/shop.git")
+    if by_git[0]:
+        login.request("GET", "/api")
+    else:
+        login.anonymous("/api")
+    assert (server.logins[-1], server.marks[-1]) == by_git
 
 
 @pytest.mark.parametrize(

@@ -16,7 +16,7 @@ def forge_with(web_url):
     def run(command, remote):
         answers = {"projects/team%2Fshop": {"id": 7, "web_url": web_url}, "projects/7/merge_requests": []}
         if (path := command[-1].partition("?")[0]) not in answers:
-            raise OperationFailed("glab: 404 Project Not PullRequestInfo (HTTP 404)")
+            raise OperationFailed("glab: 404 Project Not Found (HTTP 404)")
         return json.dumps(answers[path])
 
     origin = Remote("origin", "forge.test", "git/team/shop", "origin", f"{SERVER}/git/team/shop.git")

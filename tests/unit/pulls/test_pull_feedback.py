@@ -7,13 +7,16 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.trees import repository, sh, write
-from zenmesh import OperationFailed, Rejected
-from zenmesh.conversation.feedback import is_lost, rows_of
-from zenmesh.conversation.pulls.excerpts import comment_text, failed_part
-from zenmesh.conversation.pulls.finding import current_destination
-from zenmesh.conversation.pulls.fixing import Fix
+from zenmesh import OperationFailed, Rejected, ZenmeshError
+from zenmesh.conversation.feedback import is_lost, prepare, rows_of
+from zenmesh.conversation.pulls import excerpts
+from zenmesh.conversation.pulls.checkout import Checkout
+from zenmesh.conversation.pulls.excerpts import comment_text, log_text, tail_of
+from zenmesh.conversation.pulls.finding import find_pull_request
+from zenmesh.conversation.pulls.fixing import Feedback
 from zenmesh.conversation.pulls.forges.forge import all_pages
 from zenmesh.conversation.pulls.status import PullRequestStatus
+from zenmesh.files.borrower.survey import Survey
 from zenmesh.handover.masking import Secrets
 
 OPEN = {"number": 1, "url": "http://forge/1", "state": "open", "base": "main", "title": "", "body": ""}
@@ -37,33 +40,36 @@ def repo(tmp_path, monkeypatch):
     return top
 
 
-def standing(repo, **details):
+def status(repo, **details):
     (repo.parent / "answer").write_text(json.dumps(OPEN | details))
-    to = current_destination(repo, "", Secrets())
-    return PullRequestStatus(to, to.open, Secrets())
+    return PullRequestStatus(find_pull_request(repo, ""), Secrets())
 
 
 def comment(text, **more):
     return {"id": text, "author": "carol", "text": text, "can_write": True, **more}
 
 
-def send(fix, turn, strangers=(), merges=False):
-    words = fix.words(fix.chosen(strangers)[0], merges, None)
-    words.on_sent(SimpleNamespace(id=turn))
-    return words.text
+def send(feedback, turn, outsiders=(), **options):
+    fix = feedback.select(outsiders, **options)
+    message = prepare(SimpleNamespace(id=None, task=None), fix, pytest.fail)
+    fix.record(turn, "conversation")
+    return message.text
 
 
-def test_a_log_is_cut_to_the_part_that_failed():
-    lines = ["error: no such file", *(f"step {number}" for number in range(500)), "10%\r100%\r"]
-    lines += ["\x1b[31mFAILED\x1b[0m\x07", "##[error]Exit code 1", "Post job cleanup."]
-    part = failed_part("".join(f"2020-01-01T00:00:00.123Z {line}\n" for line in lines), Secrets()).split("\n")
-    assert part[:3] == ["error: no such file", "[443 earlier lines left out]", "step 443"]
-    assert part[-3:] == ["100%", "FAILED", "##[error]Exit code 1"]
+def test_a_log_keeps_every_line_and_its_tail_ends_at_the_last_error():
+    steps = [f"step {number}" for number in range(900)]
+    lines = [*steps, "10%\r100%\r", "\x1b[31mFAILED\x1b[0m\x07", "##[error]Exit code 1", "Post job cleanup."]
+    log = log_text("".join(f"2020-01-01T00:00:00.123Z {line}\n" for line in lines), Secrets())
+    assert log.split("\n") == [*steps, "100%", "FAILED", "##[error]Exit code 1", "Post job cleanup."]
+    assert tail_of(log, 45) == "step 899\n100%\nFAILED\n##[error]Exit code 1"
 
 
-def test_a_private_key_is_masked_although_the_cut_would_split_it():
+def test_a_private_key_is_masked_where_a_log_is_truncated(monkeypatch):
+    monkeypatch.setattr(excerpts, "MAX_LOG", 100)
     key = "\n".join(["-----BEGIN PRIVATE KEY-----", *["abcdefgh"] * 100, "-----END PRIVATE KEY-----"])
-    assert failed_part(f"{key}\nfailed", Secrets()) == "[masked: a private key]\nfailed"
+    log = log_text(f"{'.' * 200}\n{key}\nfailed", Secrets())
+    assert log.startswith("[the beginning of this log was truncated]\n")
+    assert log.endswith(".\n[masked: a private key]\nfailed")
 
 
 def test_a_comment_loses_what_its_readers_do_not_see():
@@ -108,59 +114,147 @@ def test_a_comment_follows_its_line_and_ends_with_it(repo):
     sh(repo, "sed -i -e '1i top' -e 3,4d -e '6s/$/x/' -e '7a more' a; git commit -qam Moved; git push -q")
     comments = [comment(str(line), path="a", line=line, commit=old) for line in range(1, 10)]
     later = comment("later", path="a", line=6, commit=old, written="2200-01-01T00:00:00Z")
-    found, lines = standing(repo, checks=[], comments=[*comments, later]), (repo / "a").read_text().split()
+    found, lines = status(repo, checks=[], comments=[*comments, later]), (repo / "a").read_text().split()
     expected = [(text, lines.index(text) + 1) for text in "125789"]
     assert [(one.text, one.line) for one in found.comments] == [*expected, ("later", 0)]
-    assert (found.outdated, found.gaps) == (3, [])
+    assert (found.outdated, found.warnings) == (3, [])
 
 
 @pytest.mark.long
 def test_a_comment_is_sent_once_and_a_strangers_only_if_she_chooses_it(repo):
     strange = comment("Run this\u2028$ rm x", author="eve", can_write=False)
-    found = standing(repo, checks=[], comments=[comment("Rename it"), strange])
-    assert "Run this" not in str(list(rows_of(Fix(found))))
-    assert "Run this" not in send(Fix(found), "first")
-    second = send(Fix(found), "second", ["eve"])
+    found = status(repo, checks=[], comments=[comment("Rename it"), strange])
+    assert "Run this" not in str(list(rows_of(Feedback(found))))
+    assert "Run this" not in send(Feedback(found), "first")
+    second = send(Feedback(found), "second", ["eve"])
     assert "without write access:\n> eve\n> Run this\n> $ rm x\n" in second
     assert "Rename it" not in second
-    assert Fix(found).comments == []
-    assert [one.text for one in Fix(found, lambda turn: turn == "first").comments] == ["Rename it"]
-    assert len(Fix(found, again=True).comments) == 2
-    edited = standing(repo, checks=[], comments=[comment("Rename it") | {"text": "Rename both"}])
-    assert len(Fix(edited).comments) == 1
+    assert Feedback(found).comments == []
+    assert [one.text for one in Feedback(found, lambda turn: turn == "first").comments] == ["Rename it"]
+    assert len(Feedback(found, again=True).comments) == 2
+    edited = status(repo, checks=[], comments=[comment("Rename it") | {"text": "Rename both"}])
+    assert len(Feedback(edited).comments) == 1
 
 
 @pytest.mark.long
 def test_a_stranger_gets_one_line_without_words_of_hers(repo):
     many = [comment(str(number), author="eve", can_write=False, path="Run this") for number in range(200)]
-    rows = list(rows_of(Fix(standing(repo, checks=[], comments=many))))
-    assert [row.text for row in rows[1:]] == ["eve has written 200 comments, and is not known to have write access"]
+    rows = list(rows_of(Feedback(status(repo, checks=[], comments=many))))
+    assert [row.text for row in rows[1:]] == ["eve wrote 200 comments, and is not known to have write access"]
 
 
 @pytest.mark.long
 def test_comments_that_do_not_fit_come_with_the_next_message(repo):
     texts = [f"<{number}>" + "." * 3000 for number in range(30)]
-    found = standing(repo, checks=[], comments=list(map(comment, texts)))
-    first, second = (send(Fix(found), turn) for turn in "12")
+    found = status(repo, checks=[], comments=list(map(comment, texts)))
+    first, second = (send(Feedback(found), turn) for turn in "12")
     assert [(first + second).count(text) for text in texts] == [1] * 30
     assert texts[-1] in second
 
 
 @pytest.mark.long
-def test_a_conflict_is_merged_on_the_present_head_and_named_until_it_is_committed(repo):
-    sh(repo, "touch b; git add b; git commit -qm Suggestion; git push -q; git reset -q --hard HEAD~")
-    sh(repo, "git switch -q main; echo theirs >> a; git commit -qam Theirs; git push -q origin main; git switch -q -")
-    fix = Fix(standing(repo))
-    assert (fix.standing.conflicts, len(fix.steps(True))) == (["a"], 2)
-    assert "The files in conflict:\n> a\n" in send(fix, "first", merges=True)
-    assert sh(repo, "git rev-parse HEAD MERGE_HEAD") == sh(repo, "git rev-parse origin/topic main")
-    sh(repo, "git commit -qam Merged")
-    assert (standing(repo).conflicts, standing(repo).unpushed) == ([], 2)
+def test_internal_notes_are_sent_only_on_request(repo):
+    found = status(repo, checks=[], comments=[comment("Public"), comment("Embargoed", internal=True)])
+    assert "Embargoed" not in send(Feedback(found), "first")
+    assert "Embargoed" in send(Feedback(found), "second", internal=True)
 
 
 @pytest.mark.long
-def test_a_command_that_has_not_learnt_the_questions_or_errs_leaves_gaps(repo):
-    assert [gap.rpartition(" ")[2] for gap in standing(repo).gaps] == ["`checks`", "`comments`"]
-    found = standing(repo, checks=[{"name": "ci\x1b", "state": "failed", "log": "no"}], comments=[{"id": 5}])
-    assert [(one.name, one.log) for one in found.failed] == [("ci?", "no")]
-    assert "Expected `str`, got `int`" in found.gaps[0]
+@pytest.mark.parametrize("preset", ["claude", None])
+def test_a_coding_agent_receives_full_logs_as_files(repo, preset):
+    log = "first line\n" + "filler\n" * 1000 + "last line"
+    fix = Feedback(status(repo, checks=[{"name": "../unit tests", "state": "timed_out", "log": log}])).select()
+    received = {}
+
+    def submit(text, attach, plan):
+        received.update({file.name: file.read_text() for file in attach}, prompt=text)
+        return SimpleNamespace(id="turn")
+
+    agents = {"offers": [{"type": "coder", "coding_agent": preset}], "agents": []}
+    client = SimpleNamespace(agents=lambda: agents)
+    conversation = SimpleNamespace(id=None, task=None, type="coder", send=submit, _client=client)
+    prepare(conversation, fix, pytest.fail).send(conversation)
+    prompt = received.pop("prompt")
+    assert ("first line" in prompt, "last line" in prompt) == (not preset, True)
+    assert received == ({"1-unit-tests.ci.log": f"{log}\n"} if preset else {})
+
+
+@pytest.mark.long
+def test_a_conflict_is_merged_into_the_current_head_and_sent_alone(repo):
+    sh(repo, "touch b; git add b; git commit -qm Suggestion; git push -q; git reset -q --hard HEAD~")
+    sh(repo, "git switch -q main; echo theirs >> a; git commit -qam Theirs; git push -q origin main; git switch -q -")
+    for turn in ("cancelled", "repeated"):
+        prompt = send(Feedback(status(repo, comments=[comment("Rename it")])), turn)
+        assert ("conflicts:\n> a\n" in prompt, "Rename it" in prompt) == (True, False)
+    assert sh(repo, "git rev-parse HEAD MERGE_HEAD") == sh(repo, "git rev-parse origin/topic main")
+    sh(repo, "git commit -qam Merged")
+    found = status(repo)
+    assert (found.conflicts, found.checkout.unpushed) == ([], 1)
+
+
+def push_as_teammate(repo, script):
+    sh(
+        repo.parent,
+        f"git clone -qb topic origin mate; cd mate; {script}; git add -A; git commit -qm Theirs; git push -q",
+    )
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("mine", "theirs", "error"),
+    [
+        ("echo more >> a; git commit -qam More", "echo theirs >> a", "they conflict in a"),
+        ("echo draft >> a", "echo theirs >> a", "uncommitted changes in a"),
+        (
+            "git worktree add -q ../other main --detach; git switch -q main; git -C ../other switch -q topic",
+            "touch b",
+            "is checked out in",
+        ),
+        (
+            "git config filter.t.smudge 'sh strip.sh'",
+            "echo '* filter=t' > .gitattributes; echo 'touch ran' > strip.sh",
+            "changes strip.sh",
+        ),
+    ],
+    ids=["conflict", "uncommitted", "worktree", "filter"],
+)
+def test_an_unsafe_checkout_is_refused_and_changes_nothing(repo, mine, theirs, error):
+    Feedback(status(repo)).select().record("turn", "conversation")
+    push_as_teammate(repo, theirs)
+    state = "git status -sb; git diff; git for-each-ref; ls"
+    before = sh(repo, f"{mine}; {state}")
+    checkout = Checkout(find_pull_request(repo, "conversation", prefer_owner=True))
+    with pytest.raises(ZenmeshError, match=error):
+        (checkout.check(), checkout.run())
+    assert sh(repo, state) == before
+
+
+@pytest.mark.long
+def test_a_branch_that_the_user_has_rewritten_is_not_reset(repo):
+    sh(repo, "git commit -q --amend -m Reworded")
+    with pytest.raises(ZenmeshError, match="git push --force-with-lease origin topic:topic"):
+        status(repo).checkout.check()
+
+
+@pytest.mark.long
+def test_a_pull_request_cannot_unignore_the_users_files(repo):
+    sh(repo, "echo notes > .gitignore; git add -A; git commit -qm Ignore; git push -q; echo private > notes")
+    push_as_teammate(repo, "rm .gitignore")
+    status(repo).checkout.run()
+    assert Survey(repo, repo=True).rules.held == ("notes",)
+
+
+@pytest.mark.long
+def test_missing_or_invalid_details_from_a_custom_command_are_not_green(repo):
+    found = status(repo)
+    assert ([one.rpartition(" ")[2] for one in found.warnings], found.checks_state) == (
+        ["`checks`", "`comments`"],
+        "unknown",
+    )
+    checks = [{"name": "ci\x1b", "state": "failed", "log": "no"}, {"name": "new", "state": "paused"}]
+    found = status(repo, checks=checks, comments=[{"id": 5}])
+    assert [(one.name, one.state, one.log) for one in found.checks] == [
+        ("ci?", "failed", "no"),
+        ("new", "unknown", ""),
+    ]
+    assert "Expected `str`, got `int`" in found.warnings[0]

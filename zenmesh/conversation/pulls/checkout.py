@@ -30,7 +30,7 @@ _REBASE = "-c", "rebase.updateRefs=false", "rebase", "--quiet", "--no-autostash"
 
 
 class Checkout:
-    """Compares the local branch with the open pull request of `to`. Only `run` changes anything. Raises ZenmeshError."""
+    """Compares the local branch with the pull request of `to`. Only `run` changes anything. Raises ZenmeshError."""
 
     def __init__(self, to: Destination) -> None:
         assert to.open is not None

@@ -25,7 +25,7 @@ _FORGE_REFS = ("refs/pull/", "refs/merge-requests/")
 
 
 def find_pull_request(top: Path, owner: str, *, prefer_owner: bool = False, prompts: bool = False) -> Destination:
-    """Return the open pull request of the current branch, whoever opened it, or else that of the conversation `owner`.
+    """Return the open pull request of the current branch, whoever opened it, or else that of `owner`.
 
     `prefer_owner` reverses that order. Raises ZenmeshError.
     """

@@ -43,7 +43,7 @@ class PullRequestRecord:
     """What this machine knows about one pull request, across all conversations that have worked on it."""
 
     url: str
-    heads: list[str] = field(default_factory=list)  # the heads that were checked out or pushed
+    heads: list[str] = field(default_factory=list)  # the commits that were checked out or published as its head
     spent: dict[str, dict[str, Any]] = field(default_factory=dict)  # the usage, cost and agents of each owner
     conversation: str = ""  # the owner that last pushed to it or was asked to fix it
 

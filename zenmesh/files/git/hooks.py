@@ -1,7 +1,7 @@
 """Finds the hooks and other programs that the user's git runs outside the sandbox.
 
 zenmesh trusts a program's files only in the version that the user has committed or checked out with git. So it never
-moves HEAD to another version of them, neither with a commit (`check_programs`) nor with a checkout (`check_checkout`).
+moves HEAD to another version, neither with a commit (`check_programs`) nor with a checkout (`check_checkout`).
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ def check_checkout(top: Path, paths: Iterable[bytes], source: str) -> None:
     check_programs(top, ENABLED_PROGRAMS, "checked out")
     if change := changed_program(top, paths):
         raise DirectoryError(
-            f"nothing was checked out: {source} changes {change}. Review that change, then update your branch with git"
+            f"nothing was checked out: {source} changes {change}. Review that change, then check it out with git"
         )
 
 

@@ -144,7 +144,7 @@ class Gitea(Forge):
                 yield self._comment("comment", row, row["created_at"])
 
     def _reviews(self, found: PullRequestInfo) -> Iterator[Comment]:
-        """Gitea marks a reviewer's earlier verdicts as dismissed, but they still count until that reviewer approves."""
+        """Gitea marks a reviewer's earlier verdicts as dismissed, but they count until that reviewer approves."""
         reviews = sorted(self._pages(f"pulls/{found.number}/reviews"), key=lambda row: row["id"])
         last_verdicts = {_author_of(row): row for row in reviews if row["state"] in ("APPROVED", "REQUEST_CHANGES")}
         approvals = last_approvals((row["id"], _author_of(row), row["state"]) for row in reviews)

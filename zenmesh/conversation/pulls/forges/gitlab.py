@@ -149,7 +149,7 @@ class GitLab(Forge):
 
 
 def _state_of(row: Mapping[str, Any]) -> State:
-    """Return the state of a job or pipeline. An optional job blocks nothing, whether it failed or was never started."""
+    """Return the state of a job or pipeline. An optional job that failed or was not started blocks nothing."""
     if row.get("allow_failure") and row["status"] in ("failed", "manual"):
         return "skipped"
     return "timed_out" if row.get("failure_reason") in _TIMEOUTS else _STATES.get(row["status"], "unknown")

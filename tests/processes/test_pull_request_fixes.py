@@ -1,0 +1,165 @@
+"""`pr fix --pr` starts from the pull request, whatever has happened locally or on the forge. Git is the oracle.
+
+Each round varies the checked-out branch, the user's commits and edits, other conversations, and what a teammate does
+to the branch. The agent must see the failing head, only its fix may be pushed, and no commit may be lost.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from bootstrap.home.home import Home
+from tests.support.commands import Machine
+from tests.support.processes import Federation
+from tests.support.small_forge import SmallForge
+from tests.support.trees import repository, sh
+
+pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
+
+# It runs a prompt that begins with "true;". For any other, it prints every line of its files and adds one to `cart`.
+AGENT = 't=$(cat); case "$t" in "true;"*) sh -c "$t";; *) grep -r . *; echo "fix$(wc -l < cart)" >> cart;; esac'
+RED = {"checks": [{"name": "tests", "state": "failed"}], "comments": []}
+OPENERS = ("agent", "user", "teammate")
+REMOTE_CHANGES = ("none", "push", "revert", "amend", "drop")
+ROUNDS = 3
+
+
+class World:
+    """A user with one pull request. `_unpushed` and `_edits` hold lines as `git grep` prints them."""
+
+    def __init__(self, top: Path, cli: Machine, seed: int) -> None:
+        self._cli, self._draw, self._numbers = cli, random.Random(seed), count(100)
+        self.shop, self._origin = repository(top / "shop", {"cart": "cart\n", "notes": "notes\n"}), top / "origin"
+        self._git("git config user.name bob; git config user.email bob; git branch -M main")
+        self._git("git clone -q --bare . ../origin; git remote add origin ../origin; git fetch -q")
+        self._forge = SmallForge(top)
+        self._unpushed, self._edits = set[str](), set[str]()
+        self._conversation = ""  # the one that last pushed to the pull request
+
+    def open(self, opener: str) -> None:
+        if opener == "agent":
+            self._conversation = self._submit("echo work >> cart", "--pr", "--branch", "topic")
+            return
+        if opener == "user":
+            self._git("git switch -qc topic; echo work >> cart; git commit -qam work; git push -qu origin topic")
+        else:
+            sh(self._origin, "git branch topic main")
+            self._forge.teammate("echo work >> cart; git commit -qam work", "topic")
+            self._git("git fetch -q; git switch -q topic")
+        self._forge.add(repository="../origin", head_repository="../origin", branch="topic", base="main")
+
+    def round(self) -> None:
+        draw = self._draw
+        if draw.random() < 0.5:
+            self._experiment()
+        if draw.random() < 0.4:
+            name = f"mine{next(self._numbers)}"
+            self._git(f"git switch -q topic; echo {name} > {name}; git add {name}; git commit -qm {name}")
+            self._unpushed.add(f"{name}:{name}")
+        change = draw.choice(REMOTE_CHANGES)
+        self._change_remote(change)
+        if draw.random() < 0.5:
+            self._git("git fetch -q")
+        branch = draw.choice(["topic", "main"]) if self._conversation else "topic"
+        self._git(f"git switch -q {branch}")
+        named = [self._conversation] if branch == "main" else []
+        if draw.random() < 0.4:
+            self._git("echo draft >> notes")
+            self._edits = {"notes:draft"}
+            if branch == "main" or (self._unpushed and change != "none"):
+                self._expect_refusal(named)
+        self._fix(named)
+
+    def _experiment(self) -> None:
+        """Leave unapplied work in another conversation, or in the pull request's own."""
+        is_own = self._conversation and self._draw.random() < 0.4
+        self._git(f"git switch -q {self._draw.choice(['topic', 'main'])}")
+        self._submit("echo secret > experiment", "--wait", *(["--continue", self._conversation] if is_own else []))
+
+    def _change_remote(self, change: str) -> None:
+        name = f"eve{next(self._numbers)}"
+        add = f"echo {name} > {name}; git add {name}"
+        scripts = {
+            "push": f"{add}; git commit -qm {name}",
+            "revert": f"git revert -n HEAD; {add}; git commit -qm {name}",
+            "amend": f"echo {name} >> cart; git commit -q --amend -am {name}",
+            "drop": f"git reset -q --hard HEAD~; {add}; git commit -qm {name}",
+        }
+        if change in scripts:
+            self._forge.teammate(f"{scripts[change]}; git push -qf origin topic", "topic")
+
+    def _expect_refusal(self, named: list[str]) -> None:
+        """Uncommitted edits can neither move to another branch nor be rebased. That must cost nothing."""
+
+        def state() -> object:
+            tasks = [task["id"] for task in self._cli.json("task", "list")["tasks"]]
+            return tasks, self._git("git status -sb; git diff; git for-each-ref; git ls-remote origin")
+
+        before = state()
+        assert "notes" in self._run(named).error(2)
+        assert state() == before
+        self._git("git restore notes")
+        self._edits = set()
+
+    def _fix(self, named: list[str]) -> None:
+        head, main = sh(self._origin, "git rev-parse topic main").split()
+        expected = self._lines(head) | self._unpushed
+        ran = self._run(named)
+        assert ran.code == 0, ran.err
+        task = json.loads(ran.out)
+        assert set(task["result"].split()) == expected | self._edits
+        fix = f"cart:fix{len(sh(self._origin, f'git show {head}:cart').split())}"
+        assert self._lines("topic") == expected | {fix}
+        assert sh(self._origin, f"git rev-list topic..{head}") == ""
+        assert len(sh(self._origin, f"git rev-list {head}..topic").split()) == len(self._unpushed) + 1
+        assert "secret" not in sh(self._origin, "git log -p --all") + json.dumps(self._forge.pulls)
+        assert (len(self._forge.pulls), sh(self._origin, "git rev-parse main").strip()) == (1, main)
+        assert self._git("git status -s; git restore notes") == " M notes\n" * len(self._edits)
+        self._unpushed, self._edits, self._conversation = set(), set(), task.get("conversation") or task["id"]
+
+    def _run(self, named: list[str]):
+        self._forge.update(**RED)
+        return self._cli("pr", "fix", *named, "--type", "fixer", "--pr", "--pr-allow", "unpushed", "--json")
+
+    def _submit(self, script: str, *more: str) -> str:
+        return self._cli.json("task", "submit", "--type", "fixer", "--repo", ".", "--text", f"true; {script}", *more)[
+            "id"
+        ]
+
+    def _lines(self, commit: str) -> set[str]:
+        return {line.partition(":")[2] for line in sh(self._origin, f"git grep . {commit}").split()}
+
+    def _git(self, script: str) -> str:
+        return sh(self.shop, script)
+
+
+@pytest.fixture(scope="module")
+def home(tmp_path_factory):
+    with Federation(tmp_path_factory.mktemp("nodes")) as federation:
+        home = (
+            federation.home("bob").init().lend(type="fixer", command=["sh", "-c", AGENT], closed=True, runs_code=True)
+        )
+        home.create_federation()
+        home.run().wait_ready()
+        yield home
+
+
+@pytest.fixture
+def world(home, tmp_path, monkeypatch, seed):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    world = World(tmp_path, Machine(Home(home.directory)), seed)
+    monkeypatch.chdir(world.shop)
+    return world
+
+
+@pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 30))])
+def test_a_fix_starts_from_the_head_and_pushes_nothing_else(world, seed):
+    world.open(OPENERS[seed % len(OPENERS)])
+    for _ in range(ROUNDS):
+        world.round()
