@@ -32,7 +32,7 @@ WHO = "[user]\nname = Bob\nemail = bob@example.org\n[credential]\nhelper = store
 
 
 def sh(directory, script):
-    """Run a script as the user, with his settings of git."""
+    """Run a script as the user, with the user's git config."""
     return subprocess.check_output(["sh", "-ec", script], cwd=directory, text=True).strip()
 
 
@@ -76,7 +76,7 @@ def cli(nodes):
 
 @pytest.fixture
 def project(server, nodes, tmp_path):
-    """Make a repository on Gitea, and return its clone and its path in the API."""
+    """Create a repository on Gitea, and return its clone and its API path."""
 
     def make(name, owner="bob"):
         made = server.post("/user/repos", json={"name": name}, auth=(owner, PASSWORD)).json()
@@ -103,7 +103,7 @@ def merge(server, path, number):
     assert any(server.post(url, json={"Do": "merge"}).is_success for _ in patiently(60, 0.3))
 
 
-def test_a_pull_request_is_opened_updated_and_merged_and_its_text_does_nothing(cli, server, project):
+def test_pull_request_is_opened_updated_and_merged_and_its_text_triggers_nothing(cli, server, project):
     repo, path = project("shop")
     for title in ("stays open", "control"):
         server.post(f"{path}/issues", json={"title": title}).raise_for_status()
@@ -126,7 +126,7 @@ def test_a_pull_request_is_opened_updated_and_merged_and_its_text_does_nothing(c
     assert (updated["title"], updated["body"][:9], updated["body"][-6:]) == ("By hand", "Closes #2", "Thanks")
     assert updated["body"].count(BEGIN) == 1
     assert "Amended" not in updated["body"]
-    assert "**not checked as it is**" in updated["body"]
+    assert "**not checked in this form**" in updated["body"]
     assert sh(repo.parent / "other", "git pull -q --ff-only; cat a b") == "a\n1\n2\nb\nreview"
 
     merge(server, path, 3)
@@ -197,7 +197,7 @@ def test_an_accepted_review_becomes_a_pull_request_into_the_base_of_its_pool(cli
     assert pull["head"]["ref"] == accepted["branch"]
 
 
-def test_the_chat_asks_before_it_pushes_ci_files_and_goes_on_from_the_checked_out_branch(nodes, server, project):
+def test_chat_confirms_ci_changes_and_continues_from_the_checked_out_branch(nodes, server, project):
     bob, (repo, path) = nodes[1], project("chatted")
     with Terminal(bob, repo, "chat", "--type", "small", "$ mkdir .gitea; touch .gitea/ci.yml", columns=200) as chat:
         chat.shows("1 file to apply")
@@ -236,7 +236,7 @@ TEAM = {
 }
 
 
-def test_her_signed_commit_passes_the_real_pre_commit_and_becomes_a_draft(nodes, server, project, tmp_path):
+def test_signed_commit_passes_the_real_pre_commit_and_opens_a_draft(nodes, server, project, tmp_path):
     (repo, path), key = project("signed"), tmp_path / "key"
     sh(write(repo, TEAM), "git add -A; git commit -qm 'shop: add hooks'; git push -q origin main; echo mine >> b")
     sh(repo, f"ssh-keygen -qt ed25519 -N made-up -f '{key}'; echo \"* $(cat '{key}.pub')\" > .git/signers")
@@ -265,8 +265,8 @@ def test_her_signed_commit_passes_the_real_pre_commit_and_becomes_a_draft(nodes,
         choose("The message:", " for totals")
         choose("Commit with this message?")
         choose("Run this repository's hooks", DOWN)
-        assert "Files of your hooks have changed: trim.sh" in chat.text
-        choose("1. Commit again, with cart")
+        assert "Files used by your hooks have changed: trim.sh" in chat.text
+        choose("1. Commit again, with the hook's changes to cart")
         choose("Enter passphrase", "made-up")
         choose("Push, and open this draft")
         chat.shows("Opened the pull request into main")
@@ -293,7 +293,7 @@ def test_an_editor_opens_a_pull_request(nodes, server, project):
     assert pull["html_url"] in screen.text()
 
 
-def test_a_commit_after_a_rewind_has_the_work_that_stays(cli, nodes, server, project):
+def test_commit_after_a_rewind_contains_the_remaining_work(cli, nodes, server, project):
     repo, path = project("rewound")
     with zenmesh.connect(nodes[1].directory) as node:
         conversation = zenmesh.Conversation(node, type="shell", repo=repo)
@@ -333,7 +333,7 @@ def mock(nodes, tmp_path, monkeypatch):
 
 
 def clone_with(tmp_path, **urls):
-    """Make a repository whose remotes have these URLs, and are directories."""
+    """Create a repository whose remotes have these URLs but are local directories."""
     repo = repository(tmp_path / "shop", {"a": "a\n"})
     for name, url in urls.items():
         sh(repo, f"git clone -q --bare . ../{name}; git remote add {name} {url}")
@@ -397,10 +397,10 @@ def test_a_bad_login_stops_the_command_before_the_task(cli, mock, tmp_path, monk
     assert cli.json("task", "list") == before
 
 
-def test_a_refusal_after_the_push_says_how_to_go_on(cli, mock, tmp_path):
+def test_forge_error_after_the_push_names_the_retry_command(cli, mock, tmp_path):
     repo = clone_with(tmp_path, origin="git@gitlab.com:eve/shop.git")
     refused = cli(*first_turn(repo, "touch b")).error(1)
-    assert "is pushed, but its pull request is not saved" in refused
+    assert "was pushed, but its pull request could not be saved" in refused
     assert f"`zenmesh task apply {last_task_of(cli)[:8]} --pr` tries again" in refused
 
 
@@ -424,7 +424,7 @@ def shop(request, server, project, mock, tmp_path):
     return repo, team
 
 
-def test_the_whole_life_of_a_pull_request(nodes, shop):
+def test_pull_request_lifecycle(nodes, shop):
     """From here on, Bob types no git command."""
     bob, (repo, team) = nodes[1], shop
     logins = [
@@ -518,8 +518,8 @@ def carols(server):
         yield api
 
 
-def test_a_script_and_an_editor_hand_over_each_comment_once(cli, nodes, carols, project, tmp_path):
-    """Bob does not administer this repository, so Gitea tells him less."""
+def test_cli_and_editor_send_each_comment_once(cli, nodes, carols, project, tmp_path):
+    """Bob is not an administrator of this repository, so Gitea reveals less to him."""
     repo, path = project("scripted", "carol")
     team = GiteaTeam(carols, path, tmp_path / "carol")
     sh(write(team.clone, {".gitea/workflows/ci.yml": WORKFLOW}), "git add -A; git commit -qm CI; git push -q")

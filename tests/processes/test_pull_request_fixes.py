@@ -101,7 +101,8 @@ class World:
             return tasks, self._git("git status -sb; git diff; git for-each-ref; git ls-remote origin")
 
         before = state()
-        assert "notes" in self._run(named).error(2)
+        error = json.loads(self._run(named).out)["error"]
+        assert (error["kind"], "notes" in error["message"]) == ("usage", True)
         assert state() == before
         self._git("git restore notes")
         self._edits = set()

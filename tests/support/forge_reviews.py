@@ -9,7 +9,7 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-Answer = tuple[int, Any]  # a text is a log, or with 302 its address
+Answer = tuple[int, Any]  # a string is a log, or its URL with status 302
 
 BLOB = "/blob/log"
 WRITTEN = "2020-01-01T00:00:00Z"

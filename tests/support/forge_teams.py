@@ -1,4 +1,4 @@
-"""The others on a forge: CI, reviewers, and Carol, who pushes and merges. Each team has the same methods."""
+"""Simulates the other participants on a forge: CI, reviewers, and Carol, who pushes and merges."""
 
 from __future__ import annotations
 

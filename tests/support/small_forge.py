@@ -1,4 +1,4 @@
-"""A forge for remotes that are directories: a user's own command, and a teammate who merges with plain git."""
+"""A forge for remotes that are local directories: a custom command, and a teammate who merges with plain git."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`/commit`: the user accepts a message and decides about her hooks, and her own git commits."""
+"""`/commit`: asks the user about the message and the hooks, then commits with the user's git."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from zenmesh.files.git.own_commit import CommitFailed, OwnGit
 from zenmesh.files.trees.errors import some
 from zenmesh.handover.masking import without_places
 
-_FOR_THE_AGENT = "My git hooks have refused the commit. Mend the cause, and leave the hooks as they are. They said:"
+_FOR_THE_AGENT = "My git hooks rejected the commit. Fix the cause without changing the hooks. Their output:"
 
 
 class Committing:
-    """One commit of `work`. Afterwards, `prompt` has the words that the user wants to send to the agent."""
+    """Commits `work`. Afterwards, `prompt` is the message that the user chose to send to the agent, if any."""
 
     def __init__(self, user: User, conversation: Conversation, work: Task) -> None:
         self._user, self._conversation, self._work = user, conversation, work
@@ -32,25 +32,25 @@ class Committing:
         self.prompt = ""
 
     async def run(self, message: str = "", hooks: bool | None = None) -> bool:
-        """Return False if work stays uncommitted, because the user has declined or git has failed."""
+        """Return False if the work remains uncommitted because the user declined or git failed."""
         user = self._user
         commits, known = await waiting(user, "Writing your files", self._prepare)
         if hooks is not None:
             known.decide(hooks)
         planned = await waiting(user, "Comparing", commits.planned)
         if planned.edited and not message:
-            question = f"You have further edits in {names_of(planned.edited)}"
+            question = f"You also have your own edits in {names_of(planned.edited)}"
             if (chosen := await user.choose(question, ["Leave them uncommitted", "Commit them too"])) is None:
                 return self._declined()
             if chosen:
                 commits.whole.update(planned.edited)
                 planned = await waiting(user, "Comparing", commits.planned)
         if not (planned.messages or planned.rest or planned.merge or planned.rewrite):
-            user.tell("There is nothing of the agent's to commit")
+            user.tell("The agent has no changes to commit")
             return True
         if planned.rewrite and planned.rewrite.pushed:
             if not await self._may_rewrite(planned.rewrite.pushed):
-                user.tell("Nothing was committed. /rewind takes that turn back, and you can ask for a merge")
+                user.tell("Nothing was committed. Use /rewind to undo that turn, then ask for a merge instead")
                 return False
             commits.rewrites_pushed = True
         if (accepted := message or await self._message(planned)) is None or not await self._decide(known):
@@ -67,11 +67,11 @@ class Committing:
         return commits, Hooks(top)
 
     async def _may_rewrite(self, pushed: int) -> bool:
-        question = f"The agent has rewritten {counted(pushed, 'commit')} that you have pushed. Take its history?"
+        question = f"The agent has rewritten {counted(pushed, 'commit')} that you have pushed. Use its history?"
         return await self._user.choose(question, ["Yes, the next push replaces them"], careful=True) == 0
 
     async def _message(self, planned: Planned) -> str | None:
-        """Show all messages. Return the one for what the agent left uncommitted, or None if the user declines."""
+        """Show the commit messages. Return the one for the uncommitted changes, or None if the user declines."""
         user = self._user
         if planned.messages:
             user.tell(f"The agent has made {counted(len(planned.messages), 'commit')}:")
@@ -83,7 +83,9 @@ class Committing:
             user.tell("The first commit concludes your merge. The agent's other changes go into a second commit")
         if planned.rest is None:
             return None if await user.choose("Commit that in your name?", ["Yes"]) is None else ""
-        if draft := await waiting(user, "The agent drafts a message", partial(self.drafts.commit, *planned.rest)):
+        if draft := await waiting(
+            user, "The agent is drafting a message", partial(self.drafts.commit, *planned.rest)
+        ):
             return await approved(user, "message", draft, "Commit with this message?") or None
         return await user.edit("commit message", "") or None
 
@@ -91,18 +93,21 @@ class Committing:
         if hooks.allowed is None:
             if hooks.changed:
                 self._user.tell(
-                    f"Files of your hooks have changed: {some(list(map(clean, hooks.changed)))}", warning=True
+                    f"Files used by your hooks have changed: {some(list(map(clean, hooks.changed)))}", warning=True
                 )
-            question = f"Run this repository's hooks ({', '.join(hooks.names)})? They may run the agent's code here"
+            question = (
+                f"Run this repository's hooks ({', '.join(hooks.names)})? They may run the agent's code outside the"
+                " sandbox"
+            )
             if (
                 chosen := await self._user.choose(question, ["No, commit without hooks", "Yes, run the hooks"])
             ) is None:
                 return False
             hooks.decide(bool(chosen))
             if chosen:
-                self._user.tell("The hooks of this repository are on, until you type /commit --no-hooks")
+                self._user.tell("Hooks are enabled for this repository. Use /commit --no-hooks to disable them")
             else:
-                self._user.tell("The hooks of this repository are off, until you type /commit --hooks")
+                self._user.tell("Hooks are disabled for this repository. Use /commit --hooks to enable them")
         return True
 
     async def _make(self, commits: Commits, message: str, hooks: bool) -> Branch | None:
@@ -114,10 +119,12 @@ class Committing:
         except CommitFailed as failure:
             output, rewritten = failure.output, failure.rewritten
         user.quote(output)
-        user.tell("git has refused the commit. Your files keep the work", warning=True)
+        user.tell("git rejected the commit. The changes are still in your working tree", warning=True)
         options = [f"Commit again, with the hook's changes to {names_of(rewritten)}"] * bool(rewritten)
         chosen = (
-            await user.choose("How do you go on?", [*options, "Send this output to the agent"]) if hooks else None
+            await user.choose("What do you want to do?", [*options, "Send this output to the agent"])
+            if hooks
+            else None
         )
         if chosen == len(options):
             masked = without_places(self.drafts.secrets.mask(output), self.drafts.files.place)
@@ -127,5 +134,7 @@ class Committing:
         return None
 
     def _declined(self) -> bool:
-        self._user.tell("Nothing was committed, and your files have the work. /commit MESSAGE commits it")
+        self._user.tell(
+            "Nothing was committed. The changes are in your working tree: use /commit MESSAGE to commit them"
+        )
         return False

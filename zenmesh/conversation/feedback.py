@@ -199,7 +199,7 @@ async def show(user: User, conversation: Conversation) -> None:
 async def request_fix(user: User, conversation: Conversation, again: bool) -> FixMessage | None:
     """Show the pull request, and return the message for the agent if the user agrees. Raises ZenmeshError."""
     if conversation.id is not None:
-        await waiting(user, "Querying your node", lambda: conversation._check_ended("it cannot start a fix"))
+        await waiting(user, "Asking your node", lambda: conversation._check_ended("it cannot start a fix"))
     feedback = await waiting(user, "Querying the forge", lambda: read_feedback(conversation, again=again))
     _show(user, feedback)
     status, fix = feedback.status, await _select(user, feedback)

@@ -1,4 +1,4 @@
-"""`/pr`: pushes the user's own branch, once she has read its commits, its title and its text."""
+"""`/pr`: pushes the user's branch after showing its commits, title and description."""
 
 from __future__ import annotations
 
@@ -12,29 +12,33 @@ from zenmesh.files.borrower import origins
 
 
 async def publish(user: User, conversation: Conversation, options: PullRequestOptions, title: str = "") -> str:
-    """Open or update the pull request. Return words for the agent, if a hook has refused the commit before it."""
+    """Open or update the pull request. If a hook rejected the preceding commit, return a prompt for the agent."""
     work = await waiting(user, "Comparing", conversation._finished_work)
     committing = Committing(user, conversation, work)
     if await waiting(user, "Comparing", lambda: is_uncommitted(conversation, work)):
         chosen = await user.choose(
-            "Some of the agent's work is not committed", ["Commit it first", "Go on without it"]
+            "Some of the agent's work is not committed", ["Commit it first", "Continue without it"]
         )
         if chosen is None or (chosen == 0 and not await committing.run()):
             user.tell("Nothing was pushed")
             return committing.prompt
-    branch = await waiting(user, "Asking the forge", lambda: OwnBranch(work, committing.drafts, options))
+    branch = await waiting(user, "Querying the forge", lambda: OwnBranch(work, committing.drafts, options))
     pull = branch.pull
     if not title and await waiting(user, "Comparing", lambda: pull.is_current):
         user.tell(f"There is nothing new to push to {pull.url}")
         return ""
-    draft = "" if pull.url else await waiting(user, "The agent drafts the text", lambda: pull.draft(title))
-    user.tell("zenmesh keeps this at the end of the text:")
+    draft = (
+        "" if pull.url else await waiting(user, "The agent is drafting the description", lambda: pull.draft(title))
+    )
+    user.tell("zenmesh maintains this section at the end of the description:")
     user.quote(await waiting(user, "Comparing", pull.facts))
     for text in (*(f"Before the push: {one.text}" for one in pull.concerns), *branch.news):
         user.tell(text, warning=True)
     if pull.url:
         if title:
-            user.tell("The pull request is open already, so its title stays: change it on the forge", warning=True)
+            user.tell(
+                "The pull request is already open, so its title is not changed. Edit it on the forge", warning=True
+            )
         agrees = await user.choose(f"Push, and update {pull.url}?", ["Yes"], careful=bool(pull.concerns)) == 0
     else:
         question = f"Push, and open this {'draft' if options.draft else 'pull request'} {pull.to}?"
@@ -51,7 +55,7 @@ async def publish(user: User, conversation: Conversation, options: PullRequestOp
 
 
 def is_uncommitted(conversation: Conversation, work: Task) -> bool:
-    """Return True if a commit has something to take. What the user has applied and taken back does not count."""
+    """Return True if the agent has work to commit. Changes that the user applied and then reverted do not count."""
     sent, result = work._roots()
     origin = origins.recall(sent)
     was_applied = origin and result.hex() in origin.applied and not origin.unapplied.get(result.hex())

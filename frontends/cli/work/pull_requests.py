@@ -1,4 +1,7 @@
-"""`--pr`: its options, the question before a push, and the result. `zenmesh/conversation/pulls` does the work."""
+"""The `--pr` options, the confirmation before a push, and the output.
+
+The logic is in `zenmesh.conversation.pulls`.
+"""
 
 from __future__ import annotations
 
@@ -30,19 +33,22 @@ if TYPE_CHECKING:
 KINDS = ("ci", "uncommitted", "unpushed", "messages", "hook", "removed", "private")
 
 PrOption = Annotated[bool, typer.Option("--pr", help="Push the branch, and open or update its pull request.")]
-DraftOption = Annotated[bool, typer.Option("--pr-draft", help="With --pr: open it as a draft.")]
+DraftOption = Annotated[bool, typer.Option("--pr-draft", help="With --pr: open the pull request as a draft.")]
 BaseOption = Annotated[
-    str | None, typer.Option("--pr-base", metavar="BRANCH", help="With --pr: its base, such as dev or upstream/main.")
+    str | None,
+    typer.Option("--pr-base", metavar="BRANCH", help="With --pr: the base branch, for example dev or upstream/main."),
 ]
 AllowOption = Annotated[
     list[str] | None,
-    typer.Option("--pr-allow", metavar="KIND", help="With --pr: do not ask about this, such as ci. Repeatable."),
+    typer.Option(
+        "--pr-allow", metavar="KIND", help="With --pr: push despite this kind of concern, for example ci. Repeatable."
+    ),
 ]
 
 
 @dataclass(frozen=True, slots=True)
 class Publisher:
-    """Opens the pull requests of one command. Each `check_…` raises before the work if that could not be done."""
+    """Opens the pull requests of one command. The `check_*` methods report problems before any work is paid for."""
 
     options: PullRequestOptions
     allowed: frozenset[str]
@@ -51,25 +57,25 @@ class Publisher:
     def of(
         cls, pr: bool, branch: str | None, base: str | None, allow: Sequence[str] | None, draft: bool = False
     ) -> Publisher | None:
-        """Check the options. Return None without `--pr`."""
+        """Validate the options. Return None without `--pr`."""
         if not pr:
             if base is not None or allow or draft:
-                raise UsageError("--pr-draft, --pr-base and --pr-allow need --pr")
+                raise UsageError("--pr-draft, --pr-base and --pr-allow require --pr")
             return None
         from zenmesh.conversation.pulls.destination import PullRequestOptions
 
         allowed = frozenset(kind.strip() for one in allow or () for kind in one.split(","))
         if unknown := sorted(allowed.difference(KINDS)):
-            raise UsageError(f"--pr-allow {unknown[0]}: there are {', '.join(KINDS)}")
+            raise UsageError(f"unknown value for --pr-allow: {unknown[0]}. Choose from {', '.join(KINDS)}")
         return cls(PullRequestOptions(branch, base, prompts=_has_user(), draft=draft), allowed)
 
     def check_task(self, turn: Task | None, repo: StrPath | None, *, may_exist: bool = False) -> None:
-        """With `may_exist`, the task and its branch may be there already, so the branch's name is not judged."""
+        """With `may_exist`, the task and its branch may already exist, so the branch name is not checked."""
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.destination import PullRequestOptions
 
         if repo is None and turn is None:
-            raise UsageError("--pr needs a repository: add --repo DIR")
+            raise UsageError("--pr requires a repository: add --repo DIR")
         options = PullRequestOptions(None, self.options.base, self.options.prompts) if may_exist else self.options
         with explained():
             to = sources.task_destination(turn, optional_path(repo), options)
@@ -80,7 +86,7 @@ class Publisher:
     def task(
         self, task: Task, repo: StrPath | None, source: str | None = None, include: Sequence[str] = ()
     ) -> Result:
-        """Make the branch and its pull request, and return both as JSON fields."""
+        """Create the branch and its pull request, and return both as JSON fields."""
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.pull import NothingNew, Pull
 
@@ -104,7 +110,9 @@ class Publisher:
         from zenmesh.conversation.pulls.destination import PullRequestEnded
 
         if not (places := dict.fromkeys(step.repo for step in file.steps if step.repo)):
-            raise UsageError("--pr needs a step with a repo. The owner of a project opens her own pull request")
+            raise UsageError(
+                "--pr requires a step with a `repo`. For a step in another project, its owner opens the pull request"
+            )
         ended = []
         for place in places:
             with explained(place=place):
@@ -121,7 +129,7 @@ class Publisher:
         return sources.plan_branches(plan)
 
     def plan(self, plan: Plan, file: PlanFile, branches: dict[str, Branch]) -> dict[str, PullRequest]:
-        """Return the pull requests by directory. None is pushed before all are allowed."""
+        """Return the pull requests by directory. Nothing is pushed until all of them are approved."""
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.destination import PullRequestEnded
         from zenmesh.conversation.pulls.pull import Pull
@@ -163,11 +171,11 @@ class Publisher:
             for text in (*(f"before the push: {one.text}" for one in pull.concerns), *pull.news()):
                 warn(f"{pull.to.target.path}: {text}" if len(pulls) > 1 else text)
             if any(one.kind not in self.allowed for one in pull.concerns):
-                warn(f"to read the branch: {pull.log_command}")
+                warn(f"to review the branch, run: {pull.log_command}")
         kinds = [kind for kind in KINDS if any(one.kind == kind for pull in pulls for one in pull.concerns)]
         if not (self.allowed.issuperset(kinds) or _agrees()):
             raise OperationFailed(
-                f"nothing was pushed. Read the branch, then allow that: --pr-allow {','.join(kinds)}"
+                f"nothing was pushed. Review the branch, then repeat the command with --pr-allow {','.join(kinds)}"
             )
         return publish(pulls, links)
 
@@ -186,14 +194,15 @@ def _agrees() -> bool:
         return False
     import termios
 
-    termios.tcflush(sys.stdin, termios.TCIFLUSH)  # what was typed while the agent worked is no answer
+    # Input typed while the agent was working must not count as an answer.
+    termios.tcflush(sys.stdin, termios.TCIFLUSH)
     print("Push it? [y/N] ", end="", file=sys.stderr, flush=True)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 @contextmanager
 def explained(again: str = "", place: Path | None = None) -> Iterator[None]:
-    """Add the repository to an error, or the command that goes on without new work."""
+    """Add the repository, or the command that retries without another turn, to an error message."""
     from zenmesh.conversation.pulls.destination import PullRequestEnded
 
     try:

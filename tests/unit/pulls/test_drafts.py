@@ -1,4 +1,4 @@
-"""A draft follows the style of a log whose words stay at home."""
+"""A draft follows the style of the commit log, without the log's text being sent."""
 
 import pytest
 
@@ -13,5 +13,5 @@ from zenmesh.conversation.drafts import form_of
         ("acme leaves: say so", "xxxx xxxxxx: xxx xx"),
     ],
 )
-def test_the_form_of_a_subject_has_only_its_kind(subject, form):
+def test_subject_form_hides_everything_but_the_prefix(subject, form):
     assert form_of(subject) == form

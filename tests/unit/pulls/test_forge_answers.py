@@ -1,4 +1,4 @@
-"""What the forges make of answers in the shapes of their API documents. Nothing is called."""
+"""Parsing of forge responses, in the shapes that their API documentation gives. No server is called."""
 
 from dataclasses import replace
 from types import SimpleNamespace
@@ -154,7 +154,7 @@ def test_only_success_passes_on_gitlab(monkeypatch, job, expected):
     assert [one.state for one in forge_with(monkeypatch, GitLab, answers).checks(FOUND, "head")] == expected
 
 
-def test_a_second_verdict_on_gitea_hides_nothing_of_the_first(monkeypatch):
+def test_second_review_on_gitea_does_not_hide_the_first(monkeypatch):
     row = {"user": {"login": "carol"}, "created_at": None, "path": "a", "original_position": 0, "resolver": None}
     review = row | {"state": "REQUEST_CHANGES", "dismissed": True, "submitted_at": None, "commit_id": ""}
     reviews = [
@@ -179,7 +179,7 @@ def test_a_second_verdict_on_gitea_hides_nothing_of_the_first(monkeypatch):
         (SERVER, "https://other.example.org", SERVER),
     ],
 )
-def test_only_a_redirect_to_https_on_the_same_host_moves_a_gitea(monkeypatch, asked, moved, taken):
+def test_only_a_same_host_https_redirect_changes_the_gitea_url(monkeypatch, asked, moved, taken):
     def serve(request):
         if str(request.url).startswith(asked):
             return httpx.Response(301, headers={"Location": moved + request.url.path})

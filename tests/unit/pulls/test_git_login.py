@@ -1,4 +1,4 @@
-"""A Gitea is recognized without a login, and is then called with the one that git has. The server is a mock."""
+"""Gitea is detected without credentials, and then called with git's credentials. The server is a mock."""
 
 import base64
 import json
@@ -81,8 +81,10 @@ def test_the_login_comes_from_a_helper_or_from_the_url(server, tmp_path, login):
     assert (server.logins[0], set(server.logins[1:])) == ("", {"bob:made-up"})
 
 
-@pytest.mark.parametrize(("password", "words"), [("", "git has no login"), ("old", "refuses git's login")])
-def test_a_missing_or_wrong_login_names_the_page_for_tokens(server, tmp_path, password, words):
+@pytest.mark.parametrize(
+    ("password", "words"), [("", "git has no credentials"), ("old", "rejected git's credentials")]
+)
+def test_missing_or_wrong_credentials_point_to_the_token_page(server, tmp_path, password, words):
     with pytest.raises(OperationFailed, match=f"{words}.*/git/user/settings/applications"):
         find(server, tmp_path, password=password)
 
@@ -94,7 +96,7 @@ def test_another_kind_of_server_gets_no_login(server, tmp_path):
     assert server.logins == [""]
 
 
-def test_a_redirect_to_another_server_takes_no_login_along(server, tmp_path):
+def test_redirect_to_another_server_drops_credentials_and_headers(server, tmp_path):
     url = f"http://127.0.0.1:{server.server_port}/git"
     programs = Programs(repository(tmp_path / "shop", {"a": "a\n"}), prompts=False)
     sh(programs.top, "git config http.extraHeader 'X-Mark: token'")
@@ -145,7 +147,7 @@ def test_extra_headers_are_those_that_git_sends(server, tmp_path, scopes):
         (None, {"ALL_PROXY": "PROXY"}),
     ],
 )
-def test_a_proxy_is_taken_only_if_git_takes_it(server, tmp_path, monkeypatch, setting, variables):
+def test_proxy_is_used_only_if_git_uses_it(server, tmp_path, monkeypatch, setting, variables):
     top, url = repository(tmp_path / "shop", {"a": "a\n"}), f"http://127.0.0.1:{server.server_port}/git"
     for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
         monkeypatch.delenv(name)
@@ -165,7 +167,7 @@ def test_a_proxy_is_taken_only_if_git_takes_it(server, tmp_path, monkeypatch, se
     assert is_taken == bool(proxy.logins)
 
 
-def test_a_server_with_its_own_authority_is_trusted_as_git_trusts_it(tmp_path, monkeypatch):
+def test_private_ca_is_trusted_as_git_trusts_it(tmp_path, monkeypatch):
     for name in ("GIT_SSL_CAINFO", "GIT_SSL_NO_VERIFY"):  # they win over git's settings
         monkeypatch.delenv(name, raising=False)
     top, authority = repository(tmp_path / "shop", {"a": "a\n"}), new_authority("shop")

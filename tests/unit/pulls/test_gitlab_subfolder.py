@@ -1,4 +1,4 @@
-"""A project is found below a subfolder that glab takes for a group, and no other project is taken for it."""
+"""A project is found under a subfolder that glab mistakes for a group, and is not confused with another project."""
 
 import json
 from types import SimpleNamespace
@@ -23,7 +23,7 @@ def forge_with(web_url):
     return GitLab(SimpleNamespace(find=list, run=run), ["glab"], origin, origin, "work")
 
 
-def test_the_address_of_the_project_decides():
+def test_project_is_identified_by_its_url():
     assert forge_with(f"{SERVER}/git/team/shop").find() is None
     with pytest.raises(OperationFailed, match="404"):
         forge_with(f"{SERVER}/team/shop").find()

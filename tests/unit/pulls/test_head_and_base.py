@@ -1,4 +1,4 @@
-"""Which branch is the head and which the base, and what the next pull request has. Plain git is the oracle."""
+"""The choice of head and base, and the contents of the next pull request. Plain git is the oracle."""
 
 import pytest
 
@@ -41,13 +41,13 @@ def found(repo, owner="talk", **options):
     return Finder(repo, owner, Secrets(), PullRequestOptions(**options)).for_push()
 
 
-def hers(repo, script="true", owner="talk"):
+def user_pull(repo, script="true", owner="talk"):
     sh(repo, script)
     return Pull(found(repo, owner), Work(sh(repo, "git rev-parse HEAD").strip(), (), (), FACTS, is_user_branch=True))
 
 
 def built(repo, script, branch, start="main"):
-    """Make the commits anew from main, as `--pr` does."""
+    """Rebuild the commits from main, as `--pr` does."""
     made = sh(repo, f"git switch -qC {branch} main; {script}; git rev-list main..; git switch -q {start}").split()
     to = Destination(repo, "talk", start, branch, PullRequestOptions(branch))
     return Pull(to, Work(made[0], made, (), FACTS, is_built=True))
@@ -76,16 +76,16 @@ def test_a_branch_that_others_share_is_the_base(repo, forge, script, expected):
     assert f"{to.branch} {to.base}" == expected
 
 
-def test_a_shared_branch_is_no_head_by_name_or_by_its_own_pull_request(repo, forge):
+def test_shared_branch_is_never_the_head(repo, forge):
     sh(repo, f"git switch -qc develop; {EVE}; git push -qu origin develop; {MINE}")
-    with pytest.raises(UsageError, match="others share develop"):
+    with pytest.raises(UsageError, match="develop is shared"):
         found(repo, branch="develop")
     forge.add(repository="../origin", head_repository="../origin", branch="develop", base="main")
     assert found(repo).base == "develop"
 
 
-def test_her_branch_stays_hers_in_a_later_conversation_with_a_commit_of_a_reviewer(repo, forge):
-    publish([hers(repo, f"git switch -qc fix; {FIRST}")])
+def test_users_branch_remains_the_head_after_a_reviewer_commits_to_it(repo, forge):
+    publish([user_pull(repo, f"git switch -qc fix; {FIRST}")])
     forge.teammate(EVE, "fix")
     sh(repo, "git pull -q --ff-only origin fix")
     assert found(repo, "later").open.number == 1
@@ -99,19 +99,19 @@ def test_the_pull_request_of_a_task_is_found_from_the_branch_it_began_on(repo, f
 
 
 @pytest.mark.parametrize("remote", ["../fork", "carol"])
-def test_the_commits_for_a_contributors_pull_request_go_to_her_fork(repo, forge, remote):
+def test_commits_for_a_contributors_pull_request_are_pushed_to_the_fork(repo, forge, remote):
     sh(repo, f"git clone -q --bare . ../fork; git switch -qc fix; {EVE}; git push -q ../fork fix")
     sh(repo, "git remote add carol ../fork" if remote == "carol" else "git branch -m carol/fix")
     name = sh(repo, "git branch --show-current").strip()
     sh(repo, f"git config branch.{name}.remote {remote}; git config branch.{name}.merge refs/heads/fix")
     forge.add(repository="../origin", head_repository="../fork", branch="fix", base="main")
-    (saved,) = publish([hers(repo, MINE)])
+    (saved,) = publish([user_pull(repo, MINE)])
     assert (saved["number"], saved["opened"]) == (1, False)
     assert sh(repo, "git -C ../fork rev-parse fix") == sh(repo, "git rev-parse HEAD")
     assert sh(repo, "git -C ../origin branch") == "* main\n"
 
 
-def test_a_pull_request_that_takes_no_push_is_not_opened_again(repo, forge):
+def test_pull_request_from_a_read_only_fork_is_not_duplicated(repo, forge):
     sh(repo, f"git switch -qc fix; {EVE}; git config branch.fix.remote origin")
     sh(repo, "git config branch.fix.merge refs/pull/7/head")
     with pytest.raises(UsageError, match="a fork that you cannot push to"):
@@ -149,18 +149,18 @@ def test_the_next_pull_request_of_a_task_has_only_the_new_work_and_an_update_add
 
 
 def test_a_line_that_a_reviewer_has_changed_before_the_squash_stays_changed(repo, forge):
-    publish([hers(repo, f"git switch -qc fix; {FIRST}")])
+    publish([user_pull(repo, f"git switch -qc fix; {FIRST}")])
     forge.teammate("sed -i s/first/better/ a; git commit -qam suggestion", "fix")
     forge.merge("squash", delete=False)
-    publish([hers(repo, SECOND)])
+    publish([user_pull(repo, SECOND)])
     assert (changes(forge), forge.pulls[-1]["base"]) == (["Second", "-9", "+second"], "main")
 
 
-def test_work_that_she_has_squashed_by_hand_is_found_without_a_note(repo, forge):
+def test_manually_squashed_work_is_detected_without_a_record(repo, forge):
     sh(repo, f"git switch -qc fix; {FIRST}; git push -q origin fix")
     forge.add(repository="../origin", head_repository="../origin", branch="fix", base="main")
     forge.merge("squash", delete=False)
-    publish([hers(repo, SECOND)])
+    publish([user_pull(repo, SECOND)])
     assert changes(forge) == ["Second", "-9", "+second"]
     assert (forge.pulls[-1]["branch"], forge.pulls[-1]["base"]) == ("second", "main")
 
@@ -173,33 +173,35 @@ def test_work_that_lacks_the_merged_work_does_not_revert_it(repo, forge):
 
 
 def test_a_push_that_a_hook_has_stopped_does_not_count_as_merged(repo, forge):
-    publish([hers(repo, f"git switch -qc fix; {FIRST}")])
+    publish([user_pull(repo, f"git switch -qc fix; {FIRST}")])
     sh(repo, "mkdir -p .git/hooks; ln -s /bin/false .git/hooks/pre-push")
     with pytest.raises(OperationFailed, match="pre-push hook"):
-        publish([hers(repo, SECOND)])
+        publish([user_pull(repo, SECOND)])
     forge.merge("squash")
-    publish([hers(repo, "rm .git/hooks/pre-push")])
+    publish([user_pull(repo, "rm .git/hooks/pre-push")])
     assert changes(forge) == ["Second", "-9", "+second"]
 
 
-def test_the_copies_of_her_commits_are_signed(repo, forge):
-    publish([hers(repo, f"git switch -qc fix; {FIRST}")])
+def test_copied_commits_are_signed(repo, forge):
+    publish([user_pull(repo, f"git switch -qc fix; {FIRST}")])
     forge.merge("squash")
     signer = "#!/bin/sh\ncat >/dev/null; echo '\n[GNUPG:] SIG_CREATED ' >&2; echo made-up signature"
     (write(repo.parent, {"signer": signer}) / "signer").chmod(0o755)
-    publish([hers(repo, f"{SECOND}; git config commit.gpgSign true; git config gpg.program '{repo.parent}/signer'")])
+    publish(
+        [user_pull(repo, f"{SECOND}; git config commit.gpgSign true; git config gpg.program '{repo.parent}/signer'")]
+    )
     assert "gpgsig made-up signature" in forge.reviewer("git cat-file commit pull")
 
 
 def test_new_work_that_conflicts_with_later_commits_goes_right_after_the_squash(repo, forge):
-    publish([hers(repo, f"git switch -qc fix; {FIRST}")])
+    publish([user_pull(repo, f"git switch -qc fix; {FIRST}")])
     forge.merge("squash")
     forge.teammate("sed -i s/^9$/theirs/ a; git commit -qam theirs")
-    publish([hers(repo, SECOND)])
+    publish([user_pull(repo, SECOND)])
     assert changes(forge) == ["Second", "-9", "+second"]
 
 
 def test_the_earlier_pull_requests_of_a_conversation_keep_their_order(repo, forge):
-    publish([hers(repo, f"git switch -qc one; {FIRST}")])
-    publish([hers(repo, f"git switch -qc two main; {SECOND}")])
+    publish([user_pull(repo, f"git switch -qc one; {FIRST}")])
+    publish([user_pull(repo, f"git switch -qc two main; {SECOND}")])
     assert [one.url for one in found(repo, branch="three").earlier] == [one["url"] for one in forge.pulls]

@@ -132,7 +132,7 @@ def test_a_branch_of_others_is_never_taken_over(repo):
         destination(repo, branch="main")
 
 
-def test_a_closed_pull_request_takes_no_more_work_but_an_old_one_of_that_name_does_not_matter(repo, tmp_path):
+def test_closed_pull_request_rejects_pushes_but_an_unrelated_old_one_is_ignored(repo, tmp_path):
     closed = {"number": 1, "url": "http://forge/1", "state": "closed", "base": "main", "title": "", "body": None}
     (tmp_path / "forge.json").write_text(json.dumps(closed))
     assert publish([prepared(repo, "echo 1 >> a")])[0]["opened"]
@@ -145,7 +145,7 @@ def test_a_refusal_names_a_command_that_shows_the_commits(repo, capsys):
     pull = prepared(repo, "echo new job > Jenkinsfile")
     with pytest.raises(OperationFailed, match="--pr-allow ci"):
         Publisher(PullRequestOptions(), frozenset())._publish([pull])
-    assert "+new job" in sh(repo.parent, capsys.readouterr().err.partition("to read the branch: ")[2])
+    assert "+new job" in sh(repo.parent, capsys.readouterr().err.partition("to review the branch, run: ")[2])
 
 
 @pytest.mark.long
@@ -158,7 +158,7 @@ def test_another_turn_is_advised_only_if_the_user_can_send_one(repo):
     assert of_review.text.endswith(" unpushed")
 
 
-def test_ci_files_are_named_also_if_a_later_commit_takes_them_back(repo):
+def test_ci_files_are_reported_even_if_a_later_commit_reverts_them(repo):
     script = "mkdir -p .github/w; touch .github/w/ü.yml; git add -A; git commit -qm 'Fix #1'; rm -r .github"
     ci, messages = prepared(repo, script).concerns
     assert (ci.kind, messages.kind) == ("ci", "messages")
@@ -173,7 +173,7 @@ if git grep -q secret "$commit"; then echo found a secret; exit 1; fi
 
 @pytest.mark.long
 @pytest.mark.parametrize("hooks", [".git/hooks", "../own hooks"])
-def test_the_hook_of_the_user_stops_a_push_and_she_can_push_without_it(repo, hooks):
+def test_pre_push_hook_stops_the_push_and_can_be_bypassed(repo, hooks):
     program(repo / hooks / "pre-push", SCANNER)
     sh(repo, f"git config core.hooksPath '{hooks}'")
     publish([prepared(repo, "echo 1 >> a")])
@@ -181,7 +181,7 @@ def test_the_hook_of_the_user_stops_a_push_and_she_can_push_without_it(repo, hoo
         publish([pull := prepared(repo, "echo secret >> a")])
     assert (pushed(repo), pull.news()[-1]) == (["a", "1", "b"], "your pre-push hook runs first")
     sh(repo, str(refused.value).split("`")[1])
-    publish([prepared(repo, "echo 2 >> a")])  # what she has pushed is still zenmesh's own
+    publish([prepared(repo, "echo 2 >> a")])  # commits that the user pushed by hand still count as zenmesh's
     assert pushed(repo) == ["a", "2", "b"]
 
 
@@ -199,7 +199,7 @@ def test_a_hook_needs_consent_only_if_the_working_tree_has_files_of_the_agent(re
 
 
 @pytest.mark.long
-def test_the_users_own_changes_need_no_consent_for_her_hook(repo):
+def test_users_own_changes_need_no_consent_for_the_hook(repo):
     program(repo / ".git/hooks/pre-push", SCANNER)
     sh(repo, "echo unpushed >> a; git commit -qam unpushed")
     work = prepared(repo, "echo mine >> b; git commit -qam hers; echo 1 >> a")._work
@@ -209,7 +209,7 @@ def test_the_users_own_changes_need_no_consent_for_her_hook(repo):
 
 
 @pytest.mark.long
-def test_a_commit_that_takes_changes_back_says_so(repo):
+def test_reverting_commit_says_so(repo):
     talk = Talk(repo)
     talk.turn("echo 1 >> a")
     talk.branch()
@@ -221,20 +221,20 @@ def test_a_commit_that_takes_changes_back_says_so(repo):
     assert talk.branch()[-1] == f"Take back the changes since {sh(repo, 'git rev-parse fix~2')[:12]}"
 
 
-def hers(repo, script):
+def user_pull(repo, script):
     made = sh(repo, f"{script}; git rev-list main..").split()
     return Pull(destination(repo), Work(made[0], made, (), FACTS, is_user_branch=True))
 
 
 @pytest.mark.long
-def test_her_own_branch_replaces_only_commits_that_it_has_had(repo):
-    publish([hers(repo, "git switch -qc fix; echo 1 >> a; git commit -qam one; git push -q origin fix")])
-    publish([amended := hers(repo, "echo 2 >> a; git commit -q --amend -am two")])
+def test_users_branch_replaces_only_commits_that_it_once_contained(repo):
+    publish([user_pull(repo, "git switch -qc fix; echo 1 >> a; git commit -qam one; git push -q origin fix")])
+    publish([amended := user_pull(repo, "echo 2 >> a; git commit -q --amend -am two")])
     assert [one.text for one in amended.concerns] == ["it replaces 1 commit of the remote's branch"]
     others_push(repo, "echo theirs >> b; git commit -qam theirs")
     with pytest.raises(OperationFailed, match="commits that you lack") as refused:
-        hers(repo, "git fetch -q; echo 3 >> a; git commit -qam three")
-    publish([hers(repo, f"{str(refused.value).split('`')[1]} >&2")])
+        user_pull(repo, "git fetch -q; echo 3 >> a; git commit -qam three")
+    publish([user_pull(repo, f"{str(refused.value).split('`')[1]} >&2")])
     assert pushed(repo) == ["a", "1", "2", "3", "b", "theirs"]
 
 
@@ -366,7 +366,7 @@ def test_a_command_that_is_not_executable_is_explained(repo, tmp_path):
         destination(repo)
 
 
-def test_an_agent_opens_no_pull_request(repo, monkeypatch):
+def test_agent_cannot_open_a_pull_request(repo, monkeypatch):
     monkeypatch.setenv("ZENMESH_SOCKET", "socket")
     with pytest.raises(UsageError, match="only the user's own command"):
         destination(repo)

@@ -1,4 +1,4 @@
-"""No forge acts on what others wrote, and the text of a pull request is true and fits."""
+"""Text from agents triggers nothing on a forge, and a pull request's description is accurate and within limits."""
 
 import re
 
@@ -122,7 +122,7 @@ def test_the_cost_names_what_has_no_price():
     assert told in text_of(spent, "c", (), ())
 
 
-def test_words_of_people_stay():
+def test_text_added_by_people_is_preserved():
     old, new = f"{BEGIN}old{END}", f"{BEGIN}new{END}"
     assert within(f"a\r\n{old}\r\nb", new) == f"a\r\n{new}\r\nb"
     assert within(within(f"{BEGIN}mine", old), new) == f"mine\n\n{new}"

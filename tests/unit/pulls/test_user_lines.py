@@ -1,4 +1,4 @@
-"""The user's own lines are told from the agent's: in the commits before a push, and in the files of an apply."""
+"""The user's lines are distinguished from the agent's, both before a push and during an apply."""
 
 import pytest
 
@@ -57,7 +57,7 @@ def test_the_concerns_come_from_the_finished_commit(talk, tmp_path, monkeypatch,
         ("sed -i /one/d a; rm b; mv notes moved", ""),
     ],
 )
-def test_an_apply_names_the_uncommitted_work_that_it_takes_away(talk, agent, expected):
+def test_apply_reports_the_uncommitted_work_that_it_removes(talk, agent, expected):
     sh(talk.home, "echo mine >> a; echo private > notes")
     talk.turn(agent)
     talk.apply()
@@ -65,7 +65,7 @@ def test_an_apply_names_the_uncommitted_work_that_it_takes_away(talk, agent, exp
     assert "".join(told) == expected
 
 
-def test_the_applied_lines_of_an_earlier_turn_are_not_hers(talk):
+def test_lines_applied_from_an_earlier_turn_are_not_the_users(talk):
     talk.turn("echo agent >> a")
     talk.apply()
     talk.turn("sed -i s/agent/better/ a")

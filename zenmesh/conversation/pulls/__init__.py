@@ -1,13 +1,15 @@
-"""Pull requests: the user's own command pushes a branch, and tells the forge. No node takes part.
+"""Pull requests. The user's own command pushes the branch and calls the forge; no node is involved.
 
-    destination.py   finds where the work goes, before any tokens are spent: remotes.py, sharing.py, forges/,
-                     notes.py
-    sources.py       makes the branch of a task, a plan or a review, and collects the facts about it
-    own_branch.py    takes the user's own branch instead, for `/pr`: finding.py
+    destination.py   chooses remotes, head and base before any tokens are spent (remotes.py, sharing.py, forges/,
+                     notes.py)
+    sources.py       creates the branch of a task, plan or review, and collects the facts about it
+    own_branch.py    uses the user's current branch instead, for `/pr` (finding.py)
     pull.py          chooses the commit (rebasing.py, pushing.py), lists what the user must allow (concerns.py,
-                     authorship.py), pushes, and saves the text (description.py, templates.py)
-    standing.py      reads the checks, comments and conflicts of an open one (excerpts.py), for fixing.py
-    programs.py      runs all programs that get the user's login
+                     authorship.py), pushes, and saves the description (description.py, templates.py)
+    status.py        reads the checks, comments and conflicts of an open pull request (excerpts.py)
+    checkout.py      checks out its head before a fix
+    fixing.py        builds the prompt and the attachments for a fix
+    programs.py      runs every program that uses the user's credentials
 
-Every step can be repeated, also after a kill.
+Every step is safe to repeat, even after the process was killed.
 """

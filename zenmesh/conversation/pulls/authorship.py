@@ -1,6 +1,6 @@
-"""Compares finished commits with the turns of a conversation, to tell the agent's lines from the user's.
+"""Distinguishes the agent's lines from the user's, by comparing commits with the turns of a conversation.
 
-Lines are compared by their letters and digits, so that the spaces and quotes of a formatting hook change nothing.
+Only the letters and digits of a line are compared, so a formatting hook that changes spaces or quotes has no effect.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _FORM = re.compile(rb"[^\w\x80-\xff]")
 
 
 class Change(NamedTuple):
-    """A file before and after. A merge has several versions before."""
+    """A file before and after a commit. A merge has several earlier versions."""
 
     before: Sequence[Blob | None]
     after: Blob | None
@@ -48,9 +48,9 @@ class Change(NamedTuple):
 
 
 class Authorship:
-    """Knows what the agent changed in `turns`, and what the user had not committed when she sent them.
+    """Tracks the agent's changes in `turns`, and the user's uncommitted changes when each turn was sent.
 
-    Paths start at `top`. All methods raise DirectoryError.
+    Paths are relative to `top`. All methods raise DirectoryError.
     """
 
     def __init__(self, top: Path, turns: Iterable[TaskInfo], store: Chunks) -> None:
@@ -59,7 +59,7 @@ class Authorship:
         self._heads: dict[str, CommitFiles | None] = {}  # the commits from which the turns were sent
         self._agents: dict[bytes, list[Change]] = defaultdict(list)
         for turn in turns:
-            with suppress(ZenmeshError), explained():  # the files of an old turn are gone
+            with suppress(ZenmeshError), explained():  # an old turn's files may have expired
                 sent = BaseTree(bytes.fromhex(turn.get("sent_files") or "00"), store)
                 self._sent.append(sent)
                 result = bytes.fromhex(turn["files"]) if turn["files"] else None
@@ -78,7 +78,7 @@ class Authorship:
             return {line for change in self._agents.get(path, ()) for line in change.removed}
 
     def of_agent(self, commits: Sequence[str]) -> list[str]:
-        """Return the commits with the agent's work: they are new, change only its files, and have lines of it."""
+        """Return the agent's commits: those that are new, change only its files, and contain its lines."""
         first = [sent.record.head for sent in self._sent[:1] if sent.record and sent.record.head]
         revisions = "".join(f"{one}\n" for one in commits).encode()
         options = "--ignore-missing", "--stdin", "--not", *first
@@ -86,7 +86,7 @@ class Authorship:
         return [commit for commit in commits if commit in newer and self._has_work(commit)]
 
     def uncommitted(self, commits: Iterable[str]) -> set[str]:
-        """Return the files in which `commits` have changes that the user had not committed when she sent a turn."""
+        """Return the files in which `commits` contain user changes that were uncommitted when a turn was sent."""
         found = set[bytes]()
         with explained():
             for commit in commits:
@@ -108,7 +108,7 @@ class Authorship:
         return not changes
 
     def _user_edits(self, path: bytes) -> Iterator[Change]:
-        """Yield how the file differed from her commit in each turn, unless it was the agent's applied version."""
+        """Yield the user's uncommitted change to a file in each turn, unless it was the agent's applied version."""
         agents = [change.after for change in self._agents.get(path, ())]
         for sent in self._sent:
             inner = path.removeprefix(sent.tree.prefix)
@@ -132,7 +132,7 @@ class Authorship:
             return True
         if change.after == user_edit.after and not user_edit.added & self.added(
             path
-        ):  # such as her spaces, or a mode
+        ):  # for example whitespace or a file mode
             return True
         added = change.added & (user_edit.added - self.added(path))
         removed = change.removed & (user_edit.removed - self.removed(path))

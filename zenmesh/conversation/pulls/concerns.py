@@ -1,4 +1,4 @@
-"""The gate before every push: it lists what the commits would publish or set off. The user must allow each kind."""
+"""The review before every push: lists what the commits would publish or trigger. The user must allow each kind."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class Concern(NamedTuple):
 
 
 def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
-    """Yield the concerns about the new commits, as git has made them."""
+    """Yield the concerns about the new commits, based on the final commits after any hooks ran."""
     paths = push.paths()
     made = set(work.made)
     uncommitted = set(work.uncommitted)
@@ -47,13 +47,17 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
         made.update(work.authorship.of_agent([one for one in push.new if one not in made and one != push.merge]))
         uncommitted |= work.authorship.uncommitted(one for one in push.new if one in made)
     if private := some(list(map(clean, _private(push, work, paths, uncommitted)))):
-        yield Concern("private", f"it has files that you exclude, or that look like keys or .env files: {private}")
+        yield Concern(
+            "private", f"it contains files that you exclude, or that look like keys or .env files: {private}"
+        )
     if removed := some(list(map(clean, work.removed))):
-        advice = "Commit your edits first" if work.is_user_branch else "Another turn goes on without them"
-        yield Concern("removed", f"it has changes that you have taken back or corrected: {removed}. {advice}")
+        advice = "Commit your edits first" if work.is_user_branch else "Send another turn to continue without them"
+        yield Concern(
+            "removed", f"it contains changes that you have since reverted or corrected: {removed}. {advice}"
+        )
     unjudged = [one for one in push.new if one in made and not (work.is_built and one in work.made)]
     if lost := with_lost_lines(push.repository.top, unjudged, push.commit):
-        yield Concern("removed", f"its earlier commits have lines that its diff does not show: {names_of(lost)}")
+        yield Concern("removed", f"its earlier commits contain lines that its diff does not show: {names_of(lost)}")
     if work.is_user_branch and push.replaced:
         yield Concern("removed", f"it replaces {counted(len(push.replaced), 'commit')} of the remote's branch")
     if ci := [clean(path) for path in paths if _CI.fullmatch(path)]:
@@ -72,10 +76,13 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
         text = f"it has {counted(len(others), 'earlier commit')} that {base} lacks: {named(others)}"
         head = push.repository.commit_of("HEAD")
         if not (work.is_final or work.is_user_branch) and head and push.between(others[0], head):
-            text += ". You have rebased or switched since: another turn puts the work on top of your present commit"
+            text += (
+                ". You have rebased or switched since then: send another turn to put the work on top of your current"
+                " commit"
+            )
         yield Concern("unpushed", text)
     if secret := [one[:8] for one, message in messages.items() if work.secrets.mask(message) != message]:
-        yield Concern("private", f"a commit message seems to have a secret: {some(secret)}")
+        yield Concern("private", f"a commit message appears to contain a secret: {some(secret)}")
     if active := [one for one, message in messages.items() if inert(message) != message]:
         yield Concern(
             "messages", f"a commit message may mention somebody, close an issue or skip CI: {named(active)}"
@@ -85,22 +92,23 @@ def concerns_of(push: Push, base: str, work: Work) -> Iterator[Concern]:
 
 
 def _new_secrets(push: Push, work: Work, named: Collection[str]) -> Iterator[bytes]:
-    """Yield the files that look like secrets, if they are new or get lines that the agent has not written.
+    """Yield the files that look like secrets and are new or gain lines that the agent did not write.
 
-    One that a later commit deletes or empties is published too. Another concern has the changed files in `named`.
+    A file is published even if a later commit deletes or empties it. Changes to the files in `named` are reported by
+    another concern.
     """
     for commit in push.new:
         for path, change in changes_of(push.repository.top, commit).items():
             blob = change.after
             if not (blob and looks_secret(path, blob.size, blob.read)):
                 continue
-            has_her_lines = work.authorship and change.added - work.authorship.added(path)
-            if not any(change.before) or (has_her_lines and os.fsdecode(path) not in named):
+            has_user_lines = work.authorship and change.added - work.authorship.added(path)
+            if not any(change.before) or (has_user_lines and os.fsdecode(path) not in named):
                 yield path
 
 
 def _private(push: Push, work: Work, paths: Collection[str], named: Collection[str]) -> list[str]:
-    """Return the files with new secrets, and the changed ones that today's rules keep from a lender."""
+    """Return the files with new secrets, and the changed files that the current rules exclude."""
     found = set(_new_secrets(push, work, named))
     if work.drafts:
         prefix, is_excluded = work.drafts.files.sent.prefix, work.drafts.files.rules.exclusion()

@@ -1,7 +1,7 @@
-"""Writes the text of a pull request. All that an agent wrote is made inert.
+"""Writes the description of a pull request. All text from an agent is made inert.
 
-A *description* is a title with a text below it. It is written once, and then belongs to people. The facts about the
-commits, the check and the cost stand between two marks, and each update replaces them.
+The title and description are written once, and people may edit them afterwards. The section about the commits, the
+check and the cost is enclosed by two markers, and each update replaces it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 BEGIN, END = PULL_REQUEST_MARKS
 
 _MAX_TITLE = 200  # characters
-_MAX_TEXT = 30_000  # GitHub takes 65,536, and people add their own
+_MAX_TEXT = 30_000  # GitHub allows 65,536, and people add their own text
 _MAX_COMMITS = 30
 _MAX_REQUEST = 4_000
 _REQUEST_IN_TITLE = 80
@@ -39,12 +39,12 @@ _MARKUP = re.compile(r"`(?=``)|<(?=!--\s+zenmesh)")  # these could end the code 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """All that the text tells about the work."""
+    """The information in the section that zenmesh maintains."""
 
     agents: Sequence[str]
     check: ProjectCheck | None
     checker: str  # the swarm that reports the check
-    remarks: Sequence[str]  # what the check has not seen
+    remarks: Sequence[str]  # how the files differ from those that were checked
     usage: Tokens | None
     cost: ModelCost | None
     notes: Sequence[str] = ()  # Markdown
@@ -58,7 +58,7 @@ class Facts:
 
 
 def description_of(text: str) -> str:
-    """Make a draft fit to publish: it makes no forge act, loads nothing, and hides nothing that follows it."""
+    """Sanitize a draft so that it triggers no forge action, loads no resource, and hides no text after it."""
     title, body = split(_plain(text))
     body, fence = shortened(_EMBEDS.sub(rf"\g<0>{BREAK}", inert(_COMMENT.sub("", body))), _MAX_TEXT), ""
     for marks, rest in _FENCE.findall(body):
@@ -86,7 +86,7 @@ def split(description: str) -> tuple[str, str]:
 def text_of(
     facts: Facts, commit: str, remarks: Sequence[str], links: Sequence[str], subjects: Sequence[str] = ()
 ) -> str:
-    """Return the facts about the pushed `commit`. `remarks` say how that differs from the work."""
+    """Return the maintained section for the pushed `commit`. `remarks` explain how it differs from the work."""
     parts = list(facts.notes)
     if subjects:
         more = [f"- and {len(subjects) - _MAX_COMMITS:,} more"] * (len(subjects) > _MAX_COMMITS)
@@ -99,7 +99,7 @@ def text_of(
 
 
 def within(body: str, text: str) -> str:
-    """Put `text` in the place of the earlier one. What people have written around that stays."""
+    """Replace the maintained section of `body` with `text`, preserving what people have written around it."""
     before, has_begin, rest = body.partition(BEGIN)
     _, has_end, after = rest.partition(END)
     if has_begin and has_end:
@@ -128,7 +128,7 @@ def _check(facts: Facts, commit: str, remarks: Sequence[str]) -> Iterator[str]:
     elif not remarks:
         yield f"{command} **passed** on the files of {commit[:12]}{by}."
     else:
-        yield f"{commit[:12]} is **not checked as it is**. {command} passed{by}, but:"
+        yield f"{commit[:12]} was **not checked in this form**. {command} passed{by}, but:"
         yield _block("\n".join(f"- {without_label(one)}" for one in remarks), _MAX_REMARKS)
 
 
@@ -138,7 +138,7 @@ def _cost(facts: Facts) -> str:
         unpriced = f", without {cost['unpriced_tokens']:,} tokens that have no price" * bool(cost["unpriced_tokens"])
         parts.append(f"About ${cost['usd']:,.{2 if cost['usd'] >= 0.01 else 4}f} at list prices{unpriced}.")
     else:
-        parts.append("No price is known.")
+        parts.append("The price is unknown.")
     if usage and (usage["input_tokens"] or usage["output_tokens"]):
         parts.append(f"Tokens: {usage['input_tokens']:,} in, {usage['output_tokens']:,} out.")
     if agents := list(dict.fromkeys(facts.agents))[:10]:
@@ -147,7 +147,7 @@ def _cost(facts: Facts) -> str:
 
 
 def _block(text: str, most: int) -> str:
-    lines = "\n".join(_wrapped(_plain(text[: most + 1])))  # first, since it makes new starts of lines
+    lines = "\n".join(_wrapped(_plain(text[: most + 1])))  # wrap first, because that creates new line starts
     safe = _MARKUP.sub(rf"\g<0>{BREAK}", inert(lines, in_code=True))
     return f"```text\n{shortened(safe, most)}\n```"
 
@@ -166,7 +166,7 @@ def _plain(text: str) -> str:
 
 
 def _total(rows: Sequence[Mapping[str, Any] | None]) -> dict[str, Any] | None:
-    """Add up tokens or costs. A field is None if no row knows it."""
+    """Sum token counts or costs. A field is None if it is unknown in every row."""
     known = [row for row in rows if row]
     columns = {name: [row[name] for row in known if row[name] is not None] for name in (known[0] if known else ())}
     return {name: sum(values) if values else None for name, values in columns.items()} or None

@@ -1,7 +1,8 @@
-"""Finds where a pull request goes: its remotes, its branch, its base and its forge. Nothing is written there.
+"""Determines the remotes, head branch, base branch and forge of a pull request. Nothing is written to a remote.
 
-`/pr` and `--pr` share the rule. The head is never a branch that others share. The base is the named one, else that of
-the open or the merged pull request, else the branch that the work began on or tracks, else the default branch.
+`/pr` and `--pr` follow the same rules. A shared branch is never the head. The base is the first of: the one
+specified, that of the open or merged pull request, the branch that the work started from or tracks, and the default
+branch.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from zenmesh.errors import OperationFailed, UsageError
 from zenmesh.files.git import git
 from zenmesh.personal.settings_file import FORGES, UserSettings
 
-_EARLIER = 10  # pull requests of a conversation that are looked at
+_EARLIER = 10  # how many of a conversation's earlier pull requests are considered
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,23 +37,26 @@ class PullRequestOptions:
 
 
 class BranchUnavailable(UsageError):
-    """The branch is the base, one that others share, or somebody else's."""
+    """The branch cannot be the head, because it is the base, is shared, or belongs to somebody else."""
 
 
 class PullRequestEnded(UsageError):
     """The pull request of this work is merged or closed."""
 
     def __init__(self, found: PullRequestInfo) -> None:
-        super().__init__(f"{found.url} is {found.state}, so it takes no more work: name a new branch for another")
+        super().__init__(
+            f"{found.url} is {found.state} and cannot be updated: specify a new branch to open another pull request"
+        )
         self.url = found.url
 
 
 class Destination:
-    """Asks the forge and the remotes, which also tries both logins. Raises ZenmeshError.
+    """Queries the forge and the remotes, which also verifies the credentials for both. Raises ZenmeshError.
 
-    `owner` names the conversation, plan or review. `start` is the user's branch on which its work began.
-    `default` names the branch, unless the user does so, or has done so before. If the commits are on her branch
-    (`is_user_branch`), earlier names do not count. With `may_have_ended`, an ended pull request raises no error.
+    `owner` identifies the conversation, plan or review. `start` is the local branch on which its work started.
+    `default` is the head branch, unless the user specifies one or has done so earlier. With `is_user_branch`, the
+    commits are on the user's branch, and earlier names are ignored. With `may_have_ended`, a merged or closed pull
+    request is not an error.
     """
 
     def __init__(
@@ -67,7 +71,7 @@ class Destination:
         may_have_ended: bool = False,
     ) -> None:
         if os.environ.get("ZENMESH_SOCKET"):
-            raise UsageError("an agent opens no pull request: only the user's own command does")
+            raise UsageError("an agent cannot open a pull request: only the user's own command can")
         self.top = top
         self.owner = owner
         self.draft = options.draft
@@ -100,7 +104,7 @@ class Destination:
         self._choose_base(base or (self.open.base if self.open else ""), noted)
         self._check_head()
         if self.is_start and found and found.state == "merged" and self._was_at_remote(found):
-            self.ended = found  # she has opened it by hand
+            self.ended = found  # the user opened it manually
             if not may_have_ended:
                 raise PullRequestEnded(found)
 
@@ -108,17 +112,20 @@ class Destination:
         return f"from {self.source.name}/{self.branch} into {self.base} of {self.target.host}/{self.target.path}"
 
     def taken(self) -> UsageError:
-        """Return the error for a branch of the remote that has nothing to do with this work."""
-        return BranchUnavailable(f"{self.source.name} has a branch {self.branch} with other work: name another one")
+        """Return the error for a remote branch that is unrelated to this work."""
+        return BranchUnavailable(
+            f"{self.source.name} already has a branch {self.branch} with other work: specify another name"
+        )
 
     def fetch(self) -> None:
-        """Get the commits of the base and of the remote's branch. No ref moves."""
+        """Fetch the commits of the base and head branches, without updating any ref."""
         self._fetch(self.target, self.base, self.base_commit)
         self._fetch(self.source, self.branch, self.remote_commit)
 
     def remember(self) -> None:
-        """Write `pushed` to disk. A later command then needs no option to find the same pull request."""
-        if self.pushed.tips or self._options.base is not None:  # until the first push, a guess is made anew each time
+        """Save `pushed`, so that later commands find the same pull request without options."""
+        # Until the first push, these are inferred again each time.
+        if self.pushed.tips or self._options.base is not None:
             self.pushed.source, self.pushed.target, self.pushed.base = self.source.name, self.target.name, self.base
         self.pushed.start = self._start
         for name, pushed in self._merged.items():
@@ -145,12 +152,12 @@ class Destination:
         return commands[host]
 
     def _read_notes(self) -> dict[str, PushRecord]:
-        """Return the branches of the owner, and the one it began on if another conversation has pushed that."""
+        """Return the owner's branches, plus its start branch if another conversation has pushed that."""
         noted = self._notes.read()
-        if self._start in noted:  # it keeps its place: the newest comes last
+        if self._start in noted:  # keep its position, since the newest comes last
             return noted
         own = PushRecords(self.top, USER_BRANCHES).read().get(self._start)
-        if own and own.last in earlier_tips(self.top, self._start):  # else she has used the name again
+        if own and own.last in earlier_tips(self.top, self._start):  # otherwise the user has reused the branch name
             return {self._start: own} | noted
         return noted
 
@@ -166,9 +173,9 @@ class Destination:
         if self.branch == self._start:
             self.branch = own
         _check_names(self.top, self.branch, self._options.base)
-        self.is_start = self.branch == own  # the head is the branch that she works on
+        self.is_start = self.branch == own  # the head is the user's working branch
         self.local_branch = self._start if self.is_start else self.branch
-        if self.remotes.fork_branch and not self.is_start:  # a contributor's fork takes no other branch
+        if self.remotes.fork_branch and not self.is_start:  # no other branch can be pushed to a contributor's fork
             self.remotes = Remotes(self.programs, "", commands)
 
     def _find_at_project(self) -> PullRequestInfo | None:
@@ -177,7 +184,7 @@ class Destination:
         if project.path == self.target.path:
             return None
         forge = forge_for(self._command, self.programs, self.source, project, self.branch)
-        with suppress(OperationFailed):  # it may be no fork
+        with suppress(OperationFailed):  # the remote may not be a fork
             if (found := forge.find()) and found.state == "open":
                 self.target = project
                 self.forge = forge
@@ -196,7 +203,7 @@ class Destination:
             base = self._merged_into(base) or base
         if base not in self._heads:
             what = f"branch {base}" if base else "default branch"
-            raise UsageError(f"{self.target.name} has no {what}: push it first, or name another base")
+            raise UsageError(f"{self.target.name} has no {what}: push it first, or specify another base")
         self.base = base
         self.base_commit = self._heads[base]
         self.earlier = list(earlier.values())
@@ -212,12 +219,12 @@ class Destination:
         if found is None or found.state != "merged" or found.url != pushed.url:
             return False
         pushed.base = found.base
-        if found.head in pushed.tips:  # a later push may have come too late
+        if found.head in pushed.tips:  # a later push may have arrived after the merge
             pushed.last = found.head
         return True
 
     def _merged_into(self, branch: str) -> str:
-        """Return the base into which a branch of the user's own was merged, if it was."""
+        """Return the base into which one of the user's branches was merged, if any."""
         found = self._find(branch)
         if not found or found.state != "merged" or found.head not in ("", self._heads[branch]):
             return ""
@@ -233,7 +240,9 @@ class Destination:
         """Raise BranchUnavailable unless the branch may be the head."""
         is_fork = self.source.path != self.target.path
         if self.branch in (self.base, self.default) and not is_fork:
-            raise BranchUnavailable(f"a pull request needs a branch of its own, not {self.branch}: name another one")
+            raise BranchUnavailable(
+                f"a pull request requires a branch of its own, not {self.branch}: specify another one"
+            )
         if self.pushed.tips or (self.open and self.open.url == self.pushed.url):
             return
         local = git.commit_of(self.top, f"refs/heads/{self.local_branch}")
@@ -246,7 +255,8 @@ class Destination:
             return
         if self.branch == self.default or (self.branch in self._heads and self._is_shared(self.branch, self.base)):
             raise BranchUnavailable(
-                f"others share {self.branch}, so it is a base: name another branch for the pull request"
+                f"{self.branch} is shared with others, so it can only be a base: specify another branch for the pull"
+                " request"
             )
 
     def _is_shared(self, branch: str, base: str) -> bool:
@@ -278,5 +288,7 @@ def _check_names(top: Path, *names: str | None) -> None:
     for name in (name for name in names if name is not None):
         is_plain = is_text(name) and name.isprintable() and not name.startswith("-")
         if not is_plain or git.run(top, "check-ref-format", f"refs/heads/{name}", codes=(0, 1)).returncode:
-            hint = ". A base in another repository is REMOTE/BRANCH, with a remote of yours" * (":" in name)
+            hint = ". To use a base in another repository, specify REMOTE/BRANCH with one of your remotes" * (
+                ":" in name
+            )
             raise UsageError(f"{name!r} is not a valid branch name{hint}")

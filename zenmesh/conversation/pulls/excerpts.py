@@ -1,4 +1,4 @@
-"""Makes the comments and logs of others fit to show and to send: printable, masked and short."""
+"""Sanitizes comments and logs from the forge: masks secrets, removes control characters and limits their size."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ LOG_TAIL = 4_000  # characters
 _MARGIN = 20_000  # characters that are masked before a log is truncated, so that no private key is cut in half
 _ESCAPE = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\))")
 _TIME = re.compile(r"^\ufeff?\d{4}-\d\d-\d\dT[\d:.]+Z (?:[0-9a-f]{2}[OE][ +])?", re.MULTILINE)
-# The group takes the rest of a line whose comment has no end. Else each `<!--` in it would be searched to that end.
+# The group consumes the rest of a line with an unclosed comment. Otherwise matching would take quadratic time.
 _HIDDEN = re.compile(r"^ {0,3}<!--.*?(?:-->|\Z)|<!--[^\n`]*?-->|(<!--[^\n`]*)", re.DOTALL | re.MULTILINE)
 _LAST_ERROR = re.compile(r"(?s:.*)^##\[error\].*", re.MULTILINE)
 

@@ -1,4 +1,4 @@
-"""Finds the pull request of a conversation for `/pr`, and the branch for the next one. Nothing is pushed."""
+"""Finds an open pull request, or the branch for a new one. Nothing is pushed."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from zenmesh.files.git import git
 from zenmesh.files.trees.errors import DirectoryError
 from zenmesh.handover.masking import Secrets
 
-_WORDS = 6  # of a subject in the name of a branch
+_WORDS = 6  # how many words of the commit subject go into a branch name
 _FORGE_REFS = ("refs/pull/", "refs/merge-requests/")
 
 
@@ -56,9 +56,9 @@ def _check_pushable(to: Destination, branch: str) -> None:
 
 
 class Finder:
-    """Tries the branches that could be the head, in order. All methods raise ZenmeshError.
+    """Chooses the head branch for `/pr`. All methods raise ZenmeshError.
 
-    `owner` is empty before the first turn. `secrets` stay out of the name of a new branch.
+    `owner` is empty before the first turn. `secrets` are masked in the name of a new branch.
     """
 
     def __init__(self, top: Path, owner: str, secrets: Secrets, options: PullRequestOptions) -> None:
@@ -69,7 +69,7 @@ class Finder:
         self._current = git.branch_of(self._top)
 
     def _find(self) -> Destination:
-        """Return the named branch, else her own or the conversation's if it has a pull request, else one for that."""
+        """Prefer the specified branch, then the current or the conversation's branch if it has a pull request."""
         if self._options.branch:
             return self._named(self._options.branch)
         own = None
@@ -85,7 +85,7 @@ class Finder:
         return own or self._new()
 
     def for_push(self) -> Destination:
-        """Return a destination that takes work. After a merged pull request, that is a new branch."""
+        """Return a destination that accepts a push. After a pull request is merged, that is a new branch."""
         to = self._find()
         if to.ended and (self._options.branch or to.ended.state != "merged"):
             raise PullRequestEnded(to.ended)

@@ -15,7 +15,10 @@ _ONLY_LFS = re.compile(rb'#!/bin/sh\ncommand -v git-lfs .*\ngit lfs pre-push "\$
 
 
 def has_hook(top: Path) -> bool:
-    """Return True if `git push` would run a hook. That of Git LFS does not count: `Push` uploads its files."""
+    """Return True if `git push` would run a hook.
+
+    The Git LFS hook does not count: `Push` uploads LFS files itself.
+    """
     if configured_hooks(top, ["pre-push"]):
         return True
     file = hooks_directory(top) / "pre-push"
@@ -26,9 +29,9 @@ def has_hook(top: Path) -> bool:
 
 
 def applied_files(top: Path, base: str, commits: Sequence[str], uncommitted: Collection[str]) -> list[str]:
-    """Return the files of `commits` that the working tree has neither as before them, nor as in `base`.
+    """Return the files of `commits` whose working tree version differs from both `base` and the version before them.
 
-    The oldest commit comes first. It is the user's own if it changes only her `uncommitted` files.
+    `commits` is ordered oldest first. The first is the user's own if it changes only the `uncommitted` files.
     """
 
     def listed(*arguments: str) -> set[str]:

@@ -1,6 +1,6 @@
-"""Remembers what zenmesh has pushed, so that it knows its own commits from those of others.
+"""Records what zenmesh has pushed, so that it can tell its own commits from other people's.
 
-Like the notes of `origins.py`, these are the user's. Without its note, a branch counts as somebody else's.
+The records are stored in the user's state directory. A branch without a record counts as somebody else's.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from zenmesh.common.structs import prepare
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 
-USER_BRANCHES = "the user's branches"  # the owner of a second note about each, for her later conversations
+USER_BRANCHES = "the user's branches"  # owns a second record of each, for later conversations; this string is stored
 
 
 @dataclass
 class PushRecord:
-    """One branch. Commits are noted before the push, so some may never have arrived."""
+    """The pushes to one branch. Commits are recorded before the push, so some may never have reached the remote."""
 
     source: str = ""  # the names of the remotes
     target: str = ""
@@ -30,11 +30,11 @@ class PushRecord:
     url: str = ""
     start: str = ""  # the user's branch on which the work began
     tips: list[str] = field(default_factory=list)  # each version of the work, the oldest first
-    commits: list[str] = field(default_factory=list)  # all that the remote got from zenmesh
-    last: str = ""  # the last of `tips` that has arrived
-    fork: str = ""  # the commit of the base that the work is on
+    commits: list[str] = field(default_factory=list)  # every commit that zenmesh pushed
+    last: str = ""  # the last of `tips` that reached the remote
+    fork: str = ""  # the base commit that the work builds on
     original: str = ""  # the commit from which the last tip was made, if merged work was left out
-    merged_in: str = ""  # where the base was when the forge first said that the pull request is merged
+    merged_in: str = ""  # the base's commit when the forge first reported the merge
     turns: list[str] = field(default_factory=list)  # the conversation's turns at the last push
 
 
@@ -59,7 +59,7 @@ class PullRequestRecord:
 
 
 class PushRecords:
-    """The branches of one conversation, plan or review in one repository. The one that was saved last comes last."""
+    """The branches of one conversation, plan or review in one repository, the most recently saved last."""
 
     def __init__(self, top: Path, owner: str) -> None:
         name = sha256(os.fsencode(git.directory_of(top) / owner)).hexdigest()[:32]

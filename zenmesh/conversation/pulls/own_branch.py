@@ -1,4 +1,4 @@
-"""The pull request of the branch that the user has checked out. From the default branch, she gets a new one."""
+"""Publishes the branch that is checked out. On a shared branch, the commits move to a new one."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class OwnBranch:
         self._task, self._drafts, self._top = task, drafts, git.top_of(drafts.files.place)
         self._current, self._tip = check_commit(self._top), git.commit_of(self._top, "HEAD")
         if not self._tip:
-            raise UsageError("your branch has no commit yet: /commit makes one")
+            raise UsageError("your branch has no commits yet: use /commit first")
         to = Finder(self._top, task.info.get("conversation") or task.id, drafts.secrets, options).for_push()
         to.fetch()
         self._fork = self._git("merge-base", to.base_commit, self._tip) or to.base_commit
@@ -67,27 +67,27 @@ class OwnBranch:
         except NothingNew:
             if merged := [one.url for one in to.earlier if one.merged_in and self._tip in one.tips]:
                 raise UsageError(f"{merged[-1]} is merged, and {self._current} has no newer work") from None
-            advice = "/commit makes one"
-            if to.default not in ("", to.base):  # the base may be her own branch, pushed under another name
-                advice += f", and `/pr {to.branch} {to.default}` names another base"
+            advice = "use /commit first"
+            if to.default not in ("", to.base):  # the base may be the user's own branch, pushed under another name
+                advice += f", or choose another base with `/pr {to.branch} {to.default}`"
             raise UsageError(
-                f"{self._current} has no commit that {to.target.name}/{to.base} lacks: {advice}"
+                f"{self._current} has no commits that are not in {to.target.name}/{to.base}: {advice}"
             ) from None
         self._edited_and_moved = edited.intersection(changed_between(self._top, self._tip, self.pull.tip))
         self._check_edits()
         self.news = self.pull.news()
         if edited:
-            self.news.append(f"Your uncommitted changes stay here: {names_of(edited)}")
+            self.news.append(f"Your uncommitted changes are not pushed: {names_of(edited)}")
         if to.base == self._current != to.default and not (options.branch or to.open):
-            self.news.append(f"Others share {to.base}, so it is the base")
+            self.news.append(f"{to.base} is shared with others, so it is the base")
         if not to.is_start:
-            back = f", and {to.base} goes back to {self._fork[:8]}" if to.base == self._current else ""
-            self.news.append(f"You and your commits move to the new branch {to.branch}{back}")
+            back = f", and {to.base} is reset to {self._fork[:8]}" if to.base == self._current else ""
+            self.news.append(f"Your commits move to the new branch {to.branch}, which is checked out{back}")
 
     def publish(self) -> PullRequest:
         to = self.pull.to
         if (git.branch_of(self._top), git.commit_of(self._top, "HEAD")) != (self._current, self._tip):
-            raise UsageError("nothing was pushed, since your branch has changed meanwhile: type /pr again")
+            raise UsageError("nothing was pushed, because your branch has changed in the meantime: run /pr again")
         if not to.is_start or self.pull.tip != self._tip:
             self._switch()
         (saved,) = publish([self.pull])
@@ -97,7 +97,7 @@ class OwnBranch:
         return saved
 
     def _switch(self) -> None:
-        """Move her to the branch of the pull request, with her uncommitted changes."""
+        """Switch to the pull request's branch, keeping uncommitted changes."""
         to = self.pull.to
         if not to.is_start:
             check_branch(self._top, to.branch, to.owner)
@@ -106,12 +106,13 @@ class OwnBranch:
         options = "--quiet", "--no-track", "--no-recurse-submodules", "--no-overwrite-ignore", *merging
         git.run(self._top, "switch", *options, "--force-create", to.local_branch, self.pull.tip)
         origins.move_to_branch(work_of(self._task.info), to.local_branch)
-        if to.base == self._current != to.local_branch:  # else a pull would conflict with the squashed pull request
+        # Otherwise a pull would conflict with the squashed pull request.
+        if to.base == self._current != to.local_branch:
             reason = f"zenmesh: moved to {to.branch}"
             self._git("update-ref", "-m", reason, f"refs/heads/{to.base}", self._fork, self._tip)
 
     def _check_edits(self) -> None:
-        """Raise UsageError if her uncommitted changes conflict with what the base has gained."""
+        """Raise UsageError if uncommitted changes conflict with new commits in the base."""
         if not self._edited_and_moved:
             return
         repository = OwnRepository(self._top)
@@ -120,12 +121,12 @@ class OwnBranch:
             conflicts = Merge(Edits({path: edits[path] for path in self._edited_and_moved}), disk).conflicts
         if conflicts:
             raise UsageError(
-                f"nothing was pushed: your branch must move to the present {self.pull.to.base}, and your uncommitted "
-                f"changes in {names_of(conflicts)} conflict with that. Put them aside with `git stash -u`"
+                f"nothing was pushed: your branch must be rebased onto the current {self.pull.to.base}, which"
+                f" conflicts with your uncommitted changes in {names_of(conflicts)}. Stash them with `git stash -u`"
             )
 
     def _removed(self, edited: set[bytes]) -> list[str]:
-        """Return the files with committed changes that the working tree has lost, as after a rewind."""
+        """Return the files whose committed changes are gone from the working tree, for example after a rewind."""
         paths = sorted(edited.intersection(changed_between(self._top, self._fork, self._tip)))
         old, new = (versions_in(self._top, commit, paths) for commit in (self._fork, self._tip))
         with working_tree(self._top) as disk:
@@ -137,7 +138,7 @@ class OwnBranch:
             ]
 
     def _unchecked(self) -> list[str]:
-        """Say how her commit differs from the files on which the check has passed."""
+        """Describe how the commit differs from the files on which the check passed."""
         task, files, remarks = self._task, self._drafts.files, list[str]()
         if task._checked is None:
             return remarks

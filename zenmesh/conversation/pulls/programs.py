@@ -1,4 +1,4 @@
-"""Runs the programs that get the user's login. No file of the repository chooses one, since an agent can write it."""
+"""Runs programs that use the user's credentials. No repository file may select one, since an agent can write it."""
 
 from __future__ import annotations
 
@@ -28,9 +28,10 @@ _SEARCH_PATHS = ("PATH", "PYTHONPATH", "NODE_PATH")
 
 
 class Programs:
-    """Runs programs for the repository at `top`. With `prompts`, git and ssh may ask on the terminal.
+    """Runs programs for the repository at `top`. With `prompts`, git and ssh may prompt on the terminal.
 
-    No file of the repository may have git's `guarded` settings. All methods raise UsageError and OperationFailed.
+    The `guarded` git settings must not come from a file in the repository. All methods raise UsageError and
+    OperationFailed.
     """
 
     def __init__(self, top: Path, *, prompts: bool, guarded: tuple[str, ...] = _CHOOSE_PROGRAMS) -> None:
@@ -45,7 +46,7 @@ class Programs:
         self._check_git_config(guarded)
 
     def check_outside(self, file: str | Path, role: str) -> None:
-        """Refuse a file of the repository."""
+        """Raise UsageError if `file` is in the repository."""
         if self._holds(file):
             raise UsageError(f"{file} {role}, but is in the repository, where an agent can change it: move it out")
 
@@ -53,11 +54,11 @@ class Programs:
         """Return a command with the full path of its program."""
         name, *arguments = map(os.path.expanduser, command)
         if os.sep in name and not os.path.isabs(name):
-            raise UsageError(f"{name}: name the program by its full path")
+            raise UsageError(f"{name} is a relative path: specify the program's full path")
         if not (program := shutil.which(name, path=self._environment.get("PATH", os.defpath))):
-            raise UsageError(f"a pull request needs {name}, which {_why_missing(name)}")
+            raise UsageError(f"pull requests require {name}, which {_why_missing(name)}")
         for file in filter(os.path.isabs, (program, *arguments)):
-            self.check_outside(file, "would run with your login")
+            self.check_outside(file, "would run with your credentials")
         return [program, *arguments]
 
     def run(self, command: Sequence[str], stdin: bytes = b"", remote: str = "") -> str:
@@ -69,11 +70,14 @@ class Programs:
             return self._run(os.path.basename(command[0]), self.find(command), Path(empty), stdin, FORGE_S)
 
     def set_variables(self, variables: Mapping[str, str]) -> None:
-        """Add to the environment of the later programs."""
+        """Add environment variables for all later programs."""
         self._environment |= variables
 
     def git(self, *arguments: str, hooks: bool = False, stdin: bytes = b"") -> str:
-        """Run a git command that reaches a remote. With `hooks`, a terminal shows its output: they may ask there."""
+        """Run a git command that contacts a remote.
+
+        With `hooks`, output goes to the terminal, where they may prompt.
+        """
         program = self.find(["git"])
         command = program + git_command(self.top, arguments, self._environment, hooks=hooks)[1:]
         return self._run(f"git {arguments[0]}", command, self.top, stdin, GIT_S, is_shown=hooks and self._prompts)
@@ -95,18 +99,18 @@ class Programs:
                 check=False,
             )
         except subprocess.TimeoutExpired:
-            raise OperationFailed(f"{name} did not end within {seconds:,} seconds") from None
+            raise OperationFailed(f"{name} timed out after {seconds:,} seconds") from None
         except OSError as error:
-            raise OperationFailed(f"{name} cannot run: {error.strerror}") from error
+            raise OperationFailed(f"cannot run {name}: {error.strerror}") from error
         if done.returncode and is_shown:
             raise OperationFailed(f"{name} failed, as shown above")
         if done.returncode:
             said = " ".join((done.stderr + b" " + done.stdout).decode(errors="replace").split())
-            raise OperationFailed(f"{name} failed: {clean(shortened(said, _MAX_ERROR)) or 'it said nothing'}")
+            raise OperationFailed(f"{name} failed: {clean(shortened(said, _MAX_ERROR)) or 'no output'}")
         return (done.stdout or b"").decode(errors="replace")
 
     def _holds(self, file: str | Path) -> bool:
-        """Return True if a working tree has the file, or a link on the way to it."""
+        """Return True if the file, or a symlink on its path, is inside a working tree."""
         path = Path(os.path.abspath(file))
         links = (Path(os.path.realpath(one.parent), one.name) for one in (path, *path.parents) if one.is_symlink())
         return any(
@@ -116,7 +120,7 @@ class Programs:
         )
 
     def _check_git_config(self, guarded: tuple[str, ...]) -> None:
-        """Refuse a file that git's settings include from the working tree, if it can choose a program or a URL."""
+        """Reject a config file in the working tree that git includes, if it can select a program or URL."""
         rows = git.names(git.run(self.top, "config", "-z", "--list", "--show-origin", "--name-only").stdout)
         for origin, name in zip(map(os.fsdecode, rows[::2]), map(os.fsdecode, rows[1::2]), strict=True):
             if origin.startswith("file:") and name.startswith(guarded):
@@ -126,7 +130,7 @@ class Programs:
 def _why_missing(name: str) -> str:
     if os.sep not in name:
         return "is not installed outside of the repository"
-    return "is not executable: `chmod +x` allows that" if os.path.isfile(name) else "is not a file"
+    return "is not executable: run `chmod +x` on it" if os.path.isfile(name) else "is not a file"
 
 
 def _working_trees(top: Path) -> list[Path]:

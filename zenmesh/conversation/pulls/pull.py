@@ -25,22 +25,28 @@ _OF_ZENMESH = re.compile(rf"^({re.escape(LEFT)}|(Requested-by|Zenmesh-Review): .
 
 
 class PullRequest(TypedDict):
-    """A pull request that `--pr` has opened, or else updated. `commit` is the head of its branch on the forge."""
+    """A pull request that `--pr` has opened or updated."""
 
     url: str
+    """The pull request's page on the forge."""
     number: int
+    """The pull request's number."""
     opened: bool
+    """True if it was newly opened, and false if it was updated."""
     branch: str
+    """The head branch."""
     base: str
+    """The base branch."""
     commit: str
+    """The head commit on the forge."""
 
 
 class NothingNew(UsageError):
-    """The base has all of the work."""
+    """The base already contains all of the work."""
 
 
 class Pull:
-    """A pull request that is ready to go. Show its `concerns` before you `publish` it. Raises ZenmeshError."""
+    """A pull request that is ready to publish. Show its `concerns` before calling `publish`. Raises ZenmeshError."""
 
     def __init__(self, to: Destination, work: Work) -> None:
         self.to = to
@@ -57,7 +63,7 @@ class Pull:
         self._push = push = Push(to, work.tip, work.made, work.is_user_branch)
         base = f"{to.target.name}/{to.base}"
         if not push.between(work.tip, to.base_commit):
-            raise NothingNew(f"{base} has this work already")
+            raise NothingNew(f"{base} already contains this work")
         self.concerns = list(concerns_of(push, base, work))
 
     @property
@@ -84,14 +90,14 @@ class Pull:
         return shlex.join(["git", "-C", str(self.to.top), "log", "-p", commits])
 
     def commits(self) -> list[tuple[str, str]]:
-        """Return the id and the subject of each commit of the work, the oldest first."""
+        """Return the ID and subject of each commit of the work, oldest first."""
         options = "--topo-order", "--reverse", "--encoding=UTF-8", "--format=%H %s"
         log = self._push.repository.run("log", *options, f"{self.to.base_commit}..{self.tip}", "--")
         rows = [row.decode(errors="replace").partition(" ") for row in log.splitlines()]
         return [(commit, clean(subject)) for commit, _, subject in rows]
 
     def draft(self, title: str = "") -> str:
-        """Return a description: the agent's, or else that of the first commit with the repository's template."""
+        """Return the agent's draft description, or else the first commit's message with the repository's template."""
         to, work, text = self.to, self._work, ""
         path, template = template_in(to.top, to.base_commit)
         fork = self._push.repository.merge_base(to.base_commit, work.tip)
@@ -102,7 +108,7 @@ class Pull:
             self._work = replace(work, facts=work.facts.with_cost_of([one.info for one in drafts.asked[earlier:]]))
             template *= bool(is_private or not text)
         first, *later = [message for message in self._messages() if message != HERS] or [to.branch]
-        if work.is_user_branch and not later:  # she has chosen these words already
+        if work.is_user_branch and not later:  # the user has already approved this subject
             title = title or split(work.secrets.mask(first))[0]
         drafted, body = split(description_of(work.secrets.mask(text or work.summary or first)))
         return "\n\n".join(filter(None, [title or drafted, body, template]))
@@ -130,7 +136,9 @@ class Pull:
             if not (found := old) or (found.body, found.base) != (body, to.base):
                 found = to.forge.save(old, to.base, title, body, to.draft)
         except OperationFailed as error:
-            raise OperationFailed(f"{to.branch} is pushed, but its pull request is not saved: {error}") from error
+            raise OperationFailed(
+                f"{to.branch} was pushed, but its pull request could not be saved: {error}"
+            ) from error
         facts, record = self._work.facts, PullRequestRecord.read(found.url)
         to.open, to.pushed.url, to.pushed.turns = found, found.url, list(facts.turns)
         to.remember()
@@ -142,13 +150,15 @@ class Pull:
         )
 
     def news(self) -> list[str]:
-        """Return sentences about what the push does, besides adding the work."""
+        """Describe what the push does besides adding the work."""
         to, push, news = self.to, self._push, []
         if self.tip != self._original:
             commits = counted(len(push.between(self.tip, to.base_commit)), "commit")
-            news.append(f"{to.base} has the earlier work, so only the new work is put on top of it, as {commits}")
+            news.append(
+                f"{to.base} already contains the earlier work, so only the new work is put on top of it, as {commits}"
+            )
         if self._lacks_signature:
-            news.append("these commits are not signed, since git could not use your key without asking")
+            news.append("these commits are not signed, because git could not use your key without prompting")
         if push.merge:
             news.append(f"others have pushed to {to.branch}: the new work is merged with their commits")
         elif push.replaced:
@@ -158,7 +168,7 @@ class Pull:
             messages = counted(broken, "commit message")
             news.append(f"zero-width spaces keep {messages} from mentioning anybody or closing an issue")
         if to.draft and not self._is_new:
-            news.append("the pull request is open already, so only the forge can make it a draft")
+            news.append("the pull request is already open: to make it a draft, use the forge")
         return news + ["your pre-push hook runs first"] * push.runs_hook
 
     def _messages(self) -> list[str]:
@@ -182,9 +192,9 @@ class Pull:
         tree_of = self._push.repository.tree_of
         differences = []
         if tree_of(self.tip) != tree_of(self._original):
-            differences.append("the work was put on newer commits of the base, which the check has not seen")
+            differences.append("the work was rebased onto newer commits of the base, which were not checked")
         if tree_of(self._push.commit) != tree_of(self.tip):
-            differences.append("the branch also has commits of others, which the check has not seen")
+            differences.append("the branch also contains commits from others, which were not checked")
         return differences
 
 

@@ -1,4 +1,4 @@
-"""Chooses the commit for the remote's branch, and pushes it. Commits of others are never replaced unasked."""
+"""Chooses the commit for the remote branch and pushes it. Other people's commits are never silently replaced."""
 
 from __future__ import annotations
 
@@ -29,9 +29,9 @@ def check_push(to: Destination) -> None:
 
 
 class Push:
-    """The push of the work that ends at `tip`, and consists of the commits `made`. Raises ZenmeshError.
+    """Pushes the work that ends at `tip` and consists of the commits `made`. Raises ZenmeshError.
 
-    A branch that `is_user_branch` is pushed as it is, and never merged.
+    With `is_user_branch`, the branch is pushed unchanged and never merged.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class Push:
         return dict(row.split(" ", 1) for row in self.log("--encoding=UTF-8", "--format=%H %B"))
 
     def paths(self) -> list[str]:
-        """Return the paths that any new commit changes. What a later commit takes back is published too."""
+        """Return the paths that any new commit changes. A change is published even if a later commit reverts it."""
         return sorted(set(self.log("--format=", "--name-only", "--no-renames", "--root", "-c")))
 
     def within_reach_of_hook(self, made: Collection[str], uncommitted: Collection[str]) -> list[str]:
@@ -78,7 +78,7 @@ class Push:
         return applied_files(self._to.top, self._to.base_commit, commits, uncommitted)
 
     def prepare(self) -> None:
-        """Note the commits, and let the user's hook judge them. A dry run does that before anything is uploaded."""
+        """Record the commits, and run the user's pre-push hook in a dry run, before anything is uploaded."""
         to = self._to
         to.pushed.tips += [self._tip] * (to.pushed.tips[-1:] != [self._tip])
         if not self._is_user_branch:
@@ -96,7 +96,7 @@ class Push:
             ) from error
 
     def run(self) -> None:
-        """Push what is prepared, unless somebody else has pushed since `Destination` looked."""
+        """Push the prepared commit, unless somebody else has pushed since `Destination` read the remote."""
         to = self._to
         if self.commit != to.remote_commit:
             self._upload()
@@ -119,12 +119,12 @@ class Push:
         return [f"--force-with-lease={ref}:{to.remote_commit}", "--", to.source.for_push, f"{self.commit}:{ref}"]
 
     def _check_included(self, remote: str) -> None:
-        """As `git push --force-if-includes`: she may replace only commits that her branch has once had."""
+        """Like `git push --force-if-includes`: replace only commits that the local branch once contained."""
         to = self._to
         if self.between(remote, self._tip, *earlier_tips(to.top, to.local_branch)):
             pull = shlex.join(["git", "pull", "--rebase", to.source.name, to.branch])
             raise OperationFailed(
-                f"nothing was pushed: {to.source.name}/{to.branch} has commits that you lack: `{pull}`"
+                f"nothing was pushed: {to.source.name}/{to.branch} has commits that you lack. Run `{pull}` first"
             )
 
     def _continues(self, remote: str) -> bool:
@@ -137,11 +137,11 @@ class Push:
     def _joined(self, remote: str) -> str:
         """Return a commit on top of `remote`, with what the work has gained since it was last pushed."""
         to, repository = self._to, self.repository
-        advice = f"Check out {to.source.name}/{to.branch} and go on from there, or name a new branch"
+        advice = f"Check out {to.source.name}/{to.branch} and continue from there, or specify a new branch"
         there = (one for one in reversed(to.pushed.tips) if repository.commit_of(one))
         last = next((one for one in there if repository.is_ancestor(one, remote)), "")
         if not last or not set(self.between(last, self._tip)) <= set(to.pushed.commits):
-            raise OperationFailed(f"{to.branch} has commits of others that this work would replace. {advice}")
+            raise OperationFailed(f"{to.branch} has commits from others that this work would replace. {advice}")
         shared = repository.merge_base(self._tip, remote)
         start = shared if repository.is_ancestor(last, shared) else last
         if start == self._tip:
@@ -150,11 +150,11 @@ class Push:
             return merged(repository, remote, [AcceptedChange("", to.branch, self._tip, start)])
         except Unusable as error:
             raise OperationFailed(
-                f"the new work conflicts with commits of others on {to.branch}. {advice}"
+                f"the new work conflicts with commits from others on {to.branch}. {advice}"
             ) from error
 
     def _has_large_files(self) -> bool:
-        """Return True if a new commit has a pointer of Git LFS, and this repository has contents for pointers."""
+        """Return True if a new commit contains a Git LFS pointer, and this repository has LFS objects."""
         if not (git.directory_of(self._to.top) / "lfs" / "objects").is_dir():
             return False
         return bool(self.log("--format=%H", "-s", "-G^oid sha256:[0-9a-f]{64}$"))

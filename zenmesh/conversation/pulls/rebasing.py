@@ -1,10 +1,10 @@
-"""Leaves out the work that an earlier pull request has brought into the base, however the forge has merged it.
+"""Removes the work that an earlier pull request has already brought into the base, however it was merged.
 
-    fork - merged work - new work          the commits as they are
+    fork - merged work - new work          the local commits
         \\- others - the squash - new work  the commits that are pushed
 
-The new work is the difference between the last commit and `fork` with the merged work. Git merges that into the base.
-The same inputs give the same commits, so an update of the pull request adds to them.
+The new work is the difference between the last commit and `fork` plus the merged work. Git merges that into the base.
+The same inputs produce the same commits, so an update of the pull request adds to them.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from zenmesh.files.project.starting import AcceptedChange, squash_of
 from zenmesh.files.trees.blobs import Edit, Edits
 from zenmesh.files.trees.errors import explained
 
-_SEARCHED = 50  # commits of the work that are tried as the end of a merged pull request
+_SEARCHED = 50  # how many commits of the work are tried as the end of a merged pull request
 _PEOPLE = {
     "GIT_AUTHOR_NAME": "%an",
     "GIT_AUTHOR_EMAIL": "%ae",
@@ -49,16 +49,16 @@ _PEOPLE = {
 
 @dataclass(frozen=True, slots=True)
 class Rebased:
-    """The last commit of the new work. `originals` has the commit from which each new one was made."""
+    """The last commit of the new work. `originals` maps each new commit to the one it was copied from."""
 
     tip: str
     originals: dict[str, str] = field(default_factory=dict)
-    lacks_signature: bool = False  # git could not use her key
+    lacks_signature: bool = False  # git could not use the user's key
 
 
 @dataclass(frozen=True, slots=True)
 class _Merged:
-    """The commits after `start` up to `last`, which the base has got. It has them at the latest at `landed`."""
+    """The merged commits, after `start` and up to `last`. The base contains them from `landed` at the latest."""
 
     start: str
     last: str
@@ -125,7 +125,7 @@ class _Rebase:
         return _Merged(start, last, landed, pushed.original) if landed else None
 
     def _found(self) -> _Merged | None:
-        """Return the first commits of the work, as far as the base has got their changes. This needs no note."""
+        """Return the leading commits of the work whose changes are already in the base. This requires no record."""
         base = self._to.base_commit
         options = "-z", "--format=", "--name-only", "--no-renames"
         changed = set(git.names(self._repository.run("log", *options, base, f"^{self._fork}", "--")))
@@ -152,7 +152,10 @@ class _Rebase:
         return tree
 
     def _has_had(self, files: CommitFiles, path: bytes, edit: Edit) -> bool:
-        """Return True if the work has a merged edit, or the agent took it back. Else its absence is no change."""
+        """Return True if the work contains a merged edit, or the agent reverted it.
+
+        Otherwise its absence is ignored.
+        """
         change = Change([edit.base], edit.result)
         authorship = self._work.authorship
         now = normalized_lines(files.get(path))
@@ -163,7 +166,7 @@ class _Rebase:
         return files.get(path) != edit.base
 
     def _after(self, merged: list[_Merged], commits: list[str]) -> list[str]:
-        """Return the commits after the last that is merged. One that was built anew is known by its tree."""
+        """Return the commits after the last merged one. A rebuilt commit is recognized by its tree."""
         ends = [end for one in merged for end in (one.last, one.original) if end]
         options = "--ignore-missing", "--format=%T", *ends, f"^{self._fork}"
         trees = self._repository.run("log", *options, "--").decode().split() if ends else []
@@ -173,9 +176,9 @@ class _Rebase:
         return new
 
     def _places(self, merged: list[_Merged]) -> list[str]:
-        """Return the commits of the base that the new work may go on, the best first.
+        """Return the base commits that the new work can be put on, best first.
 
-        An update stays where it was. Work that conflicts with later commits goes right after the merged work.
+        An update keeps its position. Work that conflicts with later commits goes directly after the merged work.
         """
         base = self._to.base_commit
         places = [self._to.pushed.fork if self._to.open else "", base, merged[-1].landed]
@@ -189,7 +192,7 @@ class _Rebase:
         ]
 
     def _replay(self, commits: list[str], onto: str, final: str) -> Rebased:
-        """Copy the commits. One in conflict becomes part of the last, which gets the tree `final`."""
+        """Copy the commits. A conflicting commit is folded into the last one, which gets the tree `final`."""
         paths = set(changed_between(self._to.top, onto, final))
         steps: dict[str, str] = {}
         tree = self._writer.tree_of(onto)
@@ -213,7 +216,7 @@ class _Rebase:
         row = self._repository.run("log", "-1", "--date=raw", "--encoding=UTF-8", f"--format={fields}", commit, "--")
         *people, text = row.split(b"\0")
         message = text.decode(errors="replace").strip()
-        if message.endswith(LEFT):  # these words were written about the merged work too
+        if message.endswith(LEFT):  # this message also described the merged work
             message = f"{self._described(self._writer.tree_of(parent), tree)}\n\n{LEFT}"
         variables = dict(zip(_PEOPLE, map(os.fsdecode, people), strict=True))
         if (
@@ -237,7 +240,10 @@ class _Rebase:
     def _apply(
         self, old: str, new: str, onto: str, keeps: Callable[[bytes, Edit], bool] = lambda *_: True
     ) -> tuple[str, list[bytes]]:
-        """Merge the change from `old` to `new` into `onto`. Return the tree, and the conflicts, which `onto` wins."""
+        """Merge the change from `old` to `new` into `onto`.
+
+        Return the tree and the conflicts, in which `onto` wins.
+        """
         start = CommitFiles(self._repository, old)
         ours = CommitFiles(self._repository, onto)
         all_edits = start.edits_to(CommitFiles(self._repository, new))
@@ -246,7 +252,7 @@ class _Rebase:
         return self._writer.tree(onto, merge.writes), list(merge.conflicts)
 
     def _check_submodules(self, before: str) -> None:
-        """Refuse a change of a submodule's commit. `Merge` knows only files."""
+        """Reject a change to a submodule's commit, because `Merge` handles only files."""
         rows = git.names(self._repository.run("diff-tree", "-r", "-z", before, self._work.tip))
         pairs = zip(rows[::2], rows[1::2], strict=True)
         if paths := [path for row, path in pairs if b"160000" in row.removeprefix(b":").split()[:2]]:
@@ -264,5 +270,5 @@ class _Rebase:
 
 
 def _none(_: object) -> dict[bytes, str]:
-    """Refuse no file: the commits have passed the rules for files already."""
+    """Reject no file: the commits have already passed the file rules."""
     return {}

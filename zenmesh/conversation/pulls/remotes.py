@@ -1,4 +1,4 @@
-"""Chooses the remote that gets the branch and the one that gets the pull request. Git and ssh say where they are."""
+"""Chooses the remotes for the branch and for the pull request. Git and ssh resolve their addresses."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from zenmesh.files.git import git
 from zenmesh.files.git.command import check_login
 
 _OVER_HTTPS_PORT = {"ssh.github.com": "github.com", "altssh.gitlab.com": "gitlab.com"}
-_UNNAMED = "zenmesh-unnamed"  # stands for a URL while git is asked about it
+_UNNAMED = "zenmesh-unnamed"  # a temporary remote name, for asking git about a URL
 _PRINTS_ARGUMENTS = {"GIT_SSH_COMMAND": r"printf '%s\0' >&2", "GIT_SSH_VARIANT": "ssh", "GIT_ALLOW_PROTOCOL": "ssh"}
 
 
@@ -28,7 +28,7 @@ class Remote:
     """A repository on a forge."""
 
     name: str  # of a remote, or else `url`
-    host: str  # without a port: that of ssh says nothing about the API
+    host: str  # without a port, since the SSH port says nothing about the API
     path: str  # such as "group/project"
     location: str  # for `git fetch`: the remote's name, or its URL for pushes if that is another
     url: str = ""  # as the forge spells it, without a password
@@ -36,7 +36,7 @@ class Remote:
 
 
 class Address(NamedTuple):
-    """The parts of a URL. `ssh` has the arguments with which git calls ssh for it, if it does."""
+    """The parts of a URL. For an SSH URL, `ssh` holds the arguments that git passes to ssh."""
 
     host: str
     path: str
@@ -65,7 +65,7 @@ class Remotes:
         return remote, base.removeprefix(f"{remote}/") if remote else base
 
     def source(self, earlier: str = "") -> Remote:
-        """Return the remote that gets the branch: as for `git push`, unless that is `upstream`. Raises UsageError."""
+        """Return the remote to push to: the one that `git push` uses, unless it is `upstream`. Raises UsageError."""
         choices = [earlier, "origin", self._tracked]
         if self._names_fork or self.fork_branch:
             choices.insert(0, self._pushed_to)
@@ -77,14 +77,18 @@ class Remotes:
             if name in self.names or (name == self._pushed_to and self._is_url(name)):
                 return self._read(name, for_push=True)
         if not self.names:
-            raise UsageError("a pull request needs a remote, and the repository has none: `git remote add` makes one")
-        raise UsageError(f"choose among the remotes {', '.join(self.names)}: `git config remote.pushDefault NAME`")
+            raise UsageError(
+                "a pull request requires a remote, but the repository has none: add one with `git remote add`"
+            )
+        raise UsageError(
+            f"cannot choose among the remotes {', '.join(self.names)}: run `git config remote.pushDefault NAME`"
+        )
 
     def target(self, source: Remote, named: str = "") -> Remote:
         """Return the remote that gets the pull request: `named`, or the project of a fork. Raises UsageError."""
         if named in self.names:
             if (remote := self._read(named)).host != source.host:
-                advice = "`git config remote.pushDefault NAME` names your fork"
+                advice = "select your fork with `git config remote.pushDefault NAME`"
                 raise UsageError(f"{named} is on {remote.host}, but the branch would go to {source.host}: {advice}")
             return remote
         if source.name == self._tracked != "origin" and not self._names_fork:  # a second project, not a fork
@@ -105,12 +109,13 @@ class Remotes:
         return next((remote for remote in remotes if remote.host == source.host), source)
 
     def _push_remote(self, branch: str) -> str:
-        """Return the remote or the URL that a plain `git push` takes on a branch, if a setting names one."""
+        """Return the remote or URL that a plain `git push` uses on a branch, if one is configured."""
         rows = self._ask("for-each-ref", "--format=%(refname) %(push:remotename)", f"refs/heads/{branch}")
         found = dict(row.partition(" ")[::2] for row in rows.splitlines())
         if name := found.get(f"refs/heads/{branch}"):
             return name
-        return self._setting("remote.pushDefault") or self._setting(f"branch.{branch}.remote")  # it does not exist
+        # The branch does not exist.
+        return self._setting("remote.pushDefault") or self._setting(f"branch.{branch}.remote")
 
     def _is_url(self, remote: str) -> bool:
         return remote not in self.names and ("/" in remote or ":" in remote)
@@ -133,7 +138,7 @@ class Remotes:
         return Remote(name if name in self.names else public, host, address.path, location, public, name)
 
     def _urls(self, remote: str) -> tuple[str, str]:
-        """Return the URLs from which git fetches and to which it pushes, after her `insteadOf` settings."""
+        """Return git's fetch and push URLs, after applying the `insteadOf` settings."""
         if remote in self.names:
             fetched = self._ask("remote", "get-url", "--", remote)
             return fetched, self._ask("remote", "get-url", "--push", "--", remote)

@@ -1,4 +1,4 @@
-"""Tells a branch that others share, such as `develop`, from one of the user's own. Git's records decide."""
+"""Uses git's history and reflogs to tell a shared branch, such as `develop`, from one of the user's own."""
 
 from __future__ import annotations
 
@@ -7,14 +7,15 @@ from pathlib import Path
 
 from zenmesh.files.git import git
 
-_REFLOG = 500  # entries of a branch that are read
+_REFLOG = 500  # how many reflog entries are read
 
 
 def is_shared(top: Path, branch: str, commit: str, base: str, *, is_open: bool) -> bool:
     """Return True unless the remote's `branch`, which is at `commit`, is the user's own. Raises DirectoryError.
 
-    It is her own if she has written all commits that `base` lacks. If she has pushed it from here, the commits of
-    other branches do not count, since she may have begun on one. Nor do later ones, once its pull request `is_open`.
+    It is the user's if the user wrote all its commits that are not in `base`. If it was pushed from this clone,
+    commits of other branches are ignored, since it may have started from one. Later commits are also ignored once its
+    pull request `is_open`.
     """
     authors = _authors(top, commit, "--not", base)
     if _has_pushed(top, branch):
@@ -28,7 +29,7 @@ def is_shared(top: Path, branch: str, commit: str, base: str, *, is_open: bool) 
 
 
 def earlier_tips(top: Path, branch: str) -> list[str]:
-    """Return the commits at which a local branch has been since it was created."""
+    """Return the commits in a local branch's reflog."""
     return _ask(top, "rev-list", "--walk-reflogs", f"--max-count={_REFLOG}", f"refs/heads/{branch}", "--").split()
 
 

@@ -1,4 +1,4 @@
-"""Makes the branch of a task, a plan or a review, and collects the facts for its pull request."""
+"""Creates the branch for a task, plan or review, and collects the information for its pull request."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def task_destination(turn: Task | None, directory: Path | None, options: PullReq
         top = git.top_of(directory)
         return Destination(top, "", git.branch_of(top), "zenmesh/ID", options)
     if not (turn.info.get("repo") and (sent := turn.info.get("sent_files"))):
-        raise UsageError("a pull request needs a task that was submitted with --repo")
+        raise UsageError("a pull request requires a task that was submitted with --repo")
     root, owner = bytes.fromhex(sent), turn.info.get("conversation") or turn.id
     with explained():
         place = place_of(SentTree(root, turn._session.chunks()).checkout, directory, origins.recall(root))
@@ -57,7 +57,8 @@ def task_destination(turn: Task | None, directory: Path | None, options: PullReq
 def local_name(to: Destination) -> str:
     """Return the local branch for a conversation's work. Raises DirectoryError.
 
-    Once it is pushed, the user may check that branch out, or move it. The work then goes to another local one.
+    After a push, the user may check that branch out or move it. The work then goes to a local branch with another
+    name.
     """
     if to.pushed.tips or (to.is_start and to.open):
         for name in (to.branch, *(f"{to.branch}-{number}" for number in range(2, _SPARE_NAMES))):
@@ -75,7 +76,7 @@ def task_work(
     source: str | None = None,
     include: Sequence[str] = (),
 ) -> tuple[Branch, Work]:
-    """Make the branch of a task, and return it with its work."""
+    """Create a task's branch, and return it with its work."""
     if (name := local_name(to)) != to.branch:
         text = f"you have checked out or moved {to.branch}, so the work is on your branch {name}"
         task._session.warn(Coded(Code.BRANCH_TAKEN, text))
@@ -94,7 +95,7 @@ def task_facts(task: Task, unchecked: Sequence[str], to: Destination) -> tuple[F
     if (state := task.info["state"]) != "DONE":
         notes.append(f"**The turn {UNFINISHED.get(state, 'has not ended')}, so the work may be unfinished.**")
     if earlier := {one for turn in turns for one in turn.get("after", ())} - {turn["id"] for turn in turns}:
-        notes.append(f"It builds on {counted(len(earlier), 'earlier task')}, which the cost leaves out.")
+        notes.append(f"It builds on {counted(len(earlier), 'earlier task')}, which the cost does not include.")
     facts = Facts(
         agents=[_agent(turn) for turn in turns if turn["swarm"] and turn["id"] not in earlier_turns],
         check=task.info.get("check"),
@@ -119,7 +120,7 @@ def plan_destination(file: PlanFile, directory: Path, start: str | None, options
 
 
 def plan_branches(plan: Plan) -> dict[str, Branch]:
-    """Make a plan's branches for a push."""
+    """Create a plan's branches for a push."""
     return plan._branches(None, True, lambda task: Drafts(task).commit)
 
 
@@ -193,7 +194,7 @@ def review_work(review: Review, to: Destination) -> Work:
 
 
 def _commits_of(repository: OwnRepository, review: Review, tip: str) -> list[str]:
-    """Return a review's commits by their trailers, which outlast a rebase, and those on top of them."""
+    """Return a review's commits and those on top of them. They are found by trailers, which survive a rebase."""
     most = review.get("commit_count", 0) + 1
     options = "-z", "--no-show-signature", "--topo-order", "--max-count=1000", "--format=%H %B"
     found: list[str] = []
@@ -224,7 +225,7 @@ def _work(
     sent = [record.head, *(record.history.refs.values() if record.history else ())] if record else []
     listed = repository.run("rev-list", "--ignore-missing", tip, "--not", *filter(None, sent), "--")
     made = set(listed.decode().split()).intersection(one for one, _ in branch.commits)  # without merged ones
-    # The files of an old client do not say which of them were uncommitted.
+    # Files sent by an old client do not record which of them were uncommitted.
     uncommitted = [] if record else [os.fsdecode(tree.tree.prefix) + path for path in branch.uncommitted]
     return Work(
         tip,
@@ -249,7 +250,7 @@ def _committed_work(to: Destination, head: str, authorship: Authorship) -> str:
 
 
 def _lineage(turns: Sequence[Turn], last: str) -> list[Turn]:
-    """Return the turns that lead to `last`, the oldest first. Those that were rewound do not."""
+    """Return the turns that lead to `last`, oldest first, without those that were rewound."""
     by_id, found = {turn["id"]: turn for turn in turns}, list["Turn"]()
     while turn := by_id.pop(last, None):
         found += [] if is_rewind(turn) else [turn]
@@ -262,6 +263,6 @@ def _agent(turn: TaskInfo) -> str:
 
 
 def _checker(turn: TaskInfo) -> str:
-    """Return the lender on whose word the check rests. A comparison runs it in the user's own sandbox."""
+    """Return the lender that reported the check's result. A comparison runs the check in the user's own sandbox."""
     comparison = turn.get("comparison")
     return "" if comparison and not comparison["no_sandbox"] else turn["swarm"] or ""

@@ -88,7 +88,7 @@ class PullRequestStatus:
                 self._add(comment, line or 0)
 
     def _add(self, comment: Comment, line: int) -> None:
-        """An edited comment gets another id. What is masked in it does not matter for that."""
+        """An edited comment gets a new ID. The ID does not depend on what is masked."""
         if text := comment_text(comment.text, self._secrets):
             id_ = sha256(f"{comment.id}\n{comment.text}".encode(errors="replace")).hexdigest()[:32]
             author = one_line(comment.author, self._secrets) or "a deleted user"
@@ -114,7 +114,7 @@ class PullRequestStatus:
         return line
 
     def _conflicts(self, tip: str) -> list[str]:
-        """Return the paths at which git cannot merge the base into `tip`."""
+        """Return the paths that conflict when the base is merged into `tip`."""
         top, base = self.to.top, self.to.base_commit
         fork = self._repository.run("merge-base", tip, base, may_fail=True).decode().strip()
         if not fork:

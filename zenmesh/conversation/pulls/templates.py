@@ -1,4 +1,4 @@
-"""Finds a repository's template for pull requests. As on a forge, it comes from the base, and not from the change."""
+"""Finds the repository's pull request template. As on a forge, it is read from the base branch."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _MAX_BYTES = 16 * KIB
 
 
 def template_in(top: Path, commit: str) -> tuple[bytes, str]:
-    """Return the path and the text of the default template, or of the only one. Both are empty without one."""
+    """Return the path and text of the default template, or of the only one. Both are empty if there is none."""
     paths = git.names(git.run(top, "ls-tree", "-z", "--name-only", commit, "--", *_FOLDERS, *_OF_SEVERAL).stdout)
     named = list(filter(_NAMED.search, paths))
     chosen = list(filter(_DEFAULT.search, paths)) or named * (len(named) == 1)

@@ -1,4 +1,4 @@
-"""The commits for one pull request, with all that the gate and the text need to know about them."""
+"""The commits for one pull request, with the information needed for its concerns and its description."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ class Work:
     uncommitted: Collection[str]  # the paths of the user's own changes in them, beside those that `authorship` finds
     facts: Facts
     is_final: bool = False  # the user cannot send another turn
-    is_user_branch: bool = False  # it is her own branch
+    is_user_branch: bool = False  # the commits are on the user's own branch
     is_built: bool = False  # a strict `Gate` has just passed `made`
-    removed: Collection[str] = ()  # the paths with changes that she has taken back since
+    removed: Collection[str] = ()  # the paths with changes that the user has since reverted
     secrets: Secrets = field(default_factory=Secrets)
     drafts: Drafts | None = None
-    summary: str = ""  # the title and the text, if nobody drafts one
+    summary: str = ""  # the title and description, if no agent drafts them
     authorship: Authorship | None = None  # of the turns that the work comes from

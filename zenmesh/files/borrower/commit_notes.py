@@ -1,6 +1,6 @@
-"""Says what the finished commits have beyond the agent's work, and what they lack of it.
+"""Reports how the finished commits differ from the agent's work.
 
-A hook can stage and unstage anything. So the notes come from the commits that git has made, and not from the plan.
+A hook can stage or unstage anything, so the report is based on the commits that git created, not on the plan.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _MAX_LINE = 80  # characters
 
 
 class Made(NamedTuple):
-    """A commit that git has made of the tree `planned`."""
+    """A commit that git created for the tree `planned`."""
 
     id: str
     subject: str
@@ -32,7 +32,7 @@ class Made(NamedTuple):
 
 
 class CommitNotes:
-    """Judges commits on top of `start`. `turns` has the agent's edits of each turn. Raises DirectoryError."""
+    """Inspects the commits on top of `start`. `turns` holds the agent's edits in each turn. Raises DirectoryError."""
 
     def __init__(
         self, place: Path, start: str, turns: Sequence[Mapping[bytes, Edit]], mask: Callable[[str], str]
@@ -42,7 +42,7 @@ class CommitNotes:
     def tell(
         self, made: Sequence[Made], tip: str, mixed: Collection[bytes], whole: Collection[bytes], report: Report
     ) -> None:
-        """Name the files that a hook has changed, and the lines that came with those in `mixed` and `whole`."""
+        """Report the files that a hook changed, and the user's lines in the `mixed` and `whole` files."""
         top = git.top_of(self._place)
         by_hook = defaultdict[bytes, list[str]](list)  # the commits in which each file is not as planned
         for one in made:
@@ -52,18 +52,18 @@ class CommitNotes:
             old, new = self._version(self._start, path), self._version(tip, path)
             lines = self._other_lines(path, [self._version(one, path) for one in by_hook.get(path, ())], new)
             if path in by_hook and not lines and old == new:
-                report(path, "was taken out by a hook: not committed")
+                report(path, "was removed from the commit by a hook: not committed")
             elif path in by_hook:
-                report(path, f"is committed as a hook has staged it{lines}")
+                report(path, f"was committed as a hook staged it{lines}")
             elif old == new:  # its commit was not made
                 continue
             elif path in whole:
-                report(path, f"is committed as your files have it{lines}")
+                report(path, f"was committed as it is in your working tree{lines}")
             else:
-                report(path, f"is committed with your edits, since they touch the agent's{lines}")
+                report(path, f"was committed with your edits, because they overlap the agent's{lines}")
 
     def _other_lines(self, path: bytes, earlier: Iterable[Blob | None], last: Blob | None) -> str:
-        """Return the lines that the commits add or remove and the agent has not, as the end of a sentence."""
+        """Describe the lines that the commits add or remove but the agent did not, as a suffix for a message."""
         agents = old = _lines(self._version(self._start, path))
         for edit in (edits[path] for edits in self._turns if path in edits):
             sent, result = _lines(edit.sent), _lines(edit.result)

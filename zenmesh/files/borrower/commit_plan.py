@@ -1,7 +1,7 @@
-"""Chooses the commits of `/commit`, and their files.
+"""Plans the commits that `/commit` creates, and their contents.
 
-The work is in the user's working tree already, mixed with her edits. So the agent's commits, and the changes of each
-turn, are merged onto her last commit in memory.
+The work is already in the working tree, mixed with the user's edits. So the agent's commits and the changes of each
+turn are merged onto HEAD in memory.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _MARKER = re.compile(rb"^<{7} ", re.MULTILINE)  # of a conflict, from `apply` or
 
 
 class Turn(NamedTuple):
-    """The files that a turn got and gave back, and the beginning of its prompt."""
+    """The files that a turn received and returned, and the beginning of its prompt."""
 
     sent: bytes
     result: bytes
@@ -53,7 +53,7 @@ class Turn(NamedTuple):
 
 
 class _Step(NamedTuple):
-    """A turn of the agent. The user has committed `moved` since, perhaps with these edits."""
+    """The edits of one turn. The user has since committed the paths in `moved`, possibly with these edits."""
 
     message: str
     edits: dict[bytes, Edit]
@@ -61,10 +61,11 @@ class _Step(NamedTuple):
 
 
 class Plan:
-    """Chooses the files of the commits. `final` has the last version of each path that changes.
+    """Plans the contents of the commits. `final` holds the last version of each changed path.
 
-    The changes start from `start`: her commit `head`, or the tree of her unfinished `merge`. `line` has the agent's
-    commits that follow her commit by their first parents. If there is no such line, its history `is_rewrite`.
+    The changes start from `start`, which is the commit `head` or the tree of the unfinished `merge`. `line` holds the
+    agent's first-parent commits on top of `head`. If there is no such chain, the agent rewrote history
+    (`is_rewrite`).
     """
 
     def __init__(
@@ -86,12 +87,12 @@ class Plan:
         self._unreachable = _unreachable(known)
         self.refused: dict[bytes, str] = {}  # the agent's changes that stay uncommitted, and why
         self._caches = set[bytes]()  # new files that look like a tool's cache
-        self._offered: dict[bytes, Edit] = {}  # the agent's changes since her last commit
+        self._offered: dict[bytes, Edit] = {}  # the agent's changes since HEAD
         turn_steps = [self._step_of(turn, store, is_last=turn is turns[-1]) for turn in turns]
         self.turn_edits = [step.edits for step in turn_steps]
         self._moved = committed_between(disk.directory, base.record.head, self.head) if base.record else ()
         self._data, self._work = read_work(base, turns[-1].result, disk.directory, tell)
-        self._follow(Work() if self.merge else self._work)  # her merge is one commit
+        self._follow(Work() if self.merge else self._work)  # during a merge, the agent's own commits are not kept
         line_edits = self._edits_of_line()
         began = {path: edit.base for edits in reversed(self.turn_edits) for path, edit in edits.items()}
         self._agents = {path: one.result for edits in (*line_edits, *self.turn_edits) for path, one in edits.items()}
@@ -100,12 +101,12 @@ class Plan:
         self._hook_edits = HookEdits(disk)
         self._before_hooks = self._hook_edits.originals(self._old)
         self._working = Overlay(disk, self._before_hooks)  # the working tree without the edits of a failed hook
-        self.mixed = set[bytes]()  # the user's edits cannot be told from the agent's here
+        self.mixed = set[bytes]()  # files in which the user's edits cannot be separated from the agent's
         self._prompts: dict[bytes, str] = {}
         self.final = self._replay_turns(turn_steps)
         self._replayed = self._replay_commits(line_edits, edits_of(base.tree, turns[-1].result, store))
         wanted = self._on_disk(self._edits_to(self.final))
-        held = Merge(wanted, self._working)  # she may have edited or removed some of the agent's lines
+        held = Merge(wanted, self._working)  # the user may have edited or removed some of the agent's lines
         self.mixed.update(held.writes, held.conflicts)
         self.final = {path: one.result for path, one in wanted.edits.items()}
         self.whole = self._old.keys() & whole
@@ -116,7 +117,7 @@ class Plan:
             self._check_rewrite()
 
     def admit(self, conversation: Conversation) -> None:
-        """Leave out the files that a branch would not get either. Raises DirectoryError for an open conflict."""
+        """Exclude the files that a branch would also exclude. Raises DirectoryError for an unresolved conflict."""
 
         def leave_out(path: bytes, why: str) -> None:
             if path in self.final:
@@ -128,7 +129,7 @@ class Plan:
                 leave_out(path, "looks like a private key or an .env file")
             elif blob is None and self._agents[path]:
                 leave_out(path, "was changed by the agent, and you have moved or deleted it")
-            elif why := why_git_refuses(path, blob):  # `rules` take the work of earlier turns for hers
+            elif why := why_git_refuses(path, blob):  # `rules` treat the work of earlier turns as the user's
                 leave_out(path, why)
         modes = self.writer.modes_in(self.start)
         rules = BranchFiles(conversation, self._base, modes, lambda path, omission: leave_out(path, omission.why))
@@ -171,7 +172,7 @@ class Plan:
         return _leading_to(self.history.last, steps), rest
 
     def lacking(self) -> set[bytes]:
-        """Return the agent's files that no commit gets, although no rule refuses them."""
+        """Return the agent's files that are not committed although no rule excludes them."""
         others = self._offered.keys() - self.final.keys() - set(self.merge.resolved if self.merge else ())
         edits = {path: edit for path in others if (edit := self._offered[path]).sent != edit.result}
         there = versions_in(self.disk.directory, self.start, edits)
@@ -209,7 +210,7 @@ class Plan:
             )
 
     def _follow(self, work: Work) -> None:
-        """Take the history that leads to the agent's HEAD."""
+        """Use the history that leads to the agent's HEAD."""
         last = work.commit_of(work.head)
         self.history = AgentHistory(self._base.record, self.disk.directory, self._data, work, last)
         line, first = work.line_to(last)
@@ -217,7 +218,7 @@ class Plan:
         self.line = [] if self.is_rewrite else line
 
     def _check_rewrite(self) -> None:
-        """Drop a rebase that she has committed or taken back. Raise DirectoryError for one that cannot be kept."""
+        """Ignore a rebase that the user has committed or reverted. Raise DirectoryError if it cannot be kept."""
         record = self._base.record
         assert record is not None
         has_moved = record.head != self.head
@@ -230,10 +231,12 @@ class Plan:
                 "Rewind that turn, and ask for the rebase again"
             )
         elif not self._work.head.startswith("refs/"):
-            raise DirectoryError("nothing was committed: the agent is on no branch. Ask it to finish its rebase")
+            raise DirectoryError(
+                "nothing was committed: the agent is on a detached HEAD. Ask it to finish its rebase"
+            )
 
     def _edits_of_line(self) -> list[dict[bytes, Edit]]:
-        """Return what each commit of the line changes in her uncommitted files."""
+        """Return what each commit in `line` changes in the files that differ from HEAD."""
         paths, files, found = self.changed - self._unreachable.keys(), Changes(), []
         for commit in self.line:
             changes = {one.path: self._data.blob(one) for one in commit.changes if one.path in paths}
@@ -243,7 +246,7 @@ class Plan:
         return found
 
     def _changes_of(self, commit: Commit) -> Changes:
-        """Return the files that a commit may have: those of the diff, and beside the line also public ones."""
+        """Return the changes that a commit may contain: those in the diff and, outside `line`, also public ones."""
         if (replayed := self._replayed.get(commit.id)) is not None:
             paths = replayed.keys() & self.final
             changes = self._with_hook_edits({path: replayed[path] for path in paths})
@@ -256,14 +259,14 @@ class Plan:
         }
 
     def _on_line(self, step: Step, commit: Commit, done: Changes) -> Step:
-        """Return a step without what her branch has already, and add its files to `done`."""
+        """Return a step without the changes that the branch already has, and add its files to `done`."""
         new = {path: blob for path, blob in step.changes.items() if blob != done[path]}
         taken = {path: blob for path, blob in self._replayed[commit.id].items() if path in (step.entries or ())}
         first, *merged = step.parents or (BASE,)
         merged = [one for one in merged if not (one in self.history.foundations and self._is_in_head(one))]
         paths = {one.path for one in commit.changes}
         is_there = new or not paths or not paths.isdisjoint([*taken, *self._unreachable])
-        if not is_there and (commit.parents[1:] or not self.final):  # she has committed it, or taken it back
+        if not is_there and (commit.parents[1:] or not self.final):  # the user has committed or reverted it
             return Step(step.id, (first,), step.message, {})
         done |= new | taken
         return step._replace(parents=(first, *merged), changes=new, may_be_empty=False)
@@ -276,7 +279,7 @@ class Plan:
         if message:
             text = plain_message(message.encode(errors="replace"))
         entries = Entries()
-        if self.is_rewrite:  # it takes nothing from her commits that the diff does not show
+        if self.is_rewrite:  # take nothing from the user's commits that the diff does not show
             entries = {path: entry for path, entry in self.history.hers().items() if path not in self.final}
         entries |= self.history.theirs_among(rest)
         rest = {path: blob for path, blob in rest.items() if path not in entries}
@@ -329,7 +332,7 @@ class Plan:
             for path, edit in edits.items():
                 sent = self._offered.get(path, edit).sent
                 self._offered[path] = Edit(sent, sent, edit.result)
-        if is_last or (tree.record and tree.record.head == self.head):  # else she has heard of them before
+        if is_last or (tree.record and tree.record.head == self.head):  # otherwise they were reported earlier
             paths = (path for path in edits.keys() & self._unreachable if self.disk.get(path) != edits[path].base)
             self.refused |= {path: self._unreachable[path] for path in paths}
         edits = {path: edit for path, edit in edits.items() if path in self.changed and path not in self._unreachable}
@@ -360,7 +363,8 @@ class Plan:
         for commit, given in zip(self.line, line_edits, strict=True):
             edits = given
             if all(edit.base == edit.result == self._working.get(path) for path, edit in edits.items()):
-                edits = {path: Edit(files[path], files[path], edit.result) for path, edit in edits.items()}  # hers
+                # The agent committed the user's changes.
+                edits = {path: Edit(files[path], files[path], edit.result) for path, edit in edits.items()}
             merge = Merge(Edits(edits), Overlay(self.disk, files))
             stuck.update(merge.conflicts)
             files |= {path: blob for path, blob in merge.writes.items() if path not in stuck}
@@ -374,7 +378,7 @@ class Plan:
         return found
 
     def _on_disk(self, edits: Mapping[bytes, Edit]) -> Edits:
-        """Return the edits of which the working tree has anything. The user has taken the others back."""
+        """Return the edits that are at least partly in the working tree. The user has reverted the others."""
         back = {path: Edit(edit.result, edit.result, edit.base) for path, edit in edits.items()}
         merge = Merge(Edits(back), self._working)
         return Edits({path: one for path, one in edits.items() if path in merge.writes or path in merge.conflicts})
@@ -397,7 +401,7 @@ def _leading_to(last: str, steps: Sequence[Step]) -> list[Step]:
 
 
 def _unreachable(known: git.Known) -> dict[bytes, str]:
-    """Return the files that no commit of this repository takes, each with the reason."""
+    """Return the files that cannot be committed in this repository, each with the reason."""
     inner = under((path[:-1] for path in known.submodules), known.tracked | known.untracked)
     unwatched = dict.fromkeys(known.unwatched, "is marked skip-worktree or assume-unchanged")
     return unwatched | dict.fromkeys(inner, "is in a submodule")

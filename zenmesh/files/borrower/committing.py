@@ -1,7 +1,7 @@
-"""Commits the agent's work on the user's current branch, and leaves her own changes uncommitted.
+"""Commits the agent's work on the current branch, and leaves the user's own changes uncommitted.
 
-`commit_plan.py` chooses the commits, and her own git makes them. The working tree is only read: whatever is not
-committed stays there.
+`commit_plan.py` plans the commits, and the user's git creates them. The working tree is only read, so anything that
+is not committed remains there.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def check_commit(place: Path, *, concludes_merge: bool = False) -> str:
     if command and not is_merging:
         raise DirectoryError(f"nothing was committed: finish your {command} first, or abort it")
     if not (branch := git.branch_of(place)):
-        raise DirectoryError("nothing was committed: you are on no branch. `git switch -c NAME` makes one")
+        raise DirectoryError("nothing was committed: HEAD is detached. Create a branch with `git switch -c NAME`")
     if not is_merging and unmerged(place):
         raise DirectoryError("nothing was committed: resolve the conflicts that `git status` shows first")
     check_programs(place, ENABLED_PROGRAMS)
@@ -53,27 +53,28 @@ def check_commit(place: Path, *, concludes_merge: bool = False) -> str:
 
 
 class Rewrite(NamedTuple):
-    """The agent's history takes the place of the user's branch. These numbers count commits of hers."""
+    """The number of the user's commits that the agent's rewritten history replaces."""
 
     replaced: int
-    pushed: int  # of those
+    pushed: int  # how many of those were pushed
 
 
 class Planned(NamedTuple):
-    """What a commit of the work would make now."""
+    """A preview of the commits that would be created."""
 
     messages: list[str]  # of the agent's commits
-    rest: tuple[str, str] | None  # the trees before and after what it left uncommitted
-    edited: list[bytes]  # its files in which further edits of the user would stay uncommitted
-    merge: str = ""  # git's message for her own merge, which the commit would conclude
+    rest: tuple[str, str] | None  # the trees before and after the agent's uncommitted changes
+    edited: list[bytes]  # the agent's files in which the user's own edits would remain uncommitted
+    merge: str = ""  # git's message for the user's merge, which would be concluded
     rewrite: Rewrite | None = None
 
 
 @dataclass
 class Commits:
-    """The commits for the applied work of `turns`, of which the last is the newest. Raises DirectoryError.
+    """Commits the applied work of `turns`, which are ordered oldest first. Raises DirectoryError.
 
-    If a check has passed, `checked` names its tree, or is empty. Then a warning says what it has not seen.
+    If a check has passed, `checked` is its tree ID or an empty string, and a warning reports any files that it did
+    not cover.
     """
 
     turns: Sequence[Turn]
@@ -87,7 +88,7 @@ class Commits:
     rewrites_pushed: bool = False  # the agent's rebase may replace commits that a remote has
 
     def planned(self) -> Planned:
-        """Build the commits on no branch."""
+        """Plan the commits without changing any branch."""
         messages, trees = list[str](), None
 
         def note(step: Step, tree: str, parents: Sequence[str]) -> str:
@@ -105,13 +106,13 @@ class Commits:
             return Planned(messages, trees, plan.still_edited(), merge, _rewrite_of(plan))
 
     def make(self, message: str = "", own: OwnGit | None = None) -> Branch:
-        """Commit. `message` is for what the agent left uncommitted, by default the prompt that began that work."""
+        """Create the commits. `message` is for the agent's uncommitted changes, and defaults to their prompt."""
         own = own or OwnGit()
         with self._opened() as (conversation, plan, report):
             if (rewrite := _rewrite_of(plan)) and rewrite.pushed and not self.rewrites_pushed:
                 raise DirectoryError(
-                    f"nothing was committed: the agent has rewritten {counted(rewrite.pushed, 'commit')} that you "
-                    "have pushed. /commit in the chat asks about that, and `rewrite=True` allows it"
+                    f"nothing was committed: the agent has rewritten {counted(rewrite.pushed, 'commit')} that you"
+                    " have pushed. To allow that, use /commit in the chat, or pass `rewrite=True`"
                 )
             top = git.top_of(conversation.place)
             maker = _Maker(plan, own, self.mask, self.tell, report)
@@ -123,7 +124,8 @@ class Commits:
                 self.tell("as with `git rebase`, your hooks did not run for the agent's commits")
             if made and message and made.keys().isdisjoint((REST, MERGE)):
                 self.tell(
-                    "the agent has committed all its work, so its messages stay: `git commit --amend` edits one"
+                    "your message was not used, because the agent committed all its work. Use `git commit --amend`"
+                    " to edit its message"
                 )
             if made and self.checked is not None:
                 sent, result, _ = self.turns[-1]
@@ -151,10 +153,10 @@ class Commits:
 
 
 class _Maker:
-    """Makes the commits of a plan with the user's git. `made` has them by their steps, the oldest first.
+    """Creates the commits of a plan with the user's git. `made` holds them by step, oldest first.
 
-    The line of first parents is committed on her branch. Merged and rebased commits are made beside it, so that a
-    rebase moves the branch in one step.
+    The first-parent chain is committed on the current branch. Merged and rebased commits are created off the branch,
+    so that a rebase moves it in one step.
     """
 
     def __init__(self, plan: Plan, own: OwnGit, mask: Callable[[str], str], tell: Tell, report: Report) -> None:
@@ -169,7 +171,7 @@ class _Maker:
         self.made: dict[str, Made] = {}
 
     def make(self, steps: Sequence[Step], rest: Step, *, user_message: str) -> str:
-        """Return the last commit. If git refuses one, the notes are about those before it."""
+        """Return the last commit. If git rejects a commit, the report covers those before it."""
         plan = self._plan
         if user_message:
             self._user_step = MERGE if plan.merge and not (rest.changes or rest.entries) else REST
@@ -209,13 +211,16 @@ class _Maker:
             tip = self._own.commit_aside(self._top, tree, parents, text, identity, self._tell)
         if text != masked and not step.author:
             self._tell(
-                Serious(Code.POSSIBLE_SECRET, "your message seems to have a secret. `git commit --amend` edits it")
+                Serious(
+                    Code.POSSIBLE_SECRET,
+                    "your commit message appears to contain a secret. Edit it with `git commit --amend`",
+                )
             )
         self.made[step.id] = Made(tip, writer.ask("log", "-1", "--format=%s", tip, "--"), tree)
         return tip
 
     def _amend(self, tip: str, tree: str) -> str:
-        """Give the last commit another tree. It keeps the message that her hooks have left."""
+        """Replace the tree of the last commit, keeping the message as the hooks left it."""
         writer = self._plan.writer
         message = writer.ask("log", "-1", "--encoding=UTF-8", "--format=%B", tip, "--")
         parents = writer.ask("rev-parse", f"{tip}^@").split()
@@ -230,32 +235,34 @@ class _Maker:
         self._head = tip
         if replaced := len(plan.history.replaced):
             self._tell(
-                f"the agent's history replaces {counted(replaced, 'commit')} of yours. You were at {plan.head[:12]}"
+                f"the agent's history replaces {counted(replaced, 'commit')} of yours. Your branch was at"
+                f" {plan.head[:12]}"
             )
         else:
-            self._tell(f"your branch has moved forward to {tip[:12]}, as the agent's has")
+            self._tell(f"your branch was fast-forwarded to {tip[:12]}, like the agent's")
 
     @contextmanager
     def _staged(self, parent: str, tree: str) -> Iterator[None]:
-        """Stage the files of the commit that the block makes. What the user has staged in them stays, if it fits.
+        """Stage the files for the commit made in the block. The user's staged changes are kept unless they conflict.
 
-        That comes first, so that a kill leaves the work staged, and not its reverse. A failure restores the index.
+        Staging comes first, so that a kill leaves the work staged rather than its reversal. A failure restores the
+        index.
         """
         plan, place = self._plan, self._place
         if git.commit_of(place, "HEAD") != self._head or bool(merge_heads(place)) != self._is_merging:
-            raise DirectoryError("your branch has moved meanwhile: commit again")
+            raise DirectoryError("your branch has moved in the meantime: commit again")
         start = plan.writer.tree_of(parent)
         index = git.run(place, "write-tree").stdout.decode().strip()
         paths = changed_between(place, start, tree)
-        hers = set(changed_between(place, start, index)).intersection(paths)
-        old, new, staged = (plan.files.read(one, hers) for one in (start, tree, index))
+        users = set(changed_between(place, start, index)).intersection(paths)
+        old, new, staged = (plan.files.read(one, users) for one in (start, tree, index))
         merge = Merge(
-            Edits({path: Edit(old[path], old[path], new[path]) for path in hers}), Overlay(plan.disk, staged)
+            Edits({path: Edit(old[path], old[path], new[path]) for path in users}), Overlay(plan.disk, staged)
         )
         both = {path: merge.writes.get(path, blob) for path, blob in staged.items() if path not in merge.conflicts}
         lost = [
             one
-            for one in hers - both.keys()
+            for one in users - both.keys()
             if staged[one] not in (None, plan.disk.get(one), plan.agents_version(one))
         ]
         resolved = plan.merge.resolved if plan.merge and self._is_merging else []
@@ -274,7 +281,7 @@ class _Maker:
                     _reset(place, plan.writer.tree(index, formatted), formatted)
             raise
         for path in sorted(lost):
-            self._report(path, f"was staged with other lines. `git show {index[:12]}:./FILE` has them")
+            self._report(path, f"had other staged changes. To recover them, run `git show {index[:12]}:./FILE`")
 
 
 def _build_history(plan: Plan, steps: Sequence[Step], commit: Callable[[Step, str, Sequence[str]], str]) -> str:
@@ -294,7 +301,8 @@ def _rewrite_of(plan: Plan) -> Rewrite | None:
 def _reset(place: Path, tree: str, paths: Collection[bytes]) -> None:
     """Set these paths of the user's index to those of `tree`."""
     if paths:
-        with tempfile.NamedTemporaryFile() as names:  # a kill would cut a pipe off, and half a name can match more
+        # A kill could truncate a pipe, and a partial name can match other files.
+        with tempfile.NamedTemporaryFile() as names:
             names.write(b"".join(b":(literal)%s\0" % path for path in paths))
             names.flush()
             git.run(place, "reset", "-q", f"--pathspec-from-file={names.name}", "--pathspec-file-nul", tree)

@@ -1,6 +1,6 @@
-"""A merge in the user's own working tree. The agent resolves its conflicts as files, and a commit concludes it.
+"""A merge in the user's working tree. The agent resolves the conflicts in the files, and a commit concludes it.
 
-So the agent needs no history, and the merge is git's own.
+This way the agent needs no history, and git performs the merge.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ _OPTIONS = "--quiet", "--no-ff", "--no-commit", "--no-squash", "--no-autostash",
 
 
 def start_merge(top: Path, commit: str, name: str) -> list[str]:
-    """Begin to merge `commit`, which the message calls `name`. Return the files in conflict. Raises DirectoryError.
+    """Start to merge `commit`, called `name` in the message. Return the conflicting files. Raises DirectoryError.
 
-    If that merge has begun already, it stays as it is. `git merge --abort` takes it back.
+    This is idempotent: if that merge is already in progress, nothing changes. `git merge --abort` undoes it.
     """
     if merge_heads(top) != [commit]:
         if command := unfinished_command(top):
@@ -61,7 +61,7 @@ def unmerged(place: Path) -> list[bytes]:
 
 
 class OwnMerge:
-    """The merge that waits in `disk`. `tree` has her index, with the `resolved` files as they are on the disk."""
+    """The merge in progress in `disk`. `tree` is the index, with the `resolved` files from the working tree."""
 
     def __init__(self, disk: WorkingTree, writer: CommitWriter) -> None:
         place = disk.directory
@@ -81,11 +81,13 @@ class OwnMerge:
 
 
 def _not_added(paths: list[bytes]) -> DirectoryError:
-    return DirectoryError(f"nothing was committed: resolve the conflict in {names_of(paths)}, and `git add` that")
+    return DirectoryError(
+        f"nothing was committed: resolve the conflict in {names_of(paths)}, and `git add` the result"
+    )
 
 
 def _merged_cleanly(place: Path, conflicts: list[bytes]) -> str:
-    """Return the tree of her index without these paths."""
+    """Return the tree of the index without these paths."""
     with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch:
         variables = {"GIT_INDEX_FILE": str(shutil.copy2(git.index_of(place), scratch))}
         names = b"".join(path + b"\0" for path in conflicts)

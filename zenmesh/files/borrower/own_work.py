@@ -1,4 +1,4 @@
-"""Finds the user's own uncommitted lines that an apply would take away. Git has no copy of them."""
+"""Finds the user's uncommitted lines that an apply would remove. Git has no copy of them."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ _MARKER = re.compile(rb"<{7}|={7}|>{7}|\|{7}")
 def files_losing_user_lines(
     conversation: Conversation, store: Chunks, tree: WorkingTree, writes: Mapping[bytes, Blob | None]
 ) -> list[bytes]:
-    """Return the files that lose lines which no commit that she is on or merges has, and no earlier apply wrote.
+    """Return the files that lose lines which are not in HEAD or a merge head, and were not written by an apply.
 
-    Only a file that she sent untracked or changed can lose any: a merge keeps what she has added since.
+    Only a file that was untracked or modified when it was sent can lose any, since the merge keeps later additions.
     """
     record = GitData(conversation.root, store).sent() if conversation.sent.checkout else None
     if record is None or conversation.survey is None:
@@ -58,7 +58,7 @@ def _applied(place: Path, paths: Collection[bytes]) -> dict[bytes, set[bytes]]:
     """Return the lines that earlier applies have added to each file."""
     found = {path: set[bytes]() for path in paths}
     for file in journal.files_in(place) if paths else ():
-        with suppress(DirectoryError), journal.read(file) as back:  # a damaged one stops only its own undo
+        with suppress(DirectoryError), journal.read(file) as back:  # a damaged journal only affects its own undo
             edits = back.edits if back else {}
             for path in found.keys() & edits.keys():
                 found[path] |= lines_of(edits[path].base) - lines_of(edits[path].result)

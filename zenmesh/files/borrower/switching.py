@@ -1,4 +1,4 @@
-"""Reads what the user has done with git since a turn was sent: her branch, her commits and her uncommitted edits."""
+"""Reads the user's git activity since a turn was sent: branch switches, commits and uncommitted edits."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _RENAMED = re.compile(rb"^Branch: renamed refs/heads/(\S+) to ", re.MULTILINE)
 
 
 class Switch(NamedTuple):
-    """The branch from which a turn was sent, and the other one that is checked out now. Empty: a detached HEAD."""
+    """The branch from which a turn was sent, and the one checked out now. An empty name is a detached HEAD."""
 
     was: str
     now: str
@@ -38,7 +38,7 @@ def branch_text(name: str) -> str:
 
 
 def current_branch(place: Path) -> str:
-    """Return the branch that is checked out or is being rebased, or an empty text."""
+    """Return the branch that is checked out or being rebased, or an empty string."""
     if name := git.branch_of(place):
         return name
     for file in _own_directory(place).glob("rebase-*/head-name"):
@@ -63,7 +63,7 @@ def switch_since(task: str, sent: bytes, place: Path) -> Switch | None:
 
 
 def unfinished_command(place: Path) -> str:
-    """Return the command of git that waits for `--continue` or `--abort` here, or an empty text."""
+    """Return the git command that is waiting for `--continue` or `--abort`, or an empty string."""
     own = _own_directory(place)
     return next((command for name, command in _UNFINISHED.items() if (own / name).exists()), "")
 

@@ -1,8 +1,8 @@
-"""Keeps a forge from acting on a text: it then mentions nobody, closes no issue, runs no command and skips no CI.
+"""Prevents text from triggering forge actions: mentions, closing issues, quick actions and skipping CI.
 
-A code block is not enough. Titles and commit messages have none, GitLab looks for closing words in the raw text, a
-squash turns a description into a commit message, and bots read the raw text too. So a zero-width space goes into each
-such pattern. The text reads as before.
+A code block is not enough. Titles and commit messages have none, GitLab looks for closing keywords in the raw text, a
+squash turns a description into a commit message, and bots read the raw text too. So a zero-width space is inserted
+into each such pattern, which leaves the text looking the same.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _MEANINGFUL = re.compile(r"^(?=[ \t]*(?:[\w-]+-by[ \t]*:|zenmesh-|---|diff -|ind
 
 
 def quoted(message: str) -> str:
-    """Put "> " before each line that vouches in somebody's name, or that git takes as the end of the message."""
+    """Prefix "> " to each trailer such as Signed-off-by, and to each line that git treats as the end of a message."""
     return _MEANINGFUL.sub("> ", message)
 
 

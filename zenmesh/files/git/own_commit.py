@@ -1,6 +1,6 @@
-"""Runs the user's own `git commit`, with her settings and her signature.
+"""Runs `git commit` with the user's settings and signing key.
 
-As for `git commit --only`, git gets a second index. So hooks see exactly the files of this commit as staged.
+As with `git commit --only`, git uses a temporary index, so hooks see exactly the files of this commit as staged.
 """
 
 from __future__ import annotations
@@ -20,38 +20,39 @@ from zenmesh.files.git.commit_writer import plain_message
 from zenmesh.files.trees.errors import DirectoryError, Tell
 
 _IN_UTF8 = "-c", "i18n.commitEncoding=UTF-8"
-_UNSIGNED = "the commit is not signed, since git could not use your key"
+_UNSIGNED = "the commit is not signed, because git could not use your key"
 _MAX_OUTPUT = 16_000  # bytes
 
 
 class CommitFailed(DirectoryError):
-    """A hook or the signing has failed. `output` is the end of what it printed, without control characters."""
+    """A hook or signing failed. `output` is the end of git's output, without control characters."""
 
     def __init__(self, output: str) -> None:
-        super().__init__(f"git made no commit, and your files keep the work: {output}")
+        super().__init__(f"git did not create the commit, and the changes are still in your working tree: {output}")
         self.output = output
         self.rewritten: set[bytes] = set()  # the files of the commit that a hook has changed
 
 
 @dataclass(frozen=True, slots=True)
 class OwnGit:
-    """How git runs. Without `must_sign`, a commit that cannot be signed is made unsigned."""
+    """Options for running git. Without `must_sign`, a commit that cannot be signed is created unsigned."""
 
     hooks: bool = False
     must_sign: bool = False
-    has_terminal: bool = False  # a hook or a signing program may ask there
+    has_terminal: bool = False  # hooks and signing programs may prompt on it
 
     def commit(
         self, top: Path, tree: str, message: str, identity: Mapping[str, str], tell: Tell, merged: Sequence[str] = ()
     ) -> str:
         """Commit `tree` on the current branch, and return the commit. Raises DirectoryError and OSError.
 
-        `merged` are its further parents. A merge that the user has begun is concluded without them.
+        `merged` lists additional parents. It is not needed to conclude a merge that is already in progress.
         """
         with tempfile.TemporaryDirectory(prefix="zenmesh-") as scratch, _merging(top, merged, message):
             index, text = Path(scratch, "index"), Path(scratch, "message")
             text.write_text(f"{message}\n", encoding="utf-8")
-            with suppress(FileNotFoundError):  # her index knows which files are unchanged, or outside of a checkout
+            # The index records which files are unchanged or outside a sparse checkout.
+            with suppress(FileNotFoundError):
                 shutil.copy2(git.index_of(top), index)
             variables = {**identity, "GIT_INDEX_FILE": str(index)}
             git.run(top, "read-tree", "--reset", "-i", "--no-recurse-submodules", tree, variables=variables)
@@ -72,7 +73,7 @@ class OwnGit:
     def commit_aside(
         self, top: Path, tree: str, parents: Sequence[str], message: str, identity: Mapping[str, str], tell: Tell
     ) -> str:
-        """Make a commit on no branch, and return it. It is signed like her others, but git runs no hook for it."""
+        """Create a commit that is on no branch, and return it. It is signed as configured, but no hooks run."""
         signs = git.run(top, "config", "--type=bool", "--default=false", "commit.gpgSign").stdout == b"true\n"
         command = [*_IN_UTF8, "commit-tree", *(word for parent in parents for word in ("-p", parent)), tree]
         with tempfile.NamedTemporaryFile() as text:
@@ -109,21 +110,21 @@ class OwnGit:
 
 @contextmanager
 def _merging(top: Path, merged: Sequence[str], message: str) -> Iterator[None]:
-    """Name further parents as `git merge --no-commit` does. After a kill, she has a merge to conclude.
+    """Set additional parents as `git merge --no-commit` does. After a kill, the user can conclude the merge.
 
-    A failure leaves her own merge as it was. A hook that calls `git stash` ends it, and a second try would then make
-    a plain commit.
+    A failure restores the user's own merge state. A hook that calls `git stash` clears that state, and a retry would
+    then create an ordinary commit.
     """
     texts = {"MERGE_MSG": message, "MERGE_MODE": "no-ff", "MERGE_HEAD": "\n".join([*merged, ""])}
     own = git.path_in_git(top, "MERGE_HEAD").parent
-    hers = {own / name: (own / name).read_bytes() for name in texts if (own / name).exists()}
+    users = {own / name: (own / name).read_bytes() for name in texts if (own / name).exists()}
     files = {own / name: text for name, text in texts.items() if merged}
     try:
         for file, text in files.items():
             file.write_text(text, encoding="utf-8")
         yield
     except CommitFailed:
-        for file, data in hers.items():
+        for file, data in users.items():
             file.write_bytes(data)
         raise
     finally:
@@ -132,6 +133,6 @@ def _merging(top: Path, merged: Sequence[str], message: str) -> Iterator[None]:
 
 
 def _was_made(top: Path, commit: str, variables: Mapping[str, str]) -> bool:
-    """Return True if `commit` has the files of the second index, and so is not one from another terminal."""
+    """Return True if `commit` matches the temporary index, and so was not made from another terminal."""
     arguments = "diff-index", "--cached", "--quiet", commit, "--"
     return git.run(top, *arguments, codes=(0, 1, 128), variables=variables).returncode == 0

@@ -1,10 +1,10 @@
 """Finds and saves a pull request, and reads its checks and comments.
 
-forge.py         the questions, and the values of the answers
-github.py        with `gh`
-gitlab.py        with `glab`
-gitea.py         Gitea and Forgejo, with git's login (git_login.py)
-own_command.py   with a command of the user
+forge.py            the interface and its values
+github.py           GitHub, through `gh`
+gitlab.py           GitLab, through `glab`
+gitea.py            Gitea and Forgejo, with git's credentials (git_login.py)
+custom_command.py   any other forge, through a command that the user configures
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ KNOWN = {"github.com": "gh", "gitlab.com": "glab", "codeberg.org": "https://code
 
 
 def forge_for(setting: str, programs: Programs, source: Remote, target: Remote, branch: str) -> Forge:
-    """Return the forge for a value of the table `forges`: a command, or the URL of a Gitea. Raises ZenmeshError."""
+    """Return the forge for a value in the `forges` table: a command or a Gitea URL. Raises ZenmeshError."""
     if setting.startswith(("https://", "http://")):
-        from zenmesh.conversation.pulls.forges.gitea import Gitea  # httpx takes long to import
+        from zenmesh.conversation.pulls.forges.gitea import Gitea  # httpx is slow to import
 
         return Gitea(programs, setting, source, target, branch)
     command = shlex.split(setting)
@@ -50,9 +50,9 @@ def forge_for(setting: str, programs: Programs, source: Remote, target: Remote, 
 
 
 def setting_for(programs: Programs, remote: Remote) -> str:
-    """Return the setting for a host that has none, if it runs Gitea or Forgejo. Raises UsageError.
+    """Return the setting for an unconfigured host, if it runs Gitea or Forgejo. Raises UsageError.
 
-    `gh` and `glab` are never guessed: they could hand the token of another host to a stranger.
+    `gh` and `glab` are never tried, because they could send another host's token to an untrusted server.
     """
     from zenmesh.conversation.pulls.forges.gitea import gitea_of
 
@@ -62,5 +62,5 @@ def setting_for(programs: Programs, remote: Remote) -> str:
             return server
     except OperationFailed as error:
         text += f" ({error})"
-    values = '"gh", "glab", the URL of its Gitea or Forgejo, or a command of yours'
+    values = '"gh", "glab", the URL of its Gitea or Forgejo, or a custom command'
     raise UsageError(f'{text}: add [{FORGES}] to {settings_file()}, with "{remote.host}" = {values}')

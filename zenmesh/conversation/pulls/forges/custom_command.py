@@ -1,4 +1,4 @@
-"""Any forge, through a command that the user's settings name."""
+"""Supports any forge through a custom command in the user's settings."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from zenmesh.errors import OperationFailed
 
 
 class CustomCommand(Forge):
-    """Any forge, through the user's command. docs/reference/pull-requests.md defines what it reads and prints."""
+    """A forge behind a custom command. docs/reference/pull-requests.md defines its input and output."""
 
     def _list(self) -> list[PullRequestInfo]:
         return [self._read(row)] if (row := self._call(action="find")) else []
@@ -33,12 +33,12 @@ class CustomCommand(Forge):
 
     def _detail(self, name: str) -> Any:
         if name not in self._details:
-            raise OperationFailed(f"{self._name} prints no `{name}`")
+            raise OperationFailed(f"the output of {self._name} has no `{name}`")
         return self._details[name]
 
     @cached_property
     def _details(self) -> Any:
-        """This is no action of its own: an older command takes each action that it does not know for `save`."""
+        """This is not a separate action, because older commands treat any unknown action as `save`."""
         return self._call(action="find", details=True) or {}
 
     def _call(self, **fields: object) -> Any:
@@ -48,7 +48,7 @@ class CustomCommand(Forge):
 
     def _read(self, row: Any) -> PullRequestInfo:
         if not isinstance(row, dict):
-            raise ValueError("it is no object")
+            raise ValueError("it is not a JSON object")
         head = row.get("head") or ""
         return PullRequestInfo(
             row["number"], row["url"], row["state"], row["base"], row["title"], row["body"] or "", head

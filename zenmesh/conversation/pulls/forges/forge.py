@@ -1,4 +1,4 @@
-"""The questions that every forge answers about a pull request, and the values of its answers."""
+"""The interface that every forge implements, and the values that it returns."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.remotes import Remote
 from zenmesh.errors import OperationFailed
 
-MAX_PAGES = 100  # of one list
+MAX_PAGES = 100  # per list
 
 State = Literal["failed", "timed_out", "cancelled", "action_required", "running", "unknown", "passed", "skipped"]
 STATES: tuple[State, ...] = get_args(State)  # the worst first
@@ -28,7 +28,7 @@ _URL = re.compile(r"https?://[^\s<>]{1,2000}")
 
 @dataclass(frozen=True, slots=True)
 class PullRequestInfo:
-    """A pull request, as its forge has it. Raises ValueError."""
+    """A pull request as the forge reports it. Raises ValueError."""
 
     number: int
     url: str
@@ -36,7 +36,7 @@ class PullRequestInfo:
     base: str
     title: str
     body: str
-    head: str = ""  # its last commit, at which it was merged or closed. A user's command need not tell it
+    head: str = ""  # its last commit, or the one at which it was merged or closed; optional for a custom command
 
     def __post_init__(self) -> None:
         are_texts = all(isinstance(text, str) for text in (self.url, self.state, self.base, self.title, self.body))
@@ -45,23 +45,23 @@ class PullRequestInfo:
         if self.state not in ("open", "closed", "merged"):
             raise ValueError("its state is not open, closed or merged")
         if self.head and not COMMIT.fullmatch(self.head):
-            raise ValueError("its head is not the id of a commit")
+            raise ValueError("its head is not a commit ID")
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """A job or a status of the forge's CI."""
+    """A CI job or commit status."""
 
     name: str
     state: State
     url: str = ""
-    log: str = ""  # or the summary that the forge has instead
-    job: str = ""  # tells `Forge.log` where the whole log is
+    log: str = ""  # or the forge's summary, if there is no log
+    job: str = ""  # identifies the full log for `Forge.log`
 
 
 @dataclass(frozen=True, slots=True)
 class Comment:
-    """A comment that nobody has resolved. `line` counts in `commit`, and is 0 if it is about no line of that."""
+    """An unresolved comment. `line` is a line number in `commit`, or 0 if the comment is not about a line."""
 
     id: str
     author: str
@@ -90,7 +90,7 @@ class Forge(ABC):
             return max(self._list(), key=lambda one: (one.state == "open", one.number), default=None)
 
     def save(self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool) -> PullRequestInfo:
-        """Open a pull request, perhaps as a `draft`, or update `old`."""
+        """Open a pull request, optionally as a `draft`, or update `old`."""
         with self._parsing():
             return self._save(old, base, title, body, draft)
 
@@ -123,13 +123,13 @@ class Forge(ABC):
         raise OperationFailed(f"{self._name} does not report checks")
 
     def _log(self, job: str) -> str:
-        raise OperationFailed(f"{self._name} has no logs")
+        raise OperationFailed(f"{self._name} does not provide logs")
 
     def _comments(self, found: PullRequestInfo) -> Iterable[Comment]:
         raise OperationFailed(f"{self._name} does not report comments")
 
     def _can_write(self, user: str) -> bool:
-        """Ask once about each user. A forge may refuse the question, and the user then counts as a stranger."""
+        """Look up each user once. If the forge denies the request, assume that the user has no write access."""
         if user not in self._writers:
             try:
                 self._writers[user] = bool(user) and self._has_write_access(user)
@@ -166,7 +166,7 @@ class Forge(ABC):
         try:
             yield
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
-            why = f"it lacks {error}" if isinstance(error, KeyError) else error
+            why = f"the field {error} is missing" if isinstance(error, KeyError) else error
             raise OperationFailed(f"{self._name} did not print the JSON of a pull request: {why}") from error
 
 
@@ -176,9 +176,10 @@ def unexplained(parent: Check, jobs: Iterable[Check]) -> list[Check]:
 
 
 def all_pages(page: Callable[[int], Iterable[Any] | None]) -> Iterator[Any]:
-    """Yield the rows of all pages, until one has no new row.
+    """Yield the rows of all pages, until a page has no new row.
 
-    A short page need not be the last: a server may have a lower limit. And some lists ignore the number of the page.
+    A short page is not necessarily the last, because a server may have a lower limit. Some endpoints ignore the page
+    number.
     """
     seen = set[object]()
     for number in range(1, MAX_PAGES + 1):
@@ -187,7 +188,7 @@ def all_pages(page: Callable[[int], Iterable[Any] | None]) -> Iterator[Any]:
             return
         seen.update(row["id"] for row in rows)
         yield from rows
-    raise OperationFailed(f"the forge has more than {MAX_PAGES} pages of one list")
+    raise OperationFailed(f"the forge returned more than {MAX_PAGES} pages for one list")
 
 
 def last_approvals(reviews: Iterable[tuple[int, str, str]]) -> dict[str, int]:
@@ -199,5 +200,5 @@ def last_approvals(reviews: Iterable[tuple[int, str, str]]) -> dict[str, int]:
 
 
 def time_of(text: str | None) -> datetime | None:
-    """Read a time of an API, which has the form of RFC 3339."""
+    """Parse an RFC 3339 timestamp."""
     return datetime.fromisoformat(text) if text else None

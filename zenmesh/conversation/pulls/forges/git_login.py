@@ -1,4 +1,4 @@
-"""Calls a server over HTTP as git does: with the login, the certificates and the proxy that git has for it."""
+"""Calls a server over HTTP with the credentials, headers, CA certificates and proxy that git uses for it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _MAX_ERROR = 300  # characters
 
 
 class GitLogin:
-    """Calls `server` with git's settings for the repository at `url`, which is on it. Raises OperationFailed."""
+    """Calls `server` with git's settings for the repository at `url`. Raises OperationFailed."""
 
     def __init__(self, programs: Programs, server: str, url: str) -> None:
         self._programs = programs
@@ -91,18 +91,18 @@ class GitLogin:
             raise OperationFailed(f"cannot connect to {self._server}: {clean(error) or 'no response'}") from error
 
     def _error_message(self, answer: httpx.Response) -> str:
-        text = f"{self._server} answers HTTP {answer.status_code}"
+        text = f"{self._server} returned HTTP {answer.status_code}"
         with suppress(ValueError, LookupError, TypeError):
             text += f": {clean(shortened(str(answer.json()['message']), _MAX_ERROR))}"
         if answer.status_code == httpx.codes.UNAUTHORIZED:
-            text += f". It refuses git's login. {self._advice}"
+            text += f". It rejected git's credentials. {self._advice}"
         return text
 
     @property
     def _advice(self) -> str:
         return (
-            f"Make a token at {self._server}/user/settings/applications that may write repositories and read issues, "
-            "and give it to git's credential helper as your password"
+            f"Create a token at {self._server}/user/settings/applications that can write repositories and read"
+            " issues, and store it as your password in git's credential helper"
         )
 
     @cached_property
@@ -110,8 +110,8 @@ class GitLogin:
         try:
             return self._programs.git("credential", "fill", stdin=os.fsencode(f"url={self._url}\n"))
         except OperationFailed:
-            how = "On a terminal, `zenmesh pr show` asks for it"
-            raise OperationFailed(f"git has no login for {self._server}. {self._advice}. {how}") from None
+            how = "In a terminal, `zenmesh pr show` prompts for it"
+            raise OperationFailed(f"git has no credentials for {self._server}. {self._advice}. {how}") from None
 
     @cached_property
     def _netrc_login(self) -> tuple[str, str] | None:
@@ -157,7 +157,7 @@ class GitLogin:
 
     @cached_property
     def _proxy(self) -> str | None:
-        """The proxy that git takes: it may see the login. An empty setting means none, and NO_PROXY always holds."""
+        """The proxy that git uses, which may see the credentials. An empty setting or NO_PROXY disables it."""
         server = urlsplit(self._server)
         if proxy_bypass_environment(server.netloc):
             return None

@@ -1,4 +1,4 @@
-"""Gitea and Forgejo, through their API. The login is the one that git has for the server."""
+"""Gitea and Forgejo, through their API, with git's credentials for the server."""
 
 from __future__ import annotations
 
@@ -45,13 +45,13 @@ _DESCRIPTIONS: dict[str, State] = {"Has been cancelled": "cancelled", "Has been 
 
 
 def gitea_of(programs: Programs, remote: Remote) -> str:
-    """Return the URL of the Gitea or Forgejo that has `remote`, or nothing. Raises OperationFailed.
+    """Return the URL of the Gitea or Forgejo that hosts `remote`, or an empty string. Raises OperationFailed.
 
-    The server gets no login for this question. For a remote of ssh, it is asked over HTTPS. A redirect to HTTPS
-    on the same host holds for all later calls, so that the login is never sent in the clear.
+    The probe sends no credentials, and uses HTTPS for an SSH remote. A redirect to HTTPS on the same host applies to
+    all later calls, so that credentials are never sent unencrypted.
     """
     if remote.url.startswith(("https://", "http://")):
-        server = remote.url.rstrip("/").rsplit("/", 2)[0]  # it may live below a path
+        server = remote.url.rstrip("/").rsplit("/", 2)[0]  # it may be served under a path prefix
     elif parse_url(remote.url)[2]:
         server = f"https://{remote.host}"
     else:
@@ -59,7 +59,7 @@ def gitea_of(programs: Programs, remote: Remote) -> str:
     answer = GitLogin(programs, server, remote.url).anonymous(_VERSION)
     if answer.history and answer.url.scheme == "https" and answer.url.host == httpx.URL(server).host:
         server = str(answer.url).partition(_VERSION)[0]
-    # A server that shows nothing to guests refuses, in JSON.
+    # A server that requires sign-in responds with a JSON error.
     field = {200: "version", 403: "message"}.get(answer.status_code)
     with suppress(ValueError, LookupError, TypeError):
         if isinstance(answer.json()[field], str):
@@ -76,7 +76,7 @@ class Gitea(Forge):
         self._login = GitLogin(programs, self._name, self._url_for_login())
 
     def _url_for_login(self) -> str:
-        """Return the URL under which git knows the login. That of a remote may have the user's name, or a token."""
+        """Return the URL for git's credential lookup. A remote's URL may contain a user name or token."""
         remote = self._source.for_push  # its name, or a URL
         listed = git.run(self._programs.top, "remote", "get-url", "--push", "--", remote, codes=(0, 2)).stdout
         url = os.fsdecode(listed).strip() or remote
@@ -88,13 +88,13 @@ class Gitea(Forge):
 
     @cached_property
     def _repositories(self) -> tuple[Any, Any]:
-        """The source and the target. After a rename, the server redirects a GET, and nothing else."""
+        """The source and target repositories. After a rename, the server redirects only GET requests."""
         names = _name_of(self._source), _name_of(self._target)
         rows = {name: self._login.request("GET", f"/api/v1/repos/{name}").json() for name in dict.fromkeys(names)}
         return rows[names[0]], rows[names[1]]
 
     def _list(self) -> list[PullRequestInfo]:
-        """Only a list has the head at which a pull request was merged. Elsewhere it has that of the branch."""
+        """Only the list endpoint reports the head at which a pull request was merged; others report the branch's."""
         closed = islice(self._pages("pulls?state=closed&sort=recentupdate"), _SEARCHED)
         ours = self._branch, self._repositories[0]["id"]
         for row in chain(self._pages("pulls?state=open&sort=recentupdate"), closed):
@@ -125,15 +125,15 @@ class Gitea(Forge):
             )
 
     def _log(self, job: str) -> str:
-        """`job` is the path of its page. The API tells the job's id only to the repository's administrators."""
+        """`job` is the path of the job's web page. The API reveals job IDs only to repository administrators."""
         with suppress(OperationFailed):
             for row in islice(self._pages("actions/jobs?status=failure", "jobs"), _SEARCHED):
                 if row["html_url"].endswith(job):
                     return self._request("GET", f"actions/jobs/{int(row['id'])}/logs").text
         attempt = _ATTEMPT.search(self._login.anonymous(job).url.path)  # Forgejo redirects to the last one
-        answer = self._login.anonymous(f"{job}{attempt[0] if attempt else ''}/logs")  # the pages take no token
+        answer = self._login.anonymous(f"{job}{attempt[0] if attempt else ''}/logs")  # web pages do not accept tokens
         if not (answer.is_success and answer.headers.get("Content-Type", "").startswith("text/plain")):
-            raise OperationFailed("the forge shows it only in the browser")
+            raise OperationFailed("the forge only shows it in the browser")
         return answer.text
 
     def _comments(self, found: PullRequestInfo) -> Iterator[Comment]:
@@ -159,7 +159,7 @@ class Gitea(Forge):
                     yield from self._on_lines(found, review)
 
     def _on_lines(self, found: PullRequestInfo, review: Mapping[str, Any]) -> Iterator[Comment]:
-        """A thread has the comments of one review on one line. Only its first comment has the `resolver`."""
+        """A thread consists of one review's comments on one line. Only its first comment has a `resolver`."""
 
         def thread_of(row: Mapping[str, Any]) -> tuple[str, int, int]:
             return row["path"], row["position"], row["original_position"]
@@ -176,7 +176,7 @@ class Gitea(Forge):
         return Comment(f"{kind} {row['id']}", author, row["body"], self._can_write(author), written=time_of(written))
 
     def _has_write_access(self, user: str) -> bool:
-        """Only administrators may ask for a permission. Others see to whom a pull request can be assigned."""
+        """Only administrators can query permissions. Other users can list the possible assignees."""
         if not self._repositories[1]["permissions"]["admin"]:
             return user in self._assignees
         row = self._call("GET", f"collaborators/{quote(user)}/permission")
@@ -205,5 +205,5 @@ def _author_of(row: Mapping[str, Any]) -> str:
 
 
 def _name_of(remote: Remote) -> str:
-    """Return OWNER/NAME, without the path below which the server may live."""
+    """Return OWNER/NAME, without the server's path prefix."""
     return quote("/".join(remote.path.split("/")[-2:]))

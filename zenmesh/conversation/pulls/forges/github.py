@@ -1,4 +1,4 @@
-"""GitHub, through `gh api`. It never asks a question, reads texts from standard input, and needs no repository."""
+"""GitHub, through `gh api`, which never prompts, reads request bodies from stdin, and needs no repository."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class GitHub(Forge):
 
     @cached_property
     def _names(self) -> tuple[str, str]:
-        """Today's names of the source and the target. A remote's URL still works after a rename or a transfer."""
+        """The current names of the source and target. A remote's old URL still works after a rename or transfer."""
         paths = self._source.path, self._target.path
         names = {path: self._api("GET", f"repos/{quote(path)}")["full_name"] for path in dict.fromkeys(paths)}
         return names[paths[0]], names[paths[1]]
@@ -82,7 +82,7 @@ class GitHub(Forge):
         except OperationFailed as error:
             if not re.search("fork.collab", str(error), re.IGNORECASE):
                 raise
-        # By default, maintainers may push to the fork. The token of an app, or of a mere member, cannot grant that.
+        # By default, maintainers may push to the fork. An app's token, or an ordinary member's, cannot grant that.
         return self._read(self._api("POST", f"repos/{target}/pulls", new | {"maintainer_can_modify": False}))
 
     def _read(self, row: Mapping[str, Any]) -> PullRequestInfo:
@@ -172,7 +172,7 @@ class GitHub(Forge):
         return row["permission"] in ("admin", "write")
 
     def _resolved(self, number: int) -> Iterator[str]:
-        """Yield the id of the first comment of each resolved thread."""
+        """Yield the ID of the first comment of each resolved thread."""
         owner, _, name = self._names[1].partition("/")
         variables = {"owner": owner, "name": name, "number": number, "after": None}
         for _page in range(MAX_PAGES):

@@ -1,4 +1,4 @@
-"""GitLab, through `glab api`. It never asks a question, and reads texts from standard input."""
+"""GitLab, through `glab api`, which never prompts and reads request bodies from stdin."""
 
 from __future__ import annotations
 
@@ -42,9 +42,9 @@ class GitLab(Forge):
 
     @cached_property
     def _projects(self) -> tuple[int, int, str]:
-        """The ids of the source and the target, and the URL by which glab finds their server.
+        """The IDs of the source and target projects, and the URL by which glab finds their server.
 
-        Only glab knows a login's port, subfolder and host for ssh, and `--hostname` takes none of them.
+        Only glab knows a login's port, subfolder and SSH host, and `--hostname` accepts none of them.
         """
         remotes = {one.path: one for one in (self._source, self._target)}
         try:
@@ -58,7 +58,7 @@ class GitLab(Forge):
         return int(rows[self._source.path]["id"]), int(rows[self._target.path]["id"]), url
 
     def _project(self, remote: Remote, name: str, url: str = "") -> Any:
-        """Return a remote's project. With both a port and a subfolder, glab takes the subfolder for a group."""
+        """Return a remote's project. With both a port and a subfolder, glab mistakes the subfolder for a group."""
         try:
             return self._api("GET", f"projects/{name}", remote=url)
         except OperationFailed as error:
