@@ -6,10 +6,13 @@ to the branch. The agent must see the failing head, only its fix may be pushed, 
 
 from __future__ import annotations
 
+import asyncio
 import json
 import random
+from contextlib import nullcontext
 from itertools import count
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -18,6 +21,9 @@ from tests.support.commands import Machine
 from tests.support.processes import Federation
 from tests.support.small_forge import SmallForge
 from tests.support.trees import repository, sh
+from tests.support.users import typed
+from zenmesh import Client, Conversation
+from zenmesh.conversation.feedback import request_fix
 
 pytestmark = [pytest.mark.processes, pytest.mark.sandbox]
 
@@ -33,25 +39,25 @@ class World:
     """A user with one pull request. `_unpushed` and `_edits` hold lines as `git grep` prints them."""
 
     def __init__(self, top: Path, cli: Machine, seed: int) -> None:
-        self._cli, self._draw, self._numbers = cli, random.Random(seed), count(100)
-        self.shop, self._origin = repository(top / "shop", {"cart": "cart\n", "notes": "notes\n"}), top / "origin"
-        self._git("git config user.name bob; git config user.email bob; git branch -M main")
-        self._git("git clone -q --bare . ../origin; git remote add origin ../origin; git fetch -q")
-        self._forge = SmallForge(top)
+        self.cli, self._draw, self._numbers = cli, random.Random(seed), count(100)
+        self.shop, self.origin = repository(top / "shop", {"cart": "cart\n", "notes": "notes\n"}), top / "origin"
+        self.git("git config user.name bob; git config user.email bob; git branch -M main")
+        self.git("git clone -q --bare . ../origin; git remote add origin ../origin; git fetch -q")
+        self.forge = SmallForge(top)
         self._unpushed, self._edits = set[str](), set[str]()
         self._conversation = ""  # the one that last pushed to the pull request
 
     def open(self, opener: str) -> None:
         if opener == "agent":
-            self._conversation = self._submit("echo work >> cart", "--pr", "--branch", "topic")
+            self._conversation = self.submit("echo work >> cart", "--pr", "--branch", "topic")
             return
         if opener == "user":
-            self._git("git switch -qc topic; echo work >> cart; git commit -qam work; git push -qu origin topic")
+            self.git("git switch -qc topic; echo work >> cart; git commit -qam work; git push -qu origin topic")
         else:
-            sh(self._origin, "git branch topic main")
-            self._forge.teammate("echo work >> cart; git commit -qam work", "topic")
-            self._git("git fetch -q; git switch -q topic")
-        self._forge.add(repository="../origin", head_repository="../origin", branch="topic", base="main")
+            sh(self.origin, "git branch topic main")
+            self.forge.teammate("echo work >> cart; git commit -qam work", "topic")
+            self.git("git fetch -q; git switch -q topic")
+        self.forge.add(repository="../origin", head_repository="../origin", branch="topic", base="main")
 
     def round(self) -> None:
         draw = self._draw
@@ -59,17 +65,17 @@ class World:
             self._experiment()
         if draw.random() < 0.4:
             name = f"mine{next(self._numbers)}"
-            self._git(f"git switch -q topic; echo {name} > {name}; git add {name}; git commit -qm {name}")
+            self.git(f"git switch -q topic; echo {name} > {name}; git add {name}; git commit -qm {name}")
             self._unpushed.add(f"{name}:{name}")
         change = draw.choice(REMOTE_CHANGES)
         self._change_remote(change)
         if draw.random() < 0.5:
-            self._git("git fetch -q")
+            self.git("git fetch -q")
         branch = draw.choice(["topic", "main"]) if self._conversation else "topic"
-        self._git(f"git switch -q {branch}")
+        self.git(f"git switch -q {branch}")
         named = [self._conversation] if branch == "main" else []
         if draw.random() < 0.4:
-            self._git("echo draft >> notes")
+            self.git("echo draft >> notes")
             self._edits = {"notes:draft"}
             if branch == "main" or (self._unpushed and change != "none"):
                 self._expect_refusal(named)
@@ -78,8 +84,8 @@ class World:
     def _experiment(self) -> None:
         """Leave unapplied work in another conversation, or in the pull request's own."""
         is_own = self._conversation and self._draw.random() < 0.4
-        self._git(f"git switch -q {self._draw.choice(['topic', 'main'])}")
-        self._submit("echo secret > experiment", "--wait", *(["--continue", self._conversation] if is_own else []))
+        self.git(f"git switch -q {self._draw.choice(['topic', 'main'])}")
+        self.submit("echo secret > experiment", "--wait", *(["--continue", self._conversation] if is_own else []))
 
     def _change_remote(self, change: str) -> None:
         name = f"eve{next(self._numbers)}"
@@ -91,51 +97,51 @@ class World:
             "drop": f"git reset -q --hard HEAD~; {add}; git commit -qm {name}",
         }
         if change in scripts:
-            self._forge.teammate(f"{scripts[change]}; git push -qf origin topic", "topic")
+            self.forge.teammate(f"{scripts[change]}; git push -qf origin topic", "topic")
 
     def _expect_refusal(self, named: list[str]) -> None:
         """Uncommitted edits can neither move to another branch nor be rebased. That must cost nothing."""
 
         def state() -> object:
-            tasks = [task["id"] for task in self._cli.json("task", "list")["tasks"]]
-            return tasks, self._git("git status -sb; git diff; git for-each-ref; git ls-remote origin")
+            tasks = [task["id"] for task in self.cli.json("task", "list")["tasks"]]
+            return tasks, self.git("git status -sb; git diff; git for-each-ref; git ls-remote origin")
 
         before = state()
-        error = json.loads(self._run(named).out)["error"]
+        error = json.loads(self.run(named).out)["error"]
         assert (error["kind"], "notes" in error["message"]) == ("usage", True)
         assert state() == before
-        self._git("git restore notes")
+        self.git("git restore notes")
         self._edits = set()
 
     def _fix(self, named: list[str]) -> None:
-        head, main = sh(self._origin, "git rev-parse topic main").split()
-        expected = self._lines(head) | self._unpushed
-        ran = self._run(named)
+        head, main = sh(self.origin, "git rev-parse topic main").split()
+        expected = self.lines(head) | self._unpushed
+        ran = self.run(named)
         assert ran.code == 0, ran.err
         task = json.loads(ran.out)
         assert set(task["result"].split()) == expected | self._edits
-        fix = f"cart:fix{len(sh(self._origin, f'git show {head}:cart').split())}"
-        assert self._lines("topic") == expected | {fix}
-        assert sh(self._origin, f"git rev-list topic..{head}") == ""
-        assert len(sh(self._origin, f"git rev-list {head}..topic").split()) == len(self._unpushed) + 1
-        assert "secret" not in sh(self._origin, "git log -p --all") + json.dumps(self._forge.pulls)
-        assert (len(self._forge.pulls), sh(self._origin, "git rev-parse main").strip()) == (1, main)
-        assert self._git("git status -s; git restore notes") == " M notes\n" * len(self._edits)
+        fix = f"cart:fix{len(sh(self.origin, f'git show {head}:cart').split())}"
+        assert self.lines("topic") == expected | {fix}
+        assert sh(self.origin, f"git rev-list topic..{head}") == ""
+        assert len(sh(self.origin, f"git rev-list {head}..topic").split()) == len(self._unpushed) + 1
+        assert "secret" not in sh(self.origin, "git log -p --all") + json.dumps(self.forge.pulls)
+        assert (len(self.forge.pulls), sh(self.origin, "git rev-parse main").strip()) == (1, main)
+        assert self.git("git status -s; git restore notes") == " M notes\n" * len(self._edits)
         self._unpushed, self._edits, self._conversation = set(), set(), task.get("conversation") or task["id"]
 
-    def _run(self, named: list[str]):
-        self._forge.update(**RED)
-        return self._cli("pr", "fix", *named, "--type", "fixer", "--pr", "--pr-allow", "unpushed", "--json")
+    def run(self, named: list[str]):
+        self.forge.update(**RED)
+        return self.cli("pr", "fix", *named, "--type", "fixer", "--pr", "--pr-allow", "unpushed", "--json")
 
-    def _submit(self, script: str, *more: str) -> str:
-        return self._cli.json("task", "submit", "--type", "fixer", "--repo", ".", "--text", f"true; {script}", *more)[
+    def submit(self, script: str, *more: str) -> str:
+        return self.cli.json("task", "submit", "--type", "fixer", "--repo", ".", "--text", f"true; {script}", *more)[
             "id"
         ]
 
-    def _lines(self, commit: str) -> set[str]:
-        return {line.partition(":")[2] for line in sh(self._origin, f"git grep . {commit}").split()}
+    def lines(self, commit: str) -> set[str]:
+        return {line.partition(":")[2] for line in sh(self.origin, f"git grep . {commit}").split()}
 
-    def _git(self, script: str) -> str:
+    def git(self, script: str) -> str:
         return sh(self.shop, script)
 
 
@@ -164,3 +170,49 @@ def test_a_fix_starts_from_the_head_and_pushes_nothing_else(world, seed):
     world.open(OPENERS[seed % len(OPENERS)])
     for _ in range(ROUNDS):
         world.round()
+
+
+@pytest.mark.parametrize("seed", [0])
+def test_a_fix_is_rebased_onto_a_push_during_the_turn(world, monkeypatch):
+    def commit(self):
+        world.forge.teammate("echo late > late; git add late; git commit -q --amend -m late; git push -qf", "topic")
+        return original(self)
+
+    world.open("agent")
+    (first,) = world.cli.json("conversation", "list")["conversations"][:1]
+    original = Conversation.commit
+    monkeypatch.setattr(Conversation, "commit", commit)
+    task = json.loads(world.run([]).out)
+    assert task["conversation"] == first["id"]
+    assert sh(world.origin, "git log --format=%s main..topic~").split() == ["late"]
+    assert task["branch"]["commits"][0]["id"] == sh(world.origin, "git rev-parse topic").strip()
+
+
+@pytest.mark.parametrize("seed", [0])
+def test_a_push_that_would_fail_is_reported_before_the_turn(world):
+    world.open("user")
+    before = len(world.cli.json("task", "list")["tasks"])
+    world.git("git config remote.origin.receivepack false")
+    assert "cannot push" in json.loads(world.run([]).out)["error"]["message"]
+    world.git("git config --unset remote.origin.receivepack; git commit -qm mine --allow-empty")
+    assert "--pr-allow unpushed" in world.cli("pr", "fix", "--type", "fixer", "--pr").error(1)
+    assert len(world.cli.json("task", "list")["tasks"]) == before
+
+
+@pytest.mark.parametrize("seed", [0])
+def test_the_chat_leaves_an_unrelated_conversation_and_updates_a_teammates_pull_request(world, home):
+    world.open("teammate")
+    world.forge.update(**RED)
+    world.git("echo private > excluded")
+    with Client(home.directory) as client:
+        chat = Conversation(client, type="fixer", repo=world.shop, exclude="excluded")
+        experiment = chat.send("true; echo secret > experiment")
+        experiment.wait()
+        user = Mock(choose=AsyncMock(return_value=0), busy=nullcontext)
+        seen = asyncio.run(request_fix(user, chat, again=False)).send(chat).result(120)
+        assert set(seen.split()) == world.lines("topic")
+        typed(chat, "commit", "Fix it")
+        typed(chat, "pr", "", "Yes")
+        assert [change.path for change in Conversation(client, experiment.id).changes()] == ["experiment"]
+    assert sh(world.origin, "git log --format=%s main..topic").splitlines() == ["Fix it", "work"]
+    assert len(world.forge.pulls) == 1

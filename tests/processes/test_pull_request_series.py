@@ -96,7 +96,7 @@ class Series:
         if self._by_chat:
             typed(self._chat, "commit", "--hooks Work", "Yes")
             sh(self._shop, f"sed -i '1i unfinished' {' '.join(FILES)}")
-            told = typed(self._chat, "pr", "", "Go on without it", "Yes")
+            told = typed(self._chat, "pr", "", "Continue without it", "Yes")
             assert sh(self._shop, "git diff | grep '^[-+][a-z]'; git restore .").split() == ["+unfinished"] * len(
                 FILES
             )

@@ -40,10 +40,10 @@ SHOWN_LINES = 8  # of a log
 _OUTCOMES = {
     "failed": "failed",
     "timed_out": "timed out",
-    "cancelled": "was cancelled",
-    "action_required": "is waiting for manual action",
-    "running": "is queued or running",
-    "unknown": "has an unknown result",
+    "cancelled": "cancelled",
+    "action_required": "waiting for manual action",
+    "running": "queued or running",
+    "unknown": "result unknown",
 }
 
 
@@ -102,12 +102,13 @@ def prepare(conversation: Conversation, fix: Fix, tell: Callable[[str], None]) -
     status, to = fix.status, fix.status.to
     status.checkout.check(fix.merges)
     status.checkout.run()
-    if why := _why_not_continued(conversation, status):
+    why = _why_not_continued(conversation, status)
+    conflicts = start_merge(to.top, to.base_commit, status.base) if fix.merges else []
+    if why:
         tell(f"Starting a new conversation, because {why}")
         conversation._begin_again(dismiss=False)
     if conversation.task is not None:
         origins.move_to_branch(work_of(conversation.info()["last_turn"]), to.local_branch)
-    conflicts = start_merge(to.top, to.base_commit, status.base) if fix.merges else []
     return FixMessage(fix.prompt(conflicts), fix=fix, conflicts=conflicts)
 
 
@@ -116,13 +117,11 @@ def commit_fix(conversation: Conversation, tell: Callable[[str], None], *, promp
 
     Raises ZenmeshError.
     """
-    work = conversation._finished_work()
-    top = git.top_of(conversation._place(work._roots()[0].hex()))
-    to = find_pull_request(top, conversation.id or "", prefer_owner=True, prompts=prompts)
-    if not to.is_start:
-        raise UsageError(f"nothing was committed, because you switched branches: run `git switch {to.local_branch}`")
+    if switch := conversation.switch():
+        raise UsageError(f"nothing was committed, because you switched branches: run `git switch {switch.was}`")
     branch = conversation.commit()
-    checkout = Checkout(to)
+    top = git.top_of(conversation._place(conversation._finished_work()._roots()[0].hex()))
+    checkout = Checkout(find_pull_request(top, conversation.id or "", prompts=prompts))
     checkout.check()
     for step in checkout.steps():
         tell(step)

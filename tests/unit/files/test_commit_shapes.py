@@ -145,7 +145,7 @@ def test_her_own_merge_is_concluded_with_the_agents_resolution(talk):
     theirs = talk.at_home("echo draft >> c; git rev-parse origin/main").strip()
     assert start_merge(talk.home, theirs, "origin/main") == start_merge(talk.home, theirs, "origin/main") == ["b"]
     talk.work("echo new > n")
-    with pytest.raises(files.DirectoryError, match="conflict in b, and `git add` that"):
+    with pytest.raises(files.DirectoryError, match="conflict in b, and `git add` the result"):
         talk.commit()
     talk.work("echo more >> b")
     with pytest.raises(files.DirectoryError, match=r"resolve the conflict in b$"):

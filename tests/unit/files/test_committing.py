@@ -90,7 +90,8 @@ def test_her_edit_of_the_agents_lines_is_committed_with_them_and_named(talk):
     talk.at_home("sed -i s/theirs/better/ a")
     assert (talk.commit(), talk.changed("show --format=")) == (["one"], ["+better"])
     assert talk.told == [
-        "a is committed with your edits, since they touch the agent's. These lines are not the agent's: `+better`"
+        "a was committed with your edits, because they overlap the agent's. "
+        "These lines are not the agent's: `+better`"
     ]
 
 
@@ -113,7 +114,7 @@ def test_the_commits_go_on_top_of_a_pull_and_run_no_hook(talk):
 @pytest.mark.parametrize(
     ("command", "why"),
     [
-        ("git switch -q --detach", "you are on no branch"),
+        ("git switch -q --detach", "HEAD is detached"),
         ("git stash -q; git commit -qm x --allow-empty; git rebase -q --exec false HEAD~ || true", "your rebase"),
         ("git stash -q; echo mine >> a; git commit -qam x; git stash pop || true", "that `git status` shows"),
         ("echo '<<<<<<< yours' >> a", "resolve the conflict in a"),
@@ -195,7 +196,7 @@ def test_a_commit_that_was_stopped_before_it_moved_the_branch_is_made_again(talk
     talk.at_home("rm .git/refs/heads/*.lock")
     assert talk.commit(message="unused") == ["one"]
     assert (talk.changed("show --format="), talk.changed("diff --cached")) == (["+theirs"], ["+staged"])
-    assert talk.heard("its messages stay")
+    assert talk.heard("your message was not used")
 
 
 @pytest.mark.long
@@ -277,7 +278,7 @@ def test_her_own_message_is_not_rewritten_by_the_masker(talk):
     talk.work("echo 1 >> a; git commit -qam 'Use postgres'; echo 2 >> b")
     subjects = talk.commit("Upgrade postgres", mask=lambda text: text.replace("postgres", "[masked]"))
     assert subjects == ["Use [masked]", "Upgrade postgres"]
-    assert talk.heard("your message seems to have a secret")
+    assert talk.heard("appears to contain a secret")
 
 
 @pytest.mark.long
@@ -286,11 +287,11 @@ def test_her_lines_that_a_hook_stages_are_named(talk):
     gone = LINES.splitlines()[2]
     talk.work("echo theirs >> a; echo new > n")
     talk.commit(own=hook(talk, "git add a b; git rm -q --cached n"))
-    hooks = "is committed as a hook has staged it. These lines are not the agent's:"
+    hooks = "was committed as a hook staged it. These lines are not the agent's:"
     assert talk.told == [
         f"a {hooks} `+debug`, `-{gone}`",
         f"b {hooks} `+mine`",
-        "n was taken out by a hook: not committed",
+        "n was removed from the commit by a hook: not committed",
         "n still has uncommitted changes",
     ]
 
@@ -303,5 +304,5 @@ def test_her_lines_are_named_after_a_second_try_and_so_is_a_file_that_she_has_re
     talk.commit(whole={b"a"})
     assert talk.told == [
         "b lacks the agent's change in your files, or git ignores it: not committed",
-        "a is committed as your files have it. These lines are not the agent's: `+debug`",
+        "a was committed as it is in your working tree. These lines are not the agent's: `+debug`",
     ]

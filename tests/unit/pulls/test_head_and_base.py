@@ -1,5 +1,8 @@
 """The choice of head and base, and the contents of the next pull request. Plain git is the oracle."""
 
+import re
+from types import SimpleNamespace
+
 import pytest
 
 from tests.support.small_forge import SmallForge
@@ -7,10 +10,11 @@ from tests.support.trees import repository, sh, write
 from zenmesh import OperationFailed, UsageError
 from zenmesh.conversation.pulls.description import Facts
 from zenmesh.conversation.pulls.destination import Destination, PullRequestOptions
-from zenmesh.conversation.pulls.finding import Finder
+from zenmesh.conversation.pulls.finding import Finder, find_pull_request
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.pull import NothingNew, Pull, publish
 from zenmesh.conversation.pulls.remotes import Remotes
+from zenmesh.conversation.pulls.sources import task_facts
 from zenmesh.conversation.pulls.work import Work
 from zenmesh.handover.masking import Secrets
 
@@ -95,7 +99,7 @@ def test_users_branch_remains_the_head_after_a_reviewer_commits_to_it(repo, forg
 def test_the_pull_request_of_a_task_is_found_from_the_branch_it_began_on(repo, forge, start):
     sh(repo, "git branch own")
     publish([built(repo, FIRST, "one", start)])
-    assert Finder(repo, "talk", Secrets(), PullRequestOptions()).current().open.number == 1
+    assert find_pull_request(repo, "talk").open.number == 1
 
 
 @pytest.mark.parametrize("remote", ["../fork", "carol"])
@@ -205,3 +209,24 @@ def test_the_earlier_pull_requests_of_a_conversation_keep_their_order(repo, forg
     publish([user_pull(repo, f"git switch -qc one; {FIRST}")])
     publish([user_pull(repo, f"git switch -qc two main; {SECOND}")])
     assert [one.url for one in found(repo, branch="three").earlier] == [one["url"] for one in forge.pulls]
+
+
+def test_each_pull_request_shows_its_own_cost_across_conversations(repo, forge):
+    def publish_turns(owner, script, *dollars):
+        """Publish as a conversation whose turns had these costs, and return the total in the description."""
+        turns = [
+            {"id": f"{owner}{usd}", "state": "FAILED", "swarm": "", "cost": {"usd": usd, "unpriced_tokens": 0}}
+            for usd in dollars
+        ]
+        shown = {"turns": turns, "usage": None, "cost": {"usd": sum(dollars), "unpriced_tokens": 0}}
+        session = SimpleNamespace(retry=lambda *_: shown)
+        task = SimpleNamespace(id=turns[-1]["id"], info={"state": "DONE", "swarm": ""}, _session=session)
+        tip = sh(repo, f"{script}; git rev-parse HEAD").strip()
+        to = found(repo, owner)
+        publish([Pull(to, Work(tip, (), (), task_facts(task, (), to)[0], is_user_branch=True))])
+        return re.findall(r"About \$(\d+)", forge.pulls[-1]["body"])
+
+    assert publish_turns("one", f"git switch -qc fix; {FIRST}", 1, 2) == ["3"]
+    assert publish_turns("two", MINE, 40) == ["43"]
+    forge.merge("squash")
+    assert publish_turns("one", SECOND, 1, 2, 500) == ["500"]
