@@ -471,7 +471,8 @@ def test_pull_request_lifecycle(nodes, shop):
         choose("Send this to the agent: the conflict with origin/main?")
         chat.shows("to apply")
         chat.enter("/commit")
-        choose("The first commit concludes your merge")
+        chat.shows("The first commit concludes your merge")
+        choose("Commit with this message?")
         chat.shows("Made 2 commits on add-my-line")
         assert "takes away" not in chat.text
 
