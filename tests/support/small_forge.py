@@ -1,4 +1,4 @@
-"""A forge for remotes that are directories: a user's own command, and a teammate who merges with plain git."""
+"""A forge for remotes that are local directories: a custom command, and a teammate who merges with plain git."""
 
 from __future__ import annotations
 
@@ -48,6 +48,11 @@ class SmallForge:
         number = len(self.pulls) + 1
         pull = {"number": number, "url": f"http://localhost/{number}", "state": "open", "title": "", "body": ""}
         self._file.write_text(json.dumps([*self.pulls, pull | fields]))
+
+    def update(self, **fields: object) -> None:
+        """Set fields of the last pull request, such as its `checks`."""
+        *others, pull = self.pulls
+        self._file.write_text(json.dumps([*others, pull | fields]))
 
     def teammate(self, script: str, branch: str = "main") -> str:
         """Run a script in Eve's clone, and push the branch."""

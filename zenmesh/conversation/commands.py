@@ -122,10 +122,10 @@ async def _branch(user: User, conversation: Conversation, name: str) -> None:
 async def _pr(user: User, conversation: Conversation, line: str) -> UserMessage | None:
     from zenmesh.conversation import feedback
     from zenmesh.conversation.publishing import publish
-    from zenmesh.conversation.pulls.destination import Wishes
+    from zenmesh.conversation.pulls.destination import PullRequestOptions
 
     if line.split() in (["fix"], ["fix", "--again"]):  # to push a branch named "fix", also specify its base
-        return await feedback.hand_over(user, conversation, again=line != "fix")
+        return await feedback.request_fix(user, conversation, again=line != "fix")
     words, draft = _words(line, "--draft", "--title")
     title = ""
     if "--title" in words[:-1]:
@@ -139,9 +139,9 @@ async def _pr(user: User, conversation: Conversation, line: str) -> UserMessage 
     if not words:
         with suppress(ZenmeshError):  # no pull request exists yet, or the push will report the same error
             await feedback.show(user, conversation)
-    wishes = Wishes("".join(words[:1]) or None, "".join(words[1:]) or None, draft=draft)
+    options = PullRequestOptions("".join(words[:1]) or None, "".join(words[1:]) or None, draft=draft)
     with _advising("/apply"):
-        prompt = await publish(user, conversation, wishes, title)
+        prompt = await publish(user, conversation, options, title)
     return UserMessage(prompt) if prompt else None
 
 

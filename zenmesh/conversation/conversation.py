@@ -393,7 +393,7 @@ class Conversation:
         row = self._client.call("conversation/rewind", {"task": turn["id"]})
         self.task = self._client.task(row["id"])
 
-    def _begin_again(self) -> None:
+    def _begin_again(self, *, dismiss: bool = True) -> None:
         """Discard all turns. The node carries their settings over, except for those that select the files."""
         from zenmesh.files import has_history
         from zenmesh.files.borrower import origins
@@ -406,7 +406,7 @@ class Conversation:
             if last.get("repo") and has_history(bytes.fromhex(sent), self._client._session.chunks()):
                 options["history"] = True
         self._replaced = last["id"] if "limits" in last else None  # older nodes do not store a turn's settings
-        if "dismissed" in last:
+        if dismiss and "dismissed" in last:
             self._client.call("conversation/dismiss", {"conversation": last["id"]})
         self.id = self.task = None
 

@@ -1,4 +1,7 @@
-"""`--pr`: its options, the question before a push, and the result. `zenmesh/conversation/pulls` does the work."""
+"""The `--pr` options, the confirmation before a push, and the output.
+
+The logic is in `zenmesh.conversation.pulls`.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ from zenmesh.client.task import optional_path
 
 if TYPE_CHECKING:
     from zenmesh import Plan
-    from zenmesh.conversation.pulls.destination import Wishes
+    from zenmesh.conversation.pulls.destination import PullRequestOptions
     from zenmesh.conversation.pulls.pull import Pull, PullRequest
     from zenmesh.files import Branch
     from zenmesh.plans.plan_file import PlanFile
@@ -30,49 +33,52 @@ if TYPE_CHECKING:
 KINDS = ("ci", "uncommitted", "unpushed", "messages", "hook", "removed", "private")
 
 PrOption = Annotated[bool, typer.Option("--pr", help="Push the branch, and open or update its pull request.")]
-DraftOption = Annotated[bool, typer.Option("--pr-draft", help="With --pr: open it as a draft.")]
+DraftOption = Annotated[bool, typer.Option("--pr-draft", help="With --pr: open the pull request as a draft.")]
 BaseOption = Annotated[
-    str | None, typer.Option("--pr-base", metavar="BRANCH", help="With --pr: its base, such as dev or upstream/main.")
+    str | None,
+    typer.Option("--pr-base", metavar="BRANCH", help="With --pr: the base branch, for example dev or upstream/main."),
 ]
 AllowOption = Annotated[
     list[str] | None,
-    typer.Option("--pr-allow", metavar="KIND", help="With --pr: do not ask about this, such as ci. Repeatable."),
+    typer.Option(
+        "--pr-allow", metavar="KIND", help="With --pr: push despite this kind of concern, for example ci. Repeatable."
+    ),
 ]
 
 
 @dataclass(frozen=True, slots=True)
 class Publisher:
-    """Opens the pull requests of one command. Each `check_…` raises before the work if that could not be done."""
+    """Opens the pull requests of one command. The `check_*` methods report problems before any work is paid for."""
 
-    wishes: Wishes
+    options: PullRequestOptions
     allowed: frozenset[str]
 
     @classmethod
     def of(
         cls, pr: bool, branch: str | None, base: str | None, allow: Sequence[str] | None, draft: bool = False
     ) -> Publisher | None:
-        """Check the options. Return None without `--pr`."""
+        """Validate the options. Return None without `--pr`."""
         if not pr:
             if base is not None or allow or draft:
-                raise UsageError("--pr-draft, --pr-base and --pr-allow need --pr")
+                raise UsageError("--pr-draft, --pr-base and --pr-allow require --pr")
             return None
-        from zenmesh.conversation.pulls.destination import Wishes
+        from zenmesh.conversation.pulls.destination import PullRequestOptions
 
         allowed = frozenset(kind.strip() for one in allow or () for kind in one.split(","))
         if unknown := sorted(allowed.difference(KINDS)):
-            raise UsageError(f"--pr-allow {unknown[0]}: there are {', '.join(KINDS)}")
-        return cls(Wishes(branch, base, prompts=_has_user(), draft=draft), allowed)
+            raise UsageError(f"unknown value for --pr-allow: {unknown[0]}. Choose from {', '.join(KINDS)}")
+        return cls(PullRequestOptions(branch, base, prompts=_has_user(), draft=draft), allowed)
 
     def check_task(self, turn: Task | None, repo: StrPath | None, *, may_exist: bool = False) -> None:
-        """With `may_exist`, the task and its branch may be there already, so the branch's name is not judged."""
+        """With `may_exist`, the task and its branch may already exist, so the branch name is not checked."""
         from zenmesh.conversation.pulls import sources
-        from zenmesh.conversation.pulls.destination import Wishes
+        from zenmesh.conversation.pulls.destination import PullRequestOptions
 
         if repo is None and turn is None:
-            raise UsageError("--pr needs a repository: add --repo DIR")
-        wishes = Wishes(None, self.wishes.base, self.wishes.prompts) if may_exist else self.wishes
-        with explained():
-            to = sources.task_destination(turn, optional_path(repo), wishes)
+            raise UsageError("--pr requires a repository: add --repo DIR")
+        options = PullRequestOptions(None, self.options.base, self.options.prompts) if may_exist else self.options
+        with as_directory_error():
+            to = sources.task_destination(turn, optional_path(repo), options)
             sources.local_name(to)
         if not may_exist:
             warn(f"the pull request will go {to}")
@@ -80,12 +86,12 @@ class Publisher:
     def task(
         self, task: Task, repo: StrPath | None, source: str | None = None, include: Sequence[str] = ()
     ) -> Result:
-        """Make the branch and its pull request, and return both as JSON fields."""
+        """Create the branch and its pull request, and return both as JSON fields."""
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.pull import NothingNew, Pull
 
-        with explained(f"`zenmesh task apply {task.id[:8]} --pr`"):
-            to = sources.task_destination(task, optional_path(repo), self.wishes)
+        with as_directory_error(f"`zenmesh task apply {task.id[:8]} --pr`"):
+            to = sources.task_destination(task, optional_path(repo), self.options)
             branch, work = sources.task_work(task, to, optional_path(repo), source, include)
             try:
                 pulls = [Pull(to, work)] if work.tip else []
@@ -101,16 +107,18 @@ class Publisher:
 
     def check_plan(self, file: PlanFile) -> None:
         from zenmesh.conversation.pulls import sources
-        from zenmesh.conversation.pulls.destination import Ended
+        from zenmesh.conversation.pulls.destination import PullRequestEnded
 
         if not (places := dict.fromkeys(step.repo for step in file.steps if step.repo)):
-            raise UsageError("--pr needs a step with a repo. The owner of a project opens her own pull request")
+            raise UsageError(
+                "--pr requires a step with a `repo`. For a step in another project, its owner opens the pull request"
+            )
         ended = []
         for place in places:
-            with explained(place=place):
+            with as_directory_error(place=place):
                 try:
-                    warn(f"a pull request will go {sources.plan_destination(file, place, None, self.wishes)}")
-                except Ended as error:
+                    warn(f"a pull request will go {sources.plan_destination(file, place, None, self.options)}")
+                except PullRequestEnded as error:
                     ended.append(error)
         if len(ended) == len(places):
             raise UsageError(f'{ended[0]}, as branch = "NAME" at the top of {file.path}')
@@ -121,15 +129,15 @@ class Publisher:
         return sources.plan_branches(plan)
 
     def plan(self, plan: Plan, file: PlanFile, branches: dict[str, Branch]) -> dict[str, PullRequest]:
-        """Return the pull requests by directory. None is pushed before all are allowed."""
+        """Return the pull requests by directory. Nothing is pushed until all of them are approved."""
         from zenmesh.conversation.pulls import sources
-        from zenmesh.conversation.pulls.destination import Ended
+        from zenmesh.conversation.pulls.destination import PullRequestEnded
         from zenmesh.conversation.pulls.pull import Pull
 
         pulls, links = dict[str, Pull](), list[str]()
-        with explained(f"`zenmesh plan run {file.path} --keep-base --pr`"):
-            for one in sources.plan_works(plan, file, branches, self.wishes):
-                if isinstance(one, Ended):
+        with as_directory_error(f"`zenmesh plan run {file.path} --keep-base --pr`"):
+            for one in sources.plan_works(plan, file, branches, self.options):
+                if isinstance(one, PullRequestEnded):
                     warn(str(one))
                     links.append(one.url)
                 else:
@@ -140,15 +148,15 @@ class Publisher:
     def check_review(self, review: Result, base: str) -> None:
         from zenmesh.conversation.pulls import sources
 
-        with explained():
-            sources.review_destination(cast("Review", review), base, self.wishes)
+        with as_directory_error():
+            sources.review_destination(cast("Review", review), base, self.options)
 
     def review(self, review: Result, base: str) -> PullRequest:
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.pull import Pull
 
-        with explained(f"The review stays accepted. `zenmesh review accept {review['id'][:8]} --pr`"):
-            to = sources.review_destination(cast("Review", review), base, self.wishes)
+        with as_directory_error(f"The review stays accepted. `zenmesh review accept {review['id'][:8]} --pr`"):
+            to = sources.review_destination(cast("Review", review), base, self.options)
             return self._publish([Pull(to, sources.review_work(cast("Review", review), to))])[0]
 
     def _publish(self, pulls: list[Pull], links: Sequence[str] = ()) -> list[PullRequest]:
@@ -163,11 +171,11 @@ class Publisher:
             for text in (*(f"before the push: {one.text}" for one in pull.concerns), *pull.news()):
                 warn(f"{pull.to.target.path}: {text}" if len(pulls) > 1 else text)
             if any(one.kind not in self.allowed for one in pull.concerns):
-                warn(f"to read the branch: {pull.log_command}")
+                warn(f"to review the branch, run: {pull.log_command}")
         kinds = [kind for kind in KINDS if any(one.kind == kind for pull in pulls for one in pull.concerns)]
         if not (self.allowed.issuperset(kinds) or _agrees()):
             raise OperationFailed(
-                f"nothing was pushed. Read the branch, then allow that: --pr-allow {','.join(kinds)}"
+                f"nothing was pushed. Review the branch, then repeat the command with --pr-allow {','.join(kinds)}"
             )
         return publish(pulls, links)
 
@@ -186,15 +194,16 @@ def _agrees() -> bool:
         return False
     import termios
 
-    termios.tcflush(sys.stdin, termios.TCIFLUSH)  # what was typed while the agent worked is no answer
+    # Input typed while the agent was working must not count as an answer.
+    termios.tcflush(sys.stdin, termios.TCIFLUSH)
     print("Push it? [y/N] ", end="", file=sys.stderr, flush=True)
     return sys.stdin.readline().strip().lower() in ("y", "yes")
 
 
 @contextmanager
-def explained(again: str = "", place: Path | None = None) -> Iterator[None]:
-    """Add the repository to an error, or the command that goes on without new work."""
-    from zenmesh.conversation.pulls.destination import Ended
+def as_directory_error(again: str = "", place: Path | None = None) -> Iterator[None]:
+    """Add the repository, or the command that retries without another turn, to an error message."""
+    from zenmesh.conversation.pulls.destination import PullRequestEnded
 
     try:
         yield
@@ -202,5 +211,5 @@ def explained(again: str = "", place: Path | None = None) -> Iterator[None]:
         kind = UsageError if isinstance(error, UsageError) else OperationFailed
         if error.retry_after_s is not None:
             raise
-        advice = ", with --branch NAME" * isinstance(error, Ended) + f". {again} tries again" * bool(again)
+        advice = ", with --branch NAME" * isinstance(error, PullRequestEnded) + f". {again} tries again" * bool(again)
         raise kind(f"{f'{place}: ' if place else ''}{str(error).rstrip('.')}{advice}") from error

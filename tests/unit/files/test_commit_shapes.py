@@ -145,20 +145,15 @@ def test_users_merge_is_concluded_with_the_agents_resolution(talk):
     theirs = talk.at_home("echo draft >> c; git rev-parse origin/main").strip()
     assert start_merge(talk.home, theirs, "origin/main") == start_merge(talk.home, theirs, "origin/main") == ["b"]
     talk.work("echo new > n")
-    with pytest.raises(files.DirectoryError, match="conflict in b, and `git add` that"):
+    with pytest.raises(files.DirectoryError, match="conflict in b, and `git add` the result"):
         talk.commit()
     talk.work("echo more >> b")
     with pytest.raises(files.DirectoryError, match=r"resolve the conflict in b$"):
         talk.commit()
     talk.work(f"{RESOLVE}; echo y >> mate; git commit -qam resolved")
-    assert talk.commit() == ["Merge origin/main into topic"]
-    assert talk.at_home("git rev-parse HEAD^2; git diff --name-only HEAD^2 HEAD").split() == [
-        theirs,
-        "a",
-        "b",
-        "mate",
-        "n",
-    ]
+    assert talk.commit("Follow the review") == ["Merge origin/main into topic", "Follow the review"]
+    assert talk.at_home("git rev-parse HEAD~^2; git diff --name-only HEAD~^2 HEAD~").split() == [theirs, "a", "b"]
+    assert talk.changed("show --format= HEAD") == ["+y", "+new"]
     assert (status(talk), talk.commit()) == (" M c\n", [])
     talk.work("echo 2 >> n")
     assert (talk.commit(), status(talk)) == (["the prompt"], " M c\n")

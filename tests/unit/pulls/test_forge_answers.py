@@ -1,4 +1,4 @@
-"""What the forges make of answers in the shapes of their API documents. Nothing is called."""
+"""Parsing of forge responses, in the shapes that their API documentation gives. No server is called."""
 
 from dataclasses import replace
 from types import SimpleNamespace
@@ -7,10 +7,10 @@ import httpx
 import pytest
 
 from zenmesh import OperationFailed
-from zenmesh.conversation.pulls.forges import Check, Found, GitHub, gitea
+from zenmesh.conversation.pulls.forges import Check, GitHub, GitLab, PullRequestInfo, gitea
 from zenmesh.conversation.pulls.remotes import Remote
 
-FOUND = Found(1, "https://forge.example.org/1", "open", "main", "", "")
+FOUND = PullRequestInfo(1, "https://forge.example.org/1", "open", "main", "", "")
 REMOTE = Remote("origin", "forge.example.org", "team/shop", "origin")
 PROGRAMS = SimpleNamespace(find=list)
 SERVER = "https://forge.example.org"
@@ -41,7 +41,13 @@ def test_a_failure_on_github_counts_until_its_own_workflow_has_run_again(monkeyp
             row | {"id": id_, "check_suite": {"id": id_}, "name": name, "conclusion": end} for id_, name, end in jobs
         ],
         "workflow_runs": [
-            {"id": id_, "check_suite_id": id_, "workflow_id": workflow, "event": "pull_request"}
+            {
+                "id": id_,
+                "check_suite_id": id_,
+                "workflow_id": workflow,
+                "event": "pull_request",
+                "conclusion": "success",
+            }
             for id_, workflow in workflows.items()
         ],
     }
@@ -51,7 +57,104 @@ def test_a_failure_on_github_counts_until_its_own_workflow_has_run_again(monkeyp
     assert states == [("test", "failed"), ("test", "passed"), ("title", "passed")]
 
 
-def test_a_second_verdict_on_gitea_hides_nothing_of_the_first(monkeypatch):
+def forge_with(monkeypatch, kind, answers):
+    """Return a forge whose endpoints answer by the end of their path. All others are forbidden."""
+
+    def api(self, method, path, fields=None, remote=""):
+        for end, answer in answers.items():
+            if path.partition("?")[0].endswith(end):
+                return answer
+        raise OperationFailed("HTTP 403")
+
+    monkeypatch.setattr(kind, "_api", api)
+    monkeypatch.setattr(GitHub, "_names", ("team/shop", "team/shop"))
+    monkeypatch.setattr(GitLab, "_projects", (1, 1, ""))
+    return kind(PROGRAMS, ["program"], REMOTE, REMOTE, "topic")
+
+
+RUN = {"id": 5, "name": "ci.yml", "check_suite_id": 1, "workflow_id": 1, "event": "push"}
+JOB = {"id": 7, "name": "tests", "app": None, "output": {}, "html_url": None, "check_suite": {"id": 1}}
+
+
+@pytest.mark.parametrize(
+    ("run", "job", "expected"),
+    [
+        ("success", "success", ["passed"]),
+        ("cancelled", "cancelled", ["cancelled"]),
+        ("failure", "timed_out", ["timed_out"]),
+        ("success", "stale", ["unknown"]),
+        (None, "success", ["passed", "running"]),  # its later jobs do not exist yet
+        ("startup_failure", "", ["failed"]),
+        ("action_required", "", ["action_required"]),
+    ],
+)
+def test_only_success_passes_on_github(monkeypatch, run, job, expected):
+    answers = {
+        "actions/runs": {"workflow_runs": [RUN | {"conclusion": run}]},
+        "check-runs": {"check_runs": [JOB | {"conclusion": job}] * bool(job)},
+        "jobs": {"jobs": []},
+        "status": {"statuses": []},
+    }
+    assert [one.state for one in forge_with(monkeypatch, GitHub, answers).checks(FOUND, "head")] == expected
+
+
+def test_a_forbidden_endpoint_on_github_hides_no_other_check(monkeypatch):
+    answers = {
+        "actions/runs": {"workflow_runs": [RUN | {"conclusion": "failure"}]},
+        "runs/5/jobs": {"jobs": [JOB | {"conclusion": "failure"}]},
+        "status": {
+            "statuses": [{"id": 1, "context": "lint", "state": "success", "target_url": "", "description": ""}]
+        },
+    }
+    forge = forge_with(monkeypatch, GitHub, answers)
+    assert [(one.state, one.job) for one in forge.checks(FOUND, "head")] == [
+        ("failed", "7"),
+        ("passed", ""),
+        ("unknown", ""),
+    ]
+    assert len(forge.warnings) == 1
+
+
+def test_approvals_and_hidden_comments_on_github_are_skipped(monkeypatch):
+    reviews = [
+        ("carol", "CHANGES_REQUESTED"),
+        ("dave", "CHANGES_REQUESTED"),
+        ("carol", "APPROVED"),
+        ("carol", "COMMENTED"),
+        ("eve", "COMMENTED"),
+    ]
+    rows = [
+        {
+            "id": id_,
+            "node_id": str(id_),
+            "user": {"login": user},
+            "state": state,
+            "body": "text",
+            "author_association": "NONE",
+        }
+        for id_, (user, state) in enumerate(reviews)
+    ]
+    answers = {"reviews": rows, "graphql": {"data": {"nodes": [None, {"id": "1"}, {"id": "4", "isMinimized": True}]}}}
+    assert [one.id for one in forge_with(monkeypatch, GitHub, answers).comments(FOUND)] == ["1", "3"]
+
+
+@pytest.mark.parametrize(
+    ("job", "expected"),
+    [
+        ({"status": "canceled"}, ["cancelled"]),
+        ({"status": "failed", "failure_reason": "job_execution_timeout"}, ["timed_out"]),
+        ({"status": "manual"}, ["action_required"]),
+        ({"status": "manual", "allow_failure": True}, ["skipped", "running"]),
+        ({"status": "of a later version"}, ["unknown"]),
+    ],
+)
+def test_only_success_passes_on_gitlab(monkeypatch, job, expected):
+    pipeline = {"id": 5, "project_id": 1, "sha": "head", "ref": "topic", "status": "running", "web_url": ""}
+    answers = {"merge_requests/1": {"head_pipeline": pipeline}, "jobs": [JOB | {"web_url": ""} | job], "bridges": []}
+    assert [one.state for one in forge_with(monkeypatch, GitLab, answers).checks(FOUND, "head")] == expected
+
+
+def test_second_review_on_gitea_does_not_hide_the_first(monkeypatch):
     row = {"user": {"login": "carol"}, "created_at": None, "path": "a", "original_position": 0, "resolver": None}
     review = row | {"state": "REQUEST_CHANGES", "dismissed": True, "submitted_at": None, "commit_id": ""}
     reviews = [
@@ -76,7 +179,7 @@ def test_a_second_verdict_on_gitea_hides_nothing_of_the_first(monkeypatch):
         (SERVER, "https://other.example.org", SERVER),
     ],
 )
-def test_only_a_redirect_to_https_on_the_same_host_moves_a_gitea(monkeypatch, asked, moved, taken):
+def test_only_a_same_host_https_redirect_changes_the_gitea_url(monkeypatch, asked, moved, taken):
     def serve(request):
         if str(request.url).startswith(asked):
             return httpx.Response(301, headers={"Location": moved + request.url.path})

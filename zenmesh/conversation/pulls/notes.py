@@ -1,6 +1,6 @@
-"""Remembers what zenmesh has pushed, so that it knows its own commits from those of others.
+"""Records what zenmesh has pushed, so that it can tell its own commits from other people's.
 
-Like the notes of `origins.py`, these are the user's. Without its note, a branch counts as somebody else's.
+The records are stored in the user's state directory. A branch without a record counts as somebody else's.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import os
 from dataclasses import dataclass, field
 from hashlib import sha256
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -16,12 +17,12 @@ from zenmesh.common.structs import prepare
 from zenmesh.files.borrower import origins
 from zenmesh.files.git import git
 
-HERS = "the user's branches"  # the owner of a second note about each, for her later conversations
+USER_BRANCHES = "the user's branches"  # owns a second record of each, for later conversations; this string is stored
 
 
 @dataclass
-class Pushed:
-    """One branch. Commits are noted before the push, so some may never have arrived."""
+class PushRecord:
+    """The pushes to one branch. Commits are recorded before the push, so some may never have reached the remote."""
 
     source: str = ""  # the names of the remotes
     target: str = ""
@@ -29,29 +30,55 @@ class Pushed:
     url: str = ""
     start: str = ""  # the user's branch on which the work began
     tips: list[str] = field(default_factory=list)  # each version of the work, the oldest first
-    commits: list[str] = field(default_factory=list)  # all that the remote got from zenmesh
-    last: str = ""  # the last of `tips` that has arrived
-    fork: str = ""  # the commit of the base that the work is on
+    commits: list[str] = field(default_factory=list)  # every commit that zenmesh pushed
+    last: str = ""  # the last of `tips` that reached the remote
+    fork: str = ""  # the base commit that the work builds on
     original: str = ""  # the commit from which the last tip was made, if merged work was left out
-    merged_in: str = ""  # where the base was when the forge first said that the pull request is merged
+    merged_in: str = ""  # the base's commit when the forge first reported the merge
+    turns: list[str] = field(default_factory=list)  # the conversation's turns at the last push
 
 
-class Notes:
-    """The branches of one conversation, plan or review in one repository. The one that was saved last comes last."""
+@dataclass
+class PullRequestRecord:
+    """What this machine knows about one pull request, across all conversations that have worked on it."""
+
+    url: str
+    heads: list[str] = field(default_factory=list)  # the commits that were checked out or published as its head
+    spent: dict[str, dict[str, Any]] = field(default_factory=dict)  # the usage, cost and agents of each owner
+    conversation: str = ""  # the owner that last pushed to it or was asked to fix it
+
+    @classmethod
+    def read(cls, url: str) -> PullRequestRecord:
+        try:
+            return msgspec.json.decode(_file_of(url).read_bytes(), type=cls)
+        except (OSError, msgspec.DecodeError):
+            return cls(url)
+
+    def save(self) -> None:
+        origins.write_note(_file_of(self.url), msgspec.json.encode(self))
+
+
+class PushRecords:
+    """The branches of one conversation, plan or review in one repository, the most recently saved last."""
 
     def __init__(self, top: Path, owner: str) -> None:
         name = sha256(os.fsencode(git.directory_of(top) / owner)).hexdigest()[:32]
         self._file = origins.state_directory() / "pushed" / name
 
-    def read(self) -> dict[str, Pushed]:
+    def read(self) -> dict[str, PushRecord]:
         try:
-            return msgspec.json.decode(self._file.read_bytes(), type=dict[str, Pushed])
+            return msgspec.json.decode(self._file.read_bytes(), type=dict[str, PushRecord])
         except (OSError, msgspec.DecodeError):
             return {}
 
-    def save(self, branch: str, pushed: Pushed) -> None:
+    def save(self, branch: str, pushed: PushRecord) -> None:
         others = {name: one for name, one in self.read().items() if name != branch}
         origins.write_note(self._file, msgspec.json.encode(others | {branch: pushed}))
 
 
-prepare(Pushed)
+def _file_of(url: str) -> Path:
+    return origins.state_directory() / "pull-requests" / sha256(url.encode()).hexdigest()[:32]
+
+
+prepare(PushRecord)
+prepare(PullRequestRecord)

@@ -1,4 +1,4 @@
-"""Makes the branch of a task, a plan or a review, and collects the facts for its pull request."""
+"""Creates the branch for a task, plan or review, and collects the information for its pull request."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from zenmesh.common.text import counted
 from zenmesh.conversation.drafts import Drafts
 from zenmesh.conversation.pulls.authorship import Authorship
 from zenmesh.conversation.pulls.description import Facts, code, review_description
-from zenmesh.conversation.pulls.destination import Destination, Ended, Wishes
+from zenmesh.conversation.pulls.destination import Destination, PullRequestEnded, PullRequestOptions
 from zenmesh.conversation.pulls.work import Work
 from zenmesh.errors import UsageError
 from zenmesh.files import Branch, DirectoryError, check_branch
@@ -39,25 +39,26 @@ if TYPE_CHECKING:
 _SPARE_NAMES = 20
 
 
-def task_destination(turn: Task | None, directory: Path | None, wishes: Wishes) -> Destination:
+def task_destination(turn: Task | None, directory: Path | None, options: PullRequestOptions) -> Destination:
     """Return the destination for the conversation of `turn`, or for a new one in `directory`."""
     if turn is None:
         assert directory is not None
         top = git.top_of(directory)
-        return Destination(top, "", git.branch_of(top), "zenmesh/ID", wishes)
+        return Destination(top, "", git.branch_of(top), "zenmesh/ID", options)
     if not (turn.info.get("repo") and (sent := turn.info.get("sent_files"))):
-        raise UsageError("a pull request needs a task that was submitted with --repo")
+        raise UsageError("a pull request requires a task that was submitted with --repo")
     root, owner = bytes.fromhex(sent), turn.info.get("conversation") or turn.id
     with as_directory_error():
         place = place_of(SentTree(root, turn._session.chunks()).checkout, directory, origins.recall(root))
     start = origins.branch_of(apply_id_of(turn.info), root) or ""
-    return Destination(git.top_of(place), owner, start, f"zenmesh/{owner[:8]}", wishes)
+    return Destination(git.top_of(place), owner, start, f"zenmesh/{owner[:8]}", options)
 
 
 def local_name(to: Destination) -> str:
     """Return the local branch for a conversation's work. Raises DirectoryError.
 
-    Once it is pushed, the user may check that branch out, or move it. The work then goes to another local one.
+    After a push, the user may check that branch out or move it. The work then goes to a local branch with another
+    name.
     """
     if to.pushed.tips or (to.is_start and to.open):
         for name in (to.branch, *(f"{to.branch}-{number}" for number in range(2, _SPARE_NAMES))):
@@ -75,52 +76,57 @@ def task_work(
     source: str | None = None,
     include: Sequence[str] = (),
 ) -> tuple[Branch, Work]:
-    """Make the branch of a task, and return it with its work."""
+    """Create a task's branch, and return it with its work."""
     if (name := local_name(to)) != to.branch:
         text = f"you have checked out or moved {to.branch}, so the work is on your branch {name}"
         task._session.warn(Coded(Code.BRANCH_TAKEN, text))
     drafts = Drafts(task, directory)
     branch = task._branch(name, directory, source, include, describe=drafts.commit)
-    facts, turns = task_facts(task, branch.unchecked)
+    facts, turns = task_facts(task, branch.unchecked, to)
     return branch, _work(to, task, branch, turns, facts, drafts)
 
 
-def task_facts(task: Task, unchecked: Sequence[str]) -> tuple[Facts, list[Turn]]:
+def task_facts(task: Task, unchecked: Sequence[str], to: Destination) -> tuple[Facts, list[Turn]]:
     """Return the facts about a conversation up to `task`, and its turns."""
     conversation = cast("ConversationTurns", task._session.retry("conversation/show", {"conversation": task.id}))
     turns = _lineage(conversation["turns"], task.id)
+    earlier_turns = to.earlier_turns - {task.id}
     notes = []
     if (state := task.info["state"]) != "DONE":
         notes.append(f"**The turn {UNFINISHED.get(state, 'has not ended')}, so the work may be unfinished.**")
     if earlier := {one for turn in turns for one in turn.get("after", ())} - {turn["id"] for turn in turns}:
-        notes.append(f"It builds on {counted(len(earlier), 'earlier task')}, which the cost leaves out.")
+        notes.append(f"It builds on {counted(len(earlier), 'earlier task')}, which the cost does not include.")
     facts = Facts(
-        agents=[_agent(turn) for turn in turns if turn["swarm"]],
+        agents=[_agent(turn) for turn in turns if turn["swarm"] and turn["id"] not in earlier_turns],
         check=task.info.get("check"),
         checker=_checker(task.info),
         remarks=unchecked,
         usage=conversation["usage"],
         cost=conversation["cost"],
         notes=notes,
+        turns=[turn["id"] for turn in conversation["turns"]],
     )
+    if earlier_turns:
+        own = [turn for turn in conversation["turns"] if turn["id"] not in earlier_turns]
+        facts = replace(facts, usage=None, cost=None).with_cost_of(own)
     return facts, turns
 
 
-def plan_destination(file: PlanFile, directory: Path, start: str | None, wishes: Wishes) -> Destination:
+def plan_destination(file: PlanFile, directory: Path, start: str | None, options: PullRequestOptions) -> Destination:
     """Return the destination for one repository of a plan. Without `start`, the plan has not begun."""
     top = git.top_of(directory)
     start = git.branch_of(top) if start is None else start
-    return Destination(top, branch_owner(file.name), start, file.branch, replace(wishes, branch=file.branch))
+    return Destination(top, branch_owner(file.name), start, file.branch, replace(options, branch=file.branch))
 
 
 def plan_branches(plan: Plan) -> dict[str, Branch]:
-    """Make a plan's branches for a push."""
+    """Create a plan's branches for a push."""
     return plan._branches(None, True, lambda task: Drafts(task).commit)
 
 
 def plan_works(
-    plan: Plan, file: PlanFile, branches: Mapping[str, Branch], wishes: Wishes
-) -> Iterator[tuple[str, Destination, Work] | Ended]:
+    plan: Plan, file: PlanFile, branches: Mapping[str, Branch], options: PullRequestOptions
+) -> Iterator[tuple[str, Destination, Work] | PullRequestEnded]:
     """Yield the directory, the destination and the work of each of a plan's branches that has commits."""
     groups: dict[str, dict[str, Task]] = {}
     for step in plan.info["steps"]:
@@ -145,21 +151,21 @@ def plan_works(
             notes=notes,
         ).with_cost_of(infos)
         try:
-            to = plan_destination(file, Path(origin.directory), origins.branch_of(last.id, root) or "", wishes)
-        except Ended as ended:  # a service is often merged before its clients
+            to = plan_destination(file, Path(origin.directory), origins.branch_of(last.id, root) or "", options)
+        except PullRequestEnded as ended:  # a service is often merged before its clients
             yield ended
         else:
             yield origin.directory, to, _work(to, last, branch, infos, facts, Drafts(last))
 
 
-def review_destination(review: Review, base: str, wishes: Wishes) -> Destination:
+def review_destination(review: Review, base: str, options: PullRequestOptions) -> Destination:
     """Return the destination for a review. `base` is that of its pool, if the owner has named one."""
     top = Path(review["repo"])
     repository = OwnRepository(top)
     if base and not repository.commit_of(f"refs/heads/{base}"):  # such as origin/main
         base = base.partition("/")[2]
     default = review["branch"] or f"zenmesh/{review['swarm']}-{review['id'][:8]}"
-    return Destination(top, f"review {review['id']}", base or repository.default_branch(), default, wishes)
+    return Destination(top, f"review {review['id']}", base or repository.default_branch(), default, options)
 
 
 def review_work(review: Review, to: Destination) -> Work:
@@ -188,7 +194,7 @@ def review_work(review: Review, to: Destination) -> Work:
 
 
 def _commits_of(repository: OwnRepository, review: Review, tip: str) -> list[str]:
-    """Return a review's commits by their trailers, which outlast a rebase, and those on top of them."""
+    """Return a review's commits and those on top of them. They are found by trailers, which survive a rebase."""
     most = review.get("commit_count", 0) + 1
     options = "-z", "--no-show-signature", "--topo-order", "--max-count=1000", "--format=%H %B"
     found: list[str] = []
@@ -219,7 +225,7 @@ def _work(
     sent = [record.head, *(record.history.refs.values() if record.history else ())] if record else []
     listed = repository.run("rev-list", "--ignore-missing", tip, "--not", *filter(None, sent), "--")
     made = set(listed.decode().split()).intersection(one for one, _ in branch.commits)  # without merged ones
-    # The files of an old client do not say which of them were uncommitted.
+    # Files sent by an old client do not record which of them were uncommitted.
     uncommitted = [] if record else [os.fsdecode(tree.tree.prefix) + path for path in branch.uncommitted]
     return Work(
         tip,
@@ -244,7 +250,7 @@ def _committed_work(to: Destination, head: str, authorship: Authorship) -> str:
 
 
 def _lineage(turns: Sequence[Turn], last: str) -> list[Turn]:
-    """Return the turns that lead to `last`, the oldest first. Those that were rewound do not."""
+    """Return the turns that lead to `last`, oldest first, without those that were rewound."""
     by_id, found = {turn["id"]: turn for turn in turns}, list["Turn"]()
     while turn := by_id.pop(last, None):
         found += [] if is_rewind(turn) else [turn]
@@ -257,6 +263,6 @@ def _agent(turn: TaskInfo) -> str:
 
 
 def _checker(turn: TaskInfo) -> str:
-    """Return the lender on whose word the check rests. A comparison runs it in the user's own sandbox."""
+    """Return the lender that reported the check's result. A comparison runs the check in the user's own sandbox."""
     comparison = turn.get("comparison")
     return "" if comparison and not comparison["no_sandbox"] else turn["swarm"] or ""

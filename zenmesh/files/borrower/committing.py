@@ -1,7 +1,7 @@
-"""Commits the agent's work on the user's current branch, and leaves her own changes uncommitted.
+"""Commits the agent's work on the current branch, and leaves the user's own changes uncommitted.
 
-`commit_plan.py` chooses the commits, and her own git makes them. The working tree is only read: whatever is not
-committed stays there.
+`commit_plan.py` plans the commits, and the user's git creates them. The working tree is only read, so anything that
+is not committed remains there.
 """
 
 from __future__ import annotations
@@ -17,9 +17,10 @@ from zenmesh.codes import Code, Serious
 from zenmesh.common.text import counted
 from zenmesh.files.borrower.branch import Branch
 from zenmesh.files.borrower.commit_notes import CommitNotes, Made
-from zenmesh.files.borrower.commit_plan import REST, Plan
+from zenmesh.files.borrower.commit_plan import MERGE, REST, Plan
 from zenmesh.files.borrower.commit_plan import Turn as Turn
 from zenmesh.files.borrower.conversation import Conversation
+from zenmesh.files.borrower.hook_edits import HookEdits, read_files
 from zenmesh.files.borrower.later_work import LaterWork
 from zenmesh.files.borrower.merging import Merge, Overlay
 from zenmesh.files.borrower.own_merge import merge_heads, unmerged
@@ -29,7 +30,7 @@ from zenmesh.files.borrower.working_tree import working_tree
 from zenmesh.files.git import git
 from zenmesh.files.git.building import Step, build
 from zenmesh.files.git.commit_writer import CommitWriter, variables_of
-from zenmesh.files.git.hooks import check_programs, commit_hooks
+from zenmesh.files.git.hooks import ENABLED_PROGRAMS, check_programs, commit_hooks
 from zenmesh.files.git.own_commit import CommitFailed, OwnGit
 from zenmesh.files.git.versions import changed_between
 from zenmesh.files.trees.blobs import Edit, Edits
@@ -44,35 +45,36 @@ def check_commit(place: Path, *, concludes_merge: bool = False) -> str:
     if command and not is_merging:
         raise DirectoryError(f"nothing was committed: finish your {command} first, or abort it")
     if not (branch := git.branch_of(place)):
-        raise DirectoryError("nothing was committed: you are on no branch. `git switch -c NAME` makes one")
+        raise DirectoryError("nothing was committed: HEAD is detached. Create a branch with `git switch -c NAME`")
     if not is_merging and unmerged(place):
         raise DirectoryError("nothing was committed: resolve the conflicts that `git status` shows first")
-    check_programs(place, ("filter", "gpg"))
+    check_programs(place, ENABLED_PROGRAMS)
     return branch
 
 
 class Rewrite(NamedTuple):
-    """The agent's history takes the place of the user's branch. These numbers count commits of hers."""
+    """The number of the user's commits that the agent's rewritten history replaces."""
 
     replaced: int
-    pushed: int  # of those
+    pushed: int  # how many of those were pushed
 
 
 class Planned(NamedTuple):
-    """What a commit of the work would make now."""
+    """A preview of the commits that would be created."""
 
     messages: list[str]  # of the agent's commits
-    rest: tuple[str, str] | None  # the trees before and after what it left uncommitted
-    edited: list[bytes]  # its files in which further edits of the user would stay uncommitted
-    merge: str = ""  # git's message for her own merge, which the commit would conclude
+    rest: tuple[str, str] | None  # the trees before and after the agent's uncommitted changes
+    edited: list[bytes]  # the agent's files in which the user's own edits would remain uncommitted
+    merge: str = ""  # git's message for the user's merge, which would be concluded
     rewrite: Rewrite | None = None
 
 
 @dataclass
 class Commits:
-    """The commits for the applied work of `turns`, of which the last is the newest. Raises DirectoryError.
+    """Commits the applied work of `turns`, which are ordered oldest first. Raises DirectoryError.
 
-    If a check has passed, `checked` names its tree, or is empty. Then a warning says what it has not seen.
+    If a check has passed, `checked` is its tree ID or an empty string, and a warning reports any files that it did
+    not cover.
     """
 
     turns: Sequence[Turn]
@@ -86,14 +88,14 @@ class Commits:
     rewrites_pushed: bool = False  # the agent's rebase may replace commits that a remote has
 
     def planned(self) -> Planned:
-        """Build the commits on no branch."""
+        """Plan the commits without changing any branch."""
         messages, trees = list[str](), None
 
         def note(step: Step, tree: str, parents: Sequence[str]) -> str:
             nonlocal trees
             if step.id == REST:
                 trees = plan.writer.tree_of(parents[0]), tree
-            else:
+            elif step.id != MERGE:
                 messages.append(self.mask(step.message))
             return tree
 
@@ -104,27 +106,26 @@ class Commits:
             return Planned(messages, trees, plan.still_edited(), merge, _rewrite_of(plan))
 
     def make(self, message: str = "", own: OwnGit | None = None) -> Branch:
-        """Commit. `message` is for what the agent left uncommitted, by default the prompt that began that work."""
+        """Create the commits. `message` is for the agent's uncommitted changes, and defaults to their prompt."""
         own = own or OwnGit()
         with self._opened() as (conversation, plan, report):
             if (rewrite := _rewrite_of(plan)) and rewrite.pushed and not self.rewrites_pushed:
                 raise DirectoryError(
-                    f"nothing was committed: the agent has rewritten {counted(rewrite.pushed, 'commit')} that you "
-                    "have pushed. /commit in the chat asks about that, and `rewrite=True` allows it"
+                    f"nothing was committed: the agent has rewritten {counted(rewrite.pushed, 'commit')} that you"
+                    " have pushed. To allow that, use /commit in the chat, or pass `rewrite=True`"
                 )
             top = git.top_of(conversation.place)
-            for path in sorted(plan.lacking()):
-                report(path, "lacks the agent's change in your files, or git ignores it: not committed")
             maker = _Maker(plan, own, self.mask, self.tell, report)
-            tip = maker.make(*plan.steps(message, self.strict, self.tell), is_her_message=bool(message))
+            tip = maker.make(*plan.steps(message, self.strict, self.tell), user_message=message)
             made = maker.made
             if made and not own.hooks and (names := commit_hooks(top)):
                 self.tell(f"your hooks did not run ({', '.join(names)})")
             elif rewrite and made.keys() - {REST} and commit_hooks(top):
                 self.tell("as with `git rebase`, your hooks did not run for the agent's commits")
-            if made and message and REST not in made:
+            if made and message and made.keys().isdisjoint((REST, MERGE)):
                 self.tell(
-                    "the agent has committed all its work, so its messages stay: `git commit --amend` edits one"
+                    "your message was not used, because the agent committed all its work. Use `git commit --amend`"
+                    " to edit its message"
                 )
             if made and self.checked is not None:
                 sent, result, _ = self.turns[-1]
@@ -150,30 +151,34 @@ class Commits:
                 plan.admit(conversation)
                 for path, why in sorted(plan.refused.items()):
                     report(path, f"{why}: not committed")
+                for path in sorted(plan.lacking()):
+                    report(path, "lacks the agent's change in your files, or git ignores it: not committed")
                 yield conversation, plan, report
 
 
 class _Maker:
-    """Makes the commits of a plan with the user's git. `made` has them by their steps, the oldest first.
+    """Creates the commits of a plan with the user's git. `made` holds them by step, oldest first.
 
-    The line of first parents is committed on her branch. Merged and rebased commits are made beside it, so that a
-    rebase moves the branch in one step.
+    The first-parent chain is committed on the current branch. Merged and rebased commits are created off the branch,
+    so that a rebase moves it in one step.
     """
 
     def __init__(self, plan: Plan, own: OwnGit, mask: Callable[[str], str], tell: Tell, report: Report) -> None:
         self._plan, self._own, self._mask, self._tell, self._report = plan, own, mask, tell, report
         self._place = plan.disk.directory
         self._top = git.top_of(self._place)
-        self._on_branch = {REST, *(commit.id for commit in plan.line)}
+        self._on_branch = {MERGE, REST, *(commit.id for commit in plan.line)}
         self._head = plan.head
-        self._is_her_message = False
+        self._user_step = ""  # the step whose message the user wrote
+        self._is_merging = bool(plan.merge)
         self._later = LaterWork(plan, ())
         self.made: dict[str, Made] = {}
 
-    def make(self, steps: Sequence[Step], rest: Step, *, is_her_message: bool) -> str:
-        """Return the last commit. If git refuses one, the notes are about those before it."""
+    def make(self, steps: Sequence[Step], rest: Step, *, user_message: str) -> str:
+        """Return the last commit. If git rejects a commit, the report covers those before it."""
         plan = self._plan
-        self._is_her_message = is_her_message
+        if user_message:
+            self._user_step = MERGE if plan.merge and not (rest.changes or rest.entries) else REST
         if self._own.hooks:
             self._later = LaterWork(plan, [step for step in (*steps, rest) if step.id in self._on_branch])
         if plan.merge:
@@ -187,20 +192,22 @@ class _Maker:
             if self.made and self._head != plan.head:
                 notes = CommitNotes(self._place, plan.start, plan.turn_edits, self._mask)
                 notes.tell(list(self.made.values()), self._head, plan.mixed, plan.whole, self._report)
+        HookEdits(plan.disk).clear()
         for path in sorted(plan.agents_files() & uncommitted(self._place, git.known_in(self._place))):
             self._report(path, "still has uncommitted changes")
         return tip
 
     def _commit(self, step: Step, tree: str, parents: Sequence[str]) -> str:
         writer, masked = self._plan.writer, self._mask(step.message)
-        is_hers = step.author or (self._is_her_message and step.id == REST)
-        text = step.message if is_hers else masked  # a password may be a word: "postgres"
+        is_users = step.author or step.id == self._user_step
+        text = step.message if is_users else masked  # a password may be a word: "postgres"
         if step.id in self._on_branch:
             merged = () if self._plan.merge else parents[1:]
             with self._staged(parents[0], tree):
                 tip = self._head = self._own.commit(self._top, tree, text, writer.identity, self._tell, merged)
+            self._is_merging = False
             if own_tree := self._later.left_out(step, tree, tip):
-                tip = self._head = self._amend(tip, own_tree, parents)
+                tip = self._head = self._amend(tip, own_tree)
             _reset(self._top, "HEAD", changed_between(self._top, tree, "HEAD"))  # a hook has staged these
             self._plan.changed.update(changed_between(self._place, tree, "HEAD"))
         else:
@@ -208,18 +215,20 @@ class _Maker:
             tip = self._own.commit_aside(self._top, tree, parents, text, identity, self._tell)
         if text != masked and not step.author:
             self._tell(
-                Serious(Code.POSSIBLE_SECRET, "your message seems to have a secret. `git commit --amend` edits it")
+                Serious(
+                    Code.POSSIBLE_SECRET,
+                    "your commit message appears to contain a secret. Edit it with `git commit --amend`",
+                )
             )
         self.made[step.id] = Made(tip, writer.ask("log", "-1", "--format=%s", tip, "--"), tree)
         return tip
 
-    def _amend(self, tip: str, tree: str, parents: Sequence[str]) -> str:
-        """Give the last commit another tree. It keeps the message that her hooks have left."""
+    def _amend(self, tip: str, tree: str) -> str:
+        """Replace the tree of the last commit, keeping the message as the hooks left it."""
         writer = self._plan.writer
         message = writer.ask("log", "-1", "--encoding=UTF-8", "--format=%B", tip, "--")
-        amended = self._own.commit_aside(
-            self._top, tree, list(filter(None, parents)), message, writer.identity, self._tell
-        )
+        parents = writer.ask("rev-parse", f"{tip}^@").split()
+        amended = self._own.commit_aside(self._top, tree, parents, message, writer.identity, self._tell)
         writer.ask("update-ref", "-m", "zenmesh: leave out the work of later commits", "HEAD", amended, tip)
         return amended
 
@@ -230,49 +239,58 @@ class _Maker:
         self._head = tip
         if replaced := len(plan.history.replaced):
             self._tell(
-                f"the agent's history replaces {counted(replaced, 'commit')} of yours. You were at {plan.head[:12]}"
+                f"the agent's history replaces {counted(replaced, 'commit')} of yours. Your branch was at"
+                f" {plan.head[:12]}"
             )
         else:
-            self._tell(f"your branch has moved forward to {tip[:12]}, as the agent's has")
+            self._tell(f"your branch was fast-forwarded to {tip[:12]}, like the agent's")
 
     @contextmanager
     def _staged(self, parent: str, tree: str) -> Iterator[None]:
-        """Stage the files of the commit that the block makes. What the user has staged in them stays, if it fits.
+        """Stage the files for the commit made in the block. The user's staged changes are kept unless they conflict.
 
-        That comes first, so that a kill leaves the work staged, and not its reverse. A failure restores the index.
+        Staging comes first, so that a kill leaves the work staged rather than its reversal. A failure restores the
+        index.
         """
         plan, place = self._plan, self._place
-        if git.commit_of(place, "HEAD") != self._head or bool(merge_heads(place)) != bool(plan.merge):
-            raise DirectoryError("your branch has moved meanwhile: commit again")
+        if git.commit_of(place, "HEAD") != self._head or bool(merge_heads(place)) != self._is_merging:
+            raise DirectoryError("your branch has moved in the meantime: commit again")
         start = plan.writer.tree_of(parent)
         index = git.run(place, "write-tree").stdout.decode().strip()
         paths = changed_between(place, start, tree)
-        hers = set(changed_between(place, start, index)).intersection(paths)
-        old, new, staged = (plan.files.read(one, hers) for one in (start, tree, index))
+        users = set(changed_between(place, start, index)).intersection(paths)
+        old, new, staged = (plan.files.read(one, users) for one in (start, tree, index))
         merge = Merge(
-            Edits({path: Edit(old[path], old[path], new[path]) for path in hers}), Overlay(plan.disk, staged)
+            Edits({path: Edit(old[path], old[path], new[path]) for path in users}), Overlay(plan.disk, staged)
         )
         both = {path: merge.writes.get(path, blob) for path, blob in staged.items() if path not in merge.conflicts}
         lost = [
             one
-            for one in hers - both.keys()
+            for one in users - both.keys()
             if staged[one] not in (None, plan.disk.get(one), plan.agents_version(one))
         ]
-        before = _digests(place, paths)
+        resolved = plan.merge.resolved if plan.merge and self._is_merging else []
+        with working_tree(place) as disk:
+            before = read_files(disk, [*paths, *resolved] if self._own.hooks else ())
         _reset(place, plan.writer.tree(tree, both), paths)
         try:
             yield
         except CommitFailed as failure:
             _reset(place, index, paths)
-            failure.rewritten = {path for path, _ in before.items() ^ _digests(place, paths).items()}
+            with working_tree(place) as disk:
+                failure.rewritten = HookEdits(disk).record(before)
+                if formatted := read_files(
+                    disk, failure.rewritten.intersection(resolved)
+                ):  # a merge commits the index
+                    _reset(place, plan.writer.tree(index, formatted), formatted)
             raise
         for path in sorted(lost):
-            self._report(path, f"was staged with other lines. `git show {index[:12]}:./FILE` has them")
+            self._report(path, f"had other staged changes. To recover them, run `git show {index[:12]}:./FILE`")
 
 
 def _build_history(plan: Plan, steps: Sequence[Step], commit: Callable[[Step, str, Sequence[str]], str]) -> str:
     """Build the agent's commits, and return the last."""
-    last = plan.history.last
+    last = MERGE if plan.merge else plan.history.last
     return build(plan.writer, plan.start, steps, commit).get(last, last)
 
 
@@ -287,12 +305,8 @@ def _rewrite_of(plan: Plan) -> Rewrite | None:
 def _reset(place: Path, tree: str, paths: Collection[bytes]) -> None:
     """Set these paths of the user's index to those of `tree`."""
     if paths:
-        with tempfile.NamedTemporaryFile() as names:  # a kill would cut a pipe off, and half a name can match more
+        # A kill could truncate a pipe, and a partial name can match other files.
+        with tempfile.NamedTemporaryFile() as names:
             names.write(b"".join(b":(literal)%s\0" % path for path in paths))
             names.flush()
             git.run(place, "reset", "-q", f"--pathspec-from-file={names.name}", "--pathspec-file-nul", tree)
-
-
-def _digests(place: Path, paths: Collection[bytes]) -> dict[bytes, bytes]:
-    with working_tree(place) as disk:
-        return {path: blob.digest for path in paths if (blob := disk.get(path))}

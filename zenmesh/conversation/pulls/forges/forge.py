@@ -1,4 +1,4 @@
-"""The questions that every forge answers about a pull request, and the values of its answers."""
+"""The interface that every forge implements, and the values that it returns."""
 
 from __future__ import annotations
 
@@ -9,23 +9,26 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.remotes import Remote
 from zenmesh.errors import OperationFailed
 
-MAX_PAGES = 100  # of one list
+MAX_PAGES = 100  # per list
 
-State = Literal["failed", "running", "passed"]
+State = Literal["failed", "timed_out", "cancelled", "action_required", "running", "unknown", "passed", "skipped"]
+STATES: tuple[State, ...] = get_args(State)  # the worst first
+FAILED: tuple[State, ...] = ("failed", "timed_out")
+HARMLESS: tuple[State, ...] = ("passed", "skipped")
 
 COMMIT = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 _URL = re.compile(r"https?://[^\s<>]{1,2000}")
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
-    """A pull request, as its forge has it. Raises ValueError."""
+class PullRequestInfo:
+    """A pull request as the forge reports it. Raises ValueError."""
 
     number: int
     url: str
@@ -33,7 +36,7 @@ class Found:
     base: str
     title: str
     body: str
-    head: str = ""  # its last commit, at which it was merged or closed. A user's command need not tell it
+    head: str = ""  # its last commit, or the one at which it was merged or closed; optional for a custom command
 
     def __post_init__(self) -> None:
         are_texts = all(isinstance(text, str) for text in (self.url, self.state, self.base, self.title, self.body))
@@ -42,23 +45,23 @@ class Found:
         if self.state not in ("open", "closed", "merged"):
             raise ValueError("its state is not open, closed or merged")
         if self.head and not COMMIT.fullmatch(self.head):
-            raise ValueError("its head is not the id of a commit")
+            raise ValueError("its head is not a commit ID")
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """A job or a status of the forge's CI."""
+    """A CI job or commit status."""
 
     name: str
     state: State
     url: str = ""
-    log: str = ""  # or the summary that the forge has instead
-    job: str = ""  # tells `Forge.log` where the whole log is
+    log: str = ""  # or the forge's summary, if there is no log
+    job: str = ""  # identifies the full log for `Forge.log`
 
 
 @dataclass(frozen=True, slots=True)
 class Comment:
-    """A comment that nobody has resolved. `line` counts in `commit`, and is 0 if it is about no line of that."""
+    """An unresolved comment. `line` is a line number in `commit`, or 0 if the comment is not about a line."""
 
     id: str
     author: str
@@ -68,6 +71,7 @@ class Comment:
     line: int = 0
     commit: str = ""
     written: datetime | None = None
+    internal: bool = False  # only project members can read it
 
 
 class Forge(ABC):
@@ -78,49 +82,54 @@ class Forge(ABC):
         self._source, self._target, self._branch = source, target, branch
         self._name = self._command[0]
         self._writers: dict[str, bool] = {}
+        self.warnings: list[str] = []  # what `checks` and `comments` could not read
 
-    def find(self) -> Found | None:
+    def find(self) -> PullRequestInfo | None:
         """Return the open pull request, or else the newest."""
-        with self._understood():
+        with self._parsing():
             return max(self._list(), key=lambda one: (one.state == "open", one.number), default=None)
 
-    def save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
-        """Open a pull request, perhaps as a `draft`, or update `old`."""
-        with self._understood():
+    def save(self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool) -> PullRequestInfo:
+        """Open a pull request, optionally as a `draft`, or update `old`."""
+        with self._parsing():
             return self._save(old, base, title, body, draft)
 
-    def checks(self, found: Found, head: str) -> list[Check]:
-        """Return the checks of the commit `head`, without those that were skipped or cancelled."""
-        with self._understood():
-            return list(self._checks(found, head))
+    def checks(self, found: PullRequestInfo, head: str) -> list[Check]:
+        """Return the checks of the commit `head`. If some cannot be read, an `unknown` check stands for them."""
+        checks, earlier = list[Check](), len(self.warnings)
+        with self._optional("the checks"):
+            checks.extend(self._checks(found, head))
+        return checks + [Check("unreadable checks", "unknown")] * (len(self.warnings) > earlier)
 
     def log(self, check: Check) -> str:
         """Return the log of a check that has a `job`."""
-        with self._understood():
+        with self._parsing():
             return self._log(check.job)
 
-    def comments(self, found: Found) -> Iterator[Comment]:
-        """Yield the open comments: those on lines, the texts of reviews, and those below the pull request."""
-        with self._understood():
+    def comments(self, found: PullRequestInfo) -> Iterator[Comment]:
+        """Yield the open comments: inline comments, review summaries other than approvals, and general comments."""
+        with self._optional("the comments"):
             yield from (comment for comment in self._comments(found) if comment.text.strip())
 
     @abstractmethod
-    def _list(self) -> list[Found]: ...
+    def _list(self) -> list[PullRequestInfo]: ...
 
     @abstractmethod
-    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found: ...
+    def _save(
+        self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool
+    ) -> PullRequestInfo: ...
 
-    def _checks(self, found: Found, head: str) -> Iterable[Check]:
-        raise OperationFailed(f"{self._name} does not tell them")
+    def _checks(self, found: PullRequestInfo, head: str) -> Iterable[Check]:
+        raise OperationFailed(f"{self._name} does not report checks")
 
     def _log(self, job: str) -> str:
-        raise OperationFailed(f"{self._name} has no logs")
+        raise OperationFailed(f"{self._name} does not provide logs")
 
-    def _comments(self, found: Found) -> Iterable[Comment]:
-        raise OperationFailed(f"{self._name} does not tell them")
+    def _comments(self, found: PullRequestInfo) -> Iterable[Comment]:
+        raise OperationFailed(f"{self._name} does not report comments")
 
     def _can_write(self, user: str) -> bool:
-        """Ask once about each user. A forge may refuse the question, and the user then counts as a stranger."""
+        """Look up each user once. If the forge denies the request, assume that the user has no write access."""
         if user not in self._writers:
             try:
                 self._writers[user] = bool(user) and self._has_write_access(user)
@@ -144,18 +153,33 @@ class Forge(ABC):
         return [*self._command, "api", *host, "--method", method, path]
 
     @contextmanager
-    def _understood(self) -> Iterator[None]:
+    def _optional(self, what: str) -> Iterator[None]:
+        """Turn a failure into a warning. A token may be allowed to read some endpoints and not others."""
+        try:
+            with self._parsing():
+                yield
+        except OperationFailed as error:
+            self.warnings.append(f"Cannot read {what}: {error}")
+
+    @contextmanager
+    def _parsing(self) -> Iterator[None]:
         try:
             yield
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
-            why = f"it lacks {error}" if isinstance(error, KeyError) else error
+            why = f"the field {error} is missing" if isinstance(error, KeyError) else error
             raise OperationFailed(f"{self._name} did not print the JSON of a pull request: {why}") from error
 
 
-def all_pages(page: Callable[[int], Iterable[Any] | None]) -> Iterator[Any]:
-    """Yield the rows of all pages, until one has no new row.
+def unexplained(parent: Check, jobs: Iterable[Check]) -> list[Check]:
+    """Return a workflow run or pipeline as a check of its own, if it did not pass and none of its jobs shows why."""
+    return [parent] if parent.state not in HARMLESS and all(job.state in HARMLESS for job in jobs) else []
 
-    A short page need not be the last: a server may have a lower limit. And some lists ignore the number of the page.
+
+def all_pages(page: Callable[[int], Iterable[Any] | None]) -> Iterator[Any]:
+    """Yield the rows of all pages, until a page has no new row.
+
+    A short page is not necessarily the last, because a server may have a lower limit. Some endpoints ignore the page
+    number.
     """
     seen = set[object]()
     for number in range(1, MAX_PAGES + 1):
@@ -164,9 +188,17 @@ def all_pages(page: Callable[[int], Iterable[Any] | None]) -> Iterator[Any]:
             return
         seen.update(row["id"] for row in rows)
         yield from rows
-    raise OperationFailed(f"the forge has more than {MAX_PAGES} pages of one list")
+    raise OperationFailed(f"the forge returned more than {MAX_PAGES} pages for one list")
+
+
+def last_approvals(reviews: Iterable[tuple[int, str, str]]) -> dict[str, int]:
+    """Return the ID of each reviewer's last approval, given the ID, author and state of every review.
+
+    An approval asks for no change, and supersedes the summaries of that reviewer's earlier reviews.
+    """
+    return {author: id_ for id_, author, state in sorted(reviews) if state == "APPROVED"}
 
 
 def time_of(text: str | None) -> datetime | None:
-    """Read a time of an API, which has the form of RFC 3339."""
+    """Parse an RFC 3339 timestamp."""
     return datetime.fromisoformat(text) if text else None

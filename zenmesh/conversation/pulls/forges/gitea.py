@@ -1,4 +1,4 @@
-"""Gitea and Forgejo, through their API. The login is the one that git has for the server."""
+"""Gitea and Forgejo, through their API, with git's credentials for the server."""
 
 from __future__ import annotations
 
@@ -14,7 +14,16 @@ from urllib.parse import quote, urljoin, urlsplit
 
 import httpx
 
-from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, Found, State, all_pages, time_of
+from zenmesh.conversation.pulls.forges.forge import (
+    Check,
+    Comment,
+    Forge,
+    PullRequestInfo,
+    State,
+    all_pages,
+    last_approvals,
+    time_of,
+)
 from zenmesh.conversation.pulls.forges.git_login import GitLogin
 from zenmesh.conversation.pulls.programs import Programs
 from zenmesh.conversation.pulls.remotes import Remote, parse_url
@@ -24,17 +33,25 @@ from zenmesh.files.git import git
 _SEARCHED = 200  # closed pull requests, or failed jobs: the API can filter neither by branch
 _VERSION = "/api/v1/version"
 _ATTEMPT = re.compile(r"/attempt/\d+$")
-_STATES: dict[str, State] = {"pending": "running", "success": "passed", "failure": "failed", "error": "failed"}
+_STATES: dict[str, State] = {
+    "pending": "running",
+    "success": "passed",
+    "failure": "failed",
+    "error": "failed",
+    "skipped": "skipped",
+}
+# Actions reports a cancelled job as a failure, and older versions report a skipped job as a success.
+_DESCRIPTIONS: dict[str, State] = {"Has been cancelled": "cancelled", "Has been skipped": "skipped"}
 
 
 def gitea_of(programs: Programs, remote: Remote) -> str:
-    """Return the URL of the Gitea or Forgejo that has `remote`, or nothing. Raises OperationFailed.
+    """Return the URL of the Gitea or Forgejo that hosts `remote`, or an empty string. Raises OperationFailed.
 
-    The server gets no login for this question. For a remote of ssh, it is asked over HTTPS. A redirect to HTTPS
-    on the same host holds for all later calls, so that the login is never sent in the clear.
+    The probe sends no credentials, and uses HTTPS for an SSH remote. A redirect to HTTPS on the same host applies to
+    all later calls, so that credentials are never sent unencrypted.
     """
     if remote.url.startswith(("https://", "http://")):
-        server = remote.url.rstrip("/").rsplit("/", 2)[0]  # it may live below a path
+        server = remote.url.rstrip("/").rsplit("/", 2)[0]  # it may be served under a path prefix
     elif parse_url(remote.url)[2]:
         server = f"https://{remote.host}"
     else:
@@ -42,7 +59,7 @@ def gitea_of(programs: Programs, remote: Remote) -> str:
     answer = GitLogin(programs, server, remote.url).anonymous(_VERSION)
     if answer.history and answer.url.scheme == "https" and answer.url.host == httpx.URL(server).host:
         server = str(answer.url).partition(_VERSION)[0]
-    # A server that shows nothing to guests refuses, in JSON.
+    # A server that requires sign-in responds with a JSON error.
     field = {200: "version", 403: "message"}.get(answer.status_code)
     with suppress(ValueError, LookupError, TypeError):
         if isinstance(answer.json()[field], str):
@@ -59,7 +76,7 @@ class Gitea(Forge):
         self._login = GitLogin(programs, self._name, self._url_for_login())
 
     def _url_for_login(self) -> str:
-        """Return the URL under which git knows the login. That of a remote may have the user's name, or a token."""
+        """Return the URL for git's credential lookup. A remote's URL may contain a user name or token."""
         remote = self._source.for_push  # its name, or a URL
         listed = git.run(self._programs.top, "remote", "get-url", "--push", "--", remote, codes=(0, 2)).stdout
         url = os.fsdecode(listed).strip() or remote
@@ -71,13 +88,13 @@ class Gitea(Forge):
 
     @cached_property
     def _repositories(self) -> tuple[Any, Any]:
-        """The source and the target. After a rename, the server redirects a GET, and nothing else."""
+        """The source and target repositories. After a rename, the server redirects only GET requests."""
         names = _name_of(self._source), _name_of(self._target)
         rows = {name: self._login.request("GET", f"/api/v1/repos/{name}").json() for name in dict.fromkeys(names)}
         return rows[names[0]], rows[names[1]]
 
-    def _list(self) -> list[Found]:
-        """Only a list has the head at which a pull request was merged. Elsewhere it has that of the branch."""
+    def _list(self) -> list[PullRequestInfo]:
+        """Only the list endpoint reports the head at which a pull request was merged; others report the branch's."""
         closed = islice(self._pages("pulls?state=closed&sort=recentupdate"), _SEARCHED)
         ours = self._branch, self._repositories[0]["id"]
         for row in chain(self._pages("pulls?state=open&sort=recentupdate"), closed):
@@ -85,7 +102,7 @@ class Gitea(Forge):
                 return [self._read(row)]
         return []
 
-    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
+    def _save(self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool) -> PullRequestInfo:
         if old is not None:
             return self._read(self._call("PATCH", f"pulls/{old.number}", {"body": body, "base": base}))
         source, target = self._repositories
@@ -93,47 +110,56 @@ class Gitea(Forge):
         fields = {"title": f"WIP: {title}" if draft else title, "body": body, "base": base, "head": head}
         return self._read(self._call("POST", "pulls", fields))
 
-    def _read(self, row: Mapping[str, Any]) -> Found:
+    def _read(self, row: Mapping[str, Any]) -> PullRequestInfo:
         state = "merged" if row["merged"] else row["state"]
         base, head = row["base"]["ref"], row["head"]["sha"]
-        return Found(row["number"], row["html_url"], state, base, row["title"], row["body"] or "", head)
+        return PullRequestInfo(row["number"], row["html_url"], state, base, row["title"], row["body"] or "", head)
 
-    def _checks(self, found: Found, head: str) -> Iterator[Check]:
+    def _checks(self, found: PullRequestInfo, head: str) -> Iterator[Check]:
         for row in self._pages(f"commits/{head}/status", "statuses"):
-            if state := _STATES.get(row["status"]):
-                url = urljoin(self._name, row["target_url"]) if row["target_url"] else ""
-                is_job = url.startswith(f"{self._name}/{self._repositories[1]['full_name']}/actions/runs/")
-                page = url.removeprefix(self._name) if is_job else ""
-                yield Check(row["context"], state, url, row["description"], page)
+            state = _DESCRIPTIONS.get(row["description"]) or _STATES.get(row["status"], "unknown")
+            url = urljoin(self._name, row["target_url"]) if row["target_url"] else ""
+            is_job = url.startswith(f"{self._name}/{self._repositories[1]['full_name']}/actions/runs/")
+            yield Check(
+                row["context"], state, url, row["description"], url.removeprefix(self._name) if is_job else ""
+            )
 
     def _log(self, job: str) -> str:
-        """`job` is the path of its page. The API tells the job's id only to the repository's administrators."""
+        """`job` is the path of the job's web page. The API reveals job IDs only to repository administrators."""
         with suppress(OperationFailed):
             for row in islice(self._pages("actions/jobs?status=failure", "jobs"), _SEARCHED):
                 if row["html_url"].endswith(job):
                     return self._request("GET", f"actions/jobs/{int(row['id'])}/logs").text
         attempt = _ATTEMPT.search(self._login.anonymous(job).url.path)  # Forgejo redirects to the last one
-        answer = self._login.anonymous(f"{job}{attempt[0] if attempt else ''}/logs")  # the pages take no token
+        answer = self._login.anonymous(f"{job}{attempt[0] if attempt else ''}/logs")  # web pages do not accept tokens
         if not (answer.is_success and answer.headers.get("Content-Type", "").startswith("text/plain")):
-            raise OperationFailed("the forge shows it only in the browser")
+            raise OperationFailed("the forge only shows it in the browser")
         return answer.text
 
-    def _comments(self, found: Found) -> Iterator[Comment]:
-        """A reviewer's next verdict marks her earlier ones as dismissed. What she has asked in them still counts."""
+    def _comments(self, found: PullRequestInfo) -> Iterator[Comment]:
+        with self._optional("the reviews"):
+            yield from self._reviews(found)
+        with self._optional("the general comments"):
+            for row in self._pages(f"issues/{found.number}/comments"):
+                yield self._comment("comment", row, row["created_at"])
+
+    def _reviews(self, found: PullRequestInfo) -> Iterator[Comment]:
+        """Gitea marks a reviewer's earlier verdicts as dismissed, but they count until that reviewer approves."""
         reviews = sorted(self._pages(f"pulls/{found.number}/reviews"), key=lambda row: row["id"])
         last_verdicts = {_author_of(row): row for row in reviews if row["state"] in ("APPROVED", "REQUEST_CHANGES")}
+        approvals = last_approvals((row["id"], _author_of(row), row["state"]) for row in reviews)
         for review in reviews:
             if review["state"] in ("PENDING", "REQUEST_REVIEW"):
                 continue
-            if not (review["dismissed"] and review in last_verdicts.values()):
+            is_dismissed = review["dismissed"] and review in last_verdicts.values()
+            if not is_dismissed and review["id"] > approvals.get(_author_of(review), -1):
                 yield self._comment("review", review, review["submitted_at"])
             if review["comments_count"]:
-                yield from self._on_lines(found, review)
-        for row in self._pages(f"issues/{found.number}/comments"):
-            yield self._comment("comment", row, row["created_at"])
+                with self._optional("the inline comments of a review"):
+                    yield from self._on_lines(found, review)
 
-    def _on_lines(self, found: Found, review: Mapping[str, Any]) -> Iterator[Comment]:
-        """A thread has the comments of one review on one line. Only its first comment has the `resolver`."""
+    def _on_lines(self, found: PullRequestInfo, review: Mapping[str, Any]) -> Iterator[Comment]:
+        """A thread consists of one review's comments on one line. Only its first comment has a `resolver`."""
 
         def thread_of(row: Mapping[str, Any]) -> tuple[str, int, int]:
             return row["path"], row["position"], row["original_position"]
@@ -150,7 +176,7 @@ class Gitea(Forge):
         return Comment(f"{kind} {row['id']}", author, row["body"], self._can_write(author), written=time_of(written))
 
     def _has_write_access(self, user: str) -> bool:
-        """Only administrators may ask for a permission. Others see to whom a pull request can be assigned."""
+        """Only administrators can query permissions. Other users can list the possible assignees."""
         if not self._repositories[1]["permissions"]["admin"]:
             return user in self._assignees
         row = self._call("GET", f"collaborators/{quote(user)}/permission")
@@ -179,5 +205,5 @@ def _author_of(row: Mapping[str, Any]) -> str:
 
 
 def _name_of(remote: Remote) -> str:
-    """Return OWNER/NAME, without the path below which the server may live."""
+    """Return OWNER/NAME, without the server's path prefix."""
     return quote("/".join(remote.path.split("/")[-2:]))

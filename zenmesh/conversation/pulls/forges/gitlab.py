@@ -1,4 +1,4 @@
-"""GitLab, through `glab api`. It never asks a question, and reads texts from standard input."""
+"""GitLab, through `glab api`, which never prompts and reads request bodies from stdin."""
 
 from __future__ import annotations
 
@@ -9,13 +9,32 @@ from functools import cached_property
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, Found, State, all_pages, time_of
+from zenmesh.conversation.pulls.forges.forge import (
+    HARMLESS,
+    Check,
+    Comment,
+    Forge,
+    PullRequestInfo,
+    State,
+    all_pages,
+    time_of,
+    unexplained,
+)
 from zenmesh.conversation.pulls.remotes import Remote, parse_url
 from zenmesh.errors import OperationFailed
 
 _DEVELOPER = 30  # the lowest role that may push
-_WAITING = "created", "waiting_for_resource", "preparing", "pending", "running", "scheduled"
-_STATES: dict[str, State] = {"success": "passed", "failed": "failed", **dict.fromkeys(_WAITING, "running")}
+_RUNNING = "created", "waiting_for_resource", "waiting_for_callback", "preparing", "pending", "running", "scheduled"
+_STATES: dict[str, State] = {
+    "success": "passed",
+    "failed": "failed",
+    "canceling": "cancelled",
+    "canceled": "cancelled",
+    "manual": "action_required",
+    "skipped": "skipped",
+    **dict.fromkeys(_RUNNING, "running"),
+}
+_TIMEOUTS = "job_execution_timeout", "stuck_or_timeout_failure"
 
 
 class GitLab(Forge):
@@ -23,9 +42,9 @@ class GitLab(Forge):
 
     @cached_property
     def _projects(self) -> tuple[int, int, str]:
-        """The ids of the source and the target, and the URL by which glab finds their server.
+        """The IDs of the source and target projects, and the URL by which glab finds their server.
 
-        Only glab knows a login's port, subfolder and host for ssh, and `--hostname` takes none of them.
+        Only glab knows a login's port, subfolder and SSH host, and `--hostname` accepts none of them.
         """
         remotes = {one.path: one for one in (self._source, self._target)}
         try:
@@ -39,7 +58,7 @@ class GitLab(Forge):
         return int(rows[self._source.path]["id"]), int(rows[self._target.path]["id"]), url
 
     def _project(self, remote: Remote, name: str, url: str = "") -> Any:
-        """Return a remote's project. With both a port and a subfolder, glab takes the subfolder for a group."""
+        """Return a remote's project. With both a port and a subfolder, glab mistakes the subfolder for a group."""
         try:
             return self._api("GET", f"projects/{name}", remote=url)
         except OperationFailed as error:
@@ -51,13 +70,13 @@ class GitLab(Forge):
                         return row
             raise
 
-    def _list(self) -> list[Found]:
+    def _list(self) -> list[PullRequestInfo]:
         source, target, url = self._projects
         query = urlencode({"source_branch": self._branch, "per_page": 100})
         rows = self._api("GET", f"projects/{target}/merge_requests?{query}", remote=url)
         return [self._read(row) for row in rows if row["source_project_id"] == source]
 
-    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
+    def _save(self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool) -> PullRequestInfo:
         source, target, url = self._projects
         fields: dict[str, object] = {"description": body, "target_branch": base}
         if old is not None:
@@ -65,12 +84,12 @@ class GitLab(Forge):
         fields |= {"title": "Draft: " * draft + title, "source_branch": self._branch, "target_project_id": target}
         return self._read(self._api("POST", f"projects/{source}/merge_requests", fields, url))
 
-    def _read(self, row: Mapping[str, Any]) -> Found:
+    def _read(self, row: Mapping[str, Any]) -> PullRequestInfo:
         state = "open" if row["state"] in ("opened", "locked") else row["state"]
         base, head = row["target_branch"], row.get("sha") or ""
-        return Found(row["iid"], row["web_url"], state, base, row["title"], row["description"] or "", head)
+        return PullRequestInfo(row["iid"], row["web_url"], state, base, row["title"], row["description"] or "", head)
 
-    def _checks(self, found: Found, head: str) -> list[Check]:
+    def _checks(self, found: PullRequestInfo, head: str) -> list[Check]:
         request = self._get(f"projects/{self._projects[1]}/merge_requests/{found.number}")
         if not (pipeline := request["head_pipeline"]):
             return []
@@ -80,27 +99,28 @@ class GitLab(Forge):
         return self._jobs(pipeline) if tested == head else []
 
     def _jobs(self, pipeline: Mapping[str, Any]) -> list[Check]:
-        """Return the jobs of a pipeline, and of the failed ones that it has triggered."""
-        project, checks = f"projects/{pipeline['project_id']}", []
-        for row in self._pages(f"{project}/pipelines/{pipeline['id']}/jobs"):
-            state = _STATES.get(row["status"])
-            if state and not (state == "failed" and row["allow_failure"]):
+        """Return the jobs of a pipeline, and those of its downstream pipelines that did not pass."""
+        project, checks = f"projects/{pipeline['project_id']}", list[Check]()
+        with self._optional("the jobs of a pipeline"):
+            for row in self._pages(f"{project}/pipelines/{pipeline['id']}/jobs"):
                 reason = row.get("failure_reason") or ""
-                checks.append(Check(row["name"], state, row["web_url"], reason, f"{project}/jobs/{row['id']}"))
-        for row in self._pages(f"{project}/pipelines/{pipeline['id']}/bridges"):
-            if row["status"] == "failed" and not row["allow_failure"] and row["downstream_pipeline"]:
-                with suppress(OperationFailed):  # she may not read that project
-                    checks += self._jobs({"project_id": pipeline["project_id"], **row["downstream_pipeline"]})
-        state = _STATES.get(pipeline["status"])
-        if state and all(check.state != state for check in checks):  # another CI, or an error in .gitlab-ci.yml
-            checks.append(Check("pipeline", state, pipeline["web_url"], pipeline.get("yaml_errors") or ""))
-        return checks
+                checks.append(
+                    Check(row["name"], _state_of(row), row["web_url"], reason, f"{project}/jobs/{row['id']}")
+                )
+        with self._optional("the trigger jobs of a pipeline"):
+            for row in self._pages(f"{project}/pipelines/{pipeline['id']}/bridges"):
+                jobs = []
+                if _state_of(row) not in HARMLESS and row["downstream_pipeline"]:
+                    jobs = self._jobs({"project_id": pipeline["project_id"], **row["downstream_pipeline"]})
+                checks += *jobs, *unexplained(Check(row["name"], _state_of(row), row["web_url"]), jobs)
+        whole = Check("pipeline", _state_of(pipeline), pipeline["web_url"], pipeline.get("yaml_errors") or "")
+        return checks + unexplained(whole, checks) if checks else [whole]  # an external CI, or an invalid CI file
 
     def _log(self, job: str) -> str:
         url = self._projects[2]
         return self._programs.run(self._api_command("GET", f"{job}/trace", url), remote=url)
 
-    def _comments(self, found: Found) -> Iterator[Comment]:
+    def _comments(self, found: PullRequestInfo) -> Iterator[Comment]:
         for discussion in self._pages(f"projects/{self._projects[1]}/merge_requests/{found.number}/discussions"):
             for note in discussion["notes"]:
                 if note["system"] or note.get("resolved"):
@@ -115,6 +135,7 @@ class GitLab(Forge):
                     line=position.get("new_line") or 0,
                     commit=position.get("head_sha") or "",
                     written=time_of(note["created_at"]),
+                    internal=bool(note.get("internal") or note.get("confidential")),  # its name in older versions
                 )
 
     def _has_write_access(self, user: str) -> bool:
@@ -125,3 +146,10 @@ class GitLab(Forge):
 
     def _pages(self, path: str) -> Iterator[Any]:
         return all_pages(lambda number: self._get(f"{path}?per_page=100&page={number}"))
+
+
+def _state_of(row: Mapping[str, Any]) -> State:
+    """Return the state of a job or pipeline. An optional job that failed or was not started blocks nothing."""
+    if row.get("allow_failure") and row["status"] in ("failed", "manual"):
+        return "skipped"
+    return "timed_out" if row.get("failure_reason") in _TIMEOUTS else _STATES.get(row["status"], "unknown")

@@ -1,4 +1,4 @@
-"""Any forge, through a command that the user's settings name."""
+"""Supports any forge through a custom command in the user's settings."""
 
 from __future__ import annotations
 
@@ -9,35 +9,36 @@ from typing import Any
 import msgspec
 
 from zenmesh.common.structs import prepare
-from zenmesh.conversation.pulls.forges.forge import Check, Comment, Forge, Found
+from zenmesh.conversation.pulls.forges.forge import STATES, Check, Comment, Forge, PullRequestInfo
 from zenmesh.errors import OperationFailed
 
 
-class OwnCommand(Forge):
-    """Any forge, through the user's command. docs/guides/pull-requests.md defines what it reads and prints."""
+class CustomCommand(Forge):
+    """A forge behind a custom command. docs/reference/pull-request-details.md defines its input and output."""
 
-    def _list(self) -> list[Found]:
+    def _list(self) -> list[PullRequestInfo]:
         return [self._read(row)] if (row := self._call(action="find")) else []
 
-    def _save(self, old: Found | None, base: str, title: str, body: str, draft: bool) -> Found:
+    def _save(self, old: PullRequestInfo | None, base: str, title: str, body: str, draft: bool) -> PullRequestInfo:
         number, title = (None, title) if old is None else (old.number, old.title)
         more = {"draft": True} if draft and old is None else {}
         return self._read(self._call(action="save", number=number, base=base, title=title, body=body, **more))
 
-    def _checks(self, found: Found, head: str) -> list[Check]:
-        return msgspec.convert(self._detail("checks"), list[Check])
+    def _checks(self, found: PullRequestInfo, head: str) -> list[Check]:
+        rows = [row | {"state": "unknown"} if row["state"] not in STATES else row for row in self._detail("checks")]
+        return msgspec.convert(rows, list[Check])
 
-    def _comments(self, found: Found) -> list[Comment]:
+    def _comments(self, found: PullRequestInfo) -> list[Comment]:
         return msgspec.convert(self._detail("comments"), list[Comment])
 
     def _detail(self, name: str) -> Any:
         if name not in self._details:
-            raise OperationFailed(f"{self._name} prints no `{name}`")
+            raise OperationFailed(f"the output of {self._name} has no `{name}`")
         return self._details[name]
 
     @cached_property
     def _details(self) -> Any:
-        """This is no action of its own: an older command takes each action that it does not know for `save`."""
+        """This is not a separate action, because older commands treat any unknown action as `save`."""
         return self._call(action="find", details=True) or {}
 
     def _call(self, **fields: object) -> Any:
@@ -45,11 +46,13 @@ class OwnCommand(Forge):
         fields |= {"head_repository": self._source.path, "branch": self._branch}
         return json.loads(self._programs.run(self._command, json.dumps(fields).encode() + b"\n").strip() or "null")
 
-    def _read(self, row: Any) -> Found:
+    def _read(self, row: Any) -> PullRequestInfo:
         if not isinstance(row, dict):
-            raise ValueError("it is no object")
+            raise ValueError("it is not a JSON object")
         head = row.get("head") or ""
-        return Found(row["number"], row["url"], row["state"], row["base"], row["title"], row["body"] or "", head)
+        return PullRequestInfo(
+            row["number"], row["url"], row["state"], row["base"], row["title"], row["body"] or "", head
+        )
 
 
 prepare(Check)
