@@ -74,7 +74,7 @@ def test_propose_waits_for_the_decision_and_prints_what_proves_it(alpha: Machine
     told = alpha(*PRIORITY, "--wait")
     assert (told.code, told.err) == (0, "")
     assert "status    APPROVED at height " in told.out
-    assert "weight    2 approve, 0 reject, 0 abstain, of 3\n" in told.out
+    assert "weight    2 approve, 0 reject, 0 abstain, out of 3\n" in told.out
 
 
 def test_swarm_in_a_proposal_is_specified_by_name(alpha: Machine, beta: Machine) -> None:

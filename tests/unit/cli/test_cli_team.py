@@ -153,7 +153,7 @@ def test_an_expulsion_asks_before_it_deletes_a_waiting_change(tmp_path: Path, ty
     with serving_sim(sim, tmp_path, "server") as (server,):
         type_("\ny\n")
         ran = server("expel", "ana", "--reason", "gone")
-        assert (ran.code, "This deletes 1 change of ana" in ran.out, proposals(sim, "server")) == (6, True, [])
+        assert (ran.code, "This will delete 1 change from ana" in ran.out, proposals(sim, "server")) == (6, True, [])
         assert "Expelled ana" in server("expel", "ana", "--reason", "gone").out
 
 

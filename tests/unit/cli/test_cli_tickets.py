@@ -78,7 +78,7 @@ def test_only_the_inviter_revokes_a_pasted_ticket(tmp_path: Path, monkeypatch: p
     sim = federation("server", laptop=True)
     ticket = sim.ticket("server")
     with serving_sim(sim, tmp_path, "server", "ana") as (server, ana):
-        assert "only server can revoke it" in ana("ticket", "revoke", ticket).error(2)
+        assert "only its issuer, server, can revoke it" in ana("ticket", "revoke", ticket).error(2)
         monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(f"> {ticket}\r\n".encode())))
         assert "Revoked ticket" in server("ticket", "revoke", "-").out
 

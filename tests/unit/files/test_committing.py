@@ -277,7 +277,7 @@ def test_users_commit_message_is_not_masked(talk):
     talk.work("echo 1 >> a; git commit -qam 'Use postgres'; echo 2 >> b")
     subjects = talk.commit("Upgrade postgres", mask=lambda text: text.replace("postgres", "[masked]"))
     assert subjects == ["Use [masked]", "Upgrade postgres"]
-    assert talk.heard("your message may contain a secret")
+    assert talk.heard("your message seems to have a secret")
 
 
 @pytest.mark.long

@@ -111,10 +111,10 @@ def test_an_excluded_directory_is_refused_and_not_searched(shop, send):
         (f"ln -s gone {NAME}", "broken symlink|not a regular file"),
         (f"mkdir {NAME}; touch {NAME}/a", "is a directory|is not a regular file"),
         (f"mkfifo {NAME}", "a named pipe"),
-        (f"ln -s {NAME} {NAME}", "cannot read|is not a regular file"),
+        (f"ln -s {NAME} {NAME}", "Too many levels of symbolic links|is not a regular file"),
         (f"printf 'a\\0\\n\\0' > {NAME}", "UTF-16 without a byte order mark"),
-        (f"printf 'caf\\351' > {NAME}", "line 1 bytes that are not valid UTF-8"),
-        (f"printf 'a\\nb\\302\\240' > {NAME}", "line 2 a no-break space"),
+        (f"printf 'caf\\351' > {NAME}", "line 1 contains bytes that are not valid UTF-8"),
+        (f"printf 'a\\nb\\302\\240' > {NAME}", "line 2 contains a no-break space"),
         (f"printf '%s' 'eu\\rates' > {NAME}", "a backslash"),
         (f"printf '%s' 'eu\\*' > {NAME}", "a backslash"),
         (f"echo '  rates' > {NAME}", "a leading space"),
@@ -182,7 +182,7 @@ def test_no_result_breaks_or_changes_a_file_of_rules(shop, tmp_path, script):
 
 def test_a_path_from_the_root_of_the_disk_stops_the_send(shop):
     sh(shop / "billing", f"echo '{shop}/billing/eu/*.py' > {NAME}")
-    with pytest.raises(files.DirectoryError, match=r"line 1 a path that .* write /eu/\*\.py"):
+    with pytest.raises(files.DirectoryError, match=r"line 1 contains a path that .* write /eu/\*\.py"):
         sent_by(files.send_repository, shop)
 
 
@@ -205,7 +205,7 @@ def test_an_exclude_that_cannot_match_stops_the_send(shop, monkeypatch, pattern,
     monkeypatch.chdir(shop.parent)
     monkeypatch.setenv("HOME", str(shop.parent))
     options = {"dir": "shop", "exclude": pattern.replace("SHOP", str(shop))}
-    with pytest.raises(UsageError, match=f"{re.escape(advice)}$") if advice else nullcontext():
+    with pytest.raises(UsageError, match=f"{re.escape(advice)}( instead)?$") if advice else nullcontext():
         assert file_fields(SimpleNamespace(warn=ignore), options, None, MemoryChunks)["files"]
 
 
@@ -306,5 +306,5 @@ def test_a_pattern_that_matches_nothing_stops_the_send(tmp_path, pattern):
     with pytest.raises(files.DirectoryError, match="invalid pattern"):
         sent_by(files.send_directory, tmp_path, [pattern])
     write(tmp_path, {NAME: f"# keys\n{pattern}\n"})
-    with pytest.raises(files.DirectoryError, match="in line 2 a pattern that matches nothing"):
+    with pytest.raises(files.DirectoryError, match="line 2 contains a pattern that matches nothing"):
         sent_by(files.send_directory, tmp_path)

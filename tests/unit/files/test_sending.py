@@ -148,7 +148,7 @@ def test_ignored_files_are_not_sent_however_new_rules_were_applied(loan, how, tm
 def test_without_a_note_the_directory_is_asked_for(loan, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", os.devnull)
     loan.turn("touch new.py")
-    with pytest.raises(files.DirectoryError, match="specify its new location with --repo"):
+    with pytest.raises(files.DirectoryError, match="specify your copy with --repo"):
         loan.apply()
     assert loan.apply(loan.directory / "lib") == [files.Change("new.py", "added")]
 

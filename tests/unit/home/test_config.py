@@ -203,7 +203,7 @@ def test_agents_need_a_type_of_their_own_and_a_command() -> None:
             [{"type": "indexer"}],
             "agents[indexer].command is missing: expected a list of at most 64 strings: a program",
         ),
-        ([{"command": ["true"]}], "agents[1].type is missing: 1 to 56 of a-z"),
+        ([{"command": ["true"]}], "agents[1].type is missing: expected 1 to 56"),
         ([table, table], "agents.type = 'indexer': duplicate type"),
         ({"type": "indexer"}, "one [[agents]] table per agent type"),
     ):
