@@ -39,12 +39,12 @@ async def publish(user: User, conversation: Conversation, options: PullRequestOp
             user.tell(
                 "The pull request is already open, so its title is not changed. Edit it on the forge", warning=True
             )
-        confirm = await user.choose(f"Push, and update {pull.url}?", ["Yes"], careful=bool(pull.concerns)) == 0
+        confirmed = await user.choose(f"Push, and update {pull.url}?", ["Yes"], careful=bool(pull.concerns)) == 0
     else:
         question = f"Push, and open this {'draft' if options.draft else 'pull request'} {pull.to}?"
         pull.description = await approved(user, "title and text", draft, question, careful=bool(pull.concerns))
-        confirm = bool(pull.description)
-    if confirm:
+        confirmed = bool(pull.description)
+    if confirmed:
         saved = await waiting(user, f"Pushing to {pull.to.source.name}", branch.publish)
         user.done(
             f"{'Opened' if saved['opened'] else 'Updated'} the pull request into {saved['base']}: {saved['url']}"

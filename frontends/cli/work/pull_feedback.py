@@ -202,7 +202,7 @@ class _CommittingPublisher(pulls.Publisher):
         from zenmesh.conversation.feedback import commit_fix
         from zenmesh.conversation.pulls.own_branch import OwnBranch
 
-        with pulls.as_directory_error(f"/pr in `zenmesh chat --resume {task.id[:8]}`"):
+        with pulls.explained(f"/pr in `zenmesh chat --resume {task.id[:8]}`"):
             branch = commit_fix(self.conversation, warn, prompts=self.options.prompts)
             pull = OwnBranch(task, Drafts(task), self.options).pull
             (saved,) = self._publish([pull])

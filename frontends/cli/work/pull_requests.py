@@ -77,7 +77,7 @@ class Publisher:
         if repo is None and turn is None:
             raise UsageError("--pr requires a repository: add --repo DIR")
         options = PullRequestOptions(None, self.options.base, self.options.prompts) if may_exist else self.options
-        with as_directory_error():
+        with explained():
             to = sources.task_destination(turn, optional_path(repo), options)
             sources.local_name(to)
         if not may_exist:
@@ -90,7 +90,7 @@ class Publisher:
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.pull import NothingNew, Pull
 
-        with as_directory_error(f"`zenmesh task apply {task.id[:8]} --pr`"):
+        with explained(f"`zenmesh task apply {task.id[:8]} --pr`"):
             to = sources.task_destination(task, optional_path(repo), self.options)
             branch, work = sources.task_work(task, to, optional_path(repo), source, include)
             try:
@@ -115,7 +115,7 @@ class Publisher:
             )
         ended = []
         for place in places:
-            with as_directory_error(place=place):
+            with explained(place=place):
                 try:
                     warn(f"a pull request will go {sources.plan_destination(file, place, None, self.options)}")
                 except PullRequestEnded as error:
@@ -135,7 +135,7 @@ class Publisher:
         from zenmesh.conversation.pulls.pull import Pull
 
         pulls, links = dict[str, Pull](), list[str]()
-        with as_directory_error(f"`zenmesh plan run {file.path} --keep-base --pr`"):
+        with explained(f"`zenmesh plan run {file.path} --keep-base --pr`"):
             for one in sources.plan_works(plan, file, branches, self.options):
                 if isinstance(one, PullRequestEnded):
                     warn(str(one))
@@ -148,14 +148,14 @@ class Publisher:
     def check_review(self, review: Result, base: str) -> None:
         from zenmesh.conversation.pulls import sources
 
-        with as_directory_error():
+        with explained():
             sources.review_destination(cast("Review", review), base, self.options)
 
     def review(self, review: Result, base: str) -> PullRequest:
         from zenmesh.conversation.pulls import sources
         from zenmesh.conversation.pulls.pull import Pull
 
-        with as_directory_error(f"The review stays accepted. `zenmesh review accept {review['id'][:8]} --pr`"):
+        with explained(f"The review stays accepted. `zenmesh review accept {review['id'][:8]} --pr`"):
             to = sources.review_destination(cast("Review", review), base, self.options)
             return self._publish([Pull(to, sources.review_work(cast("Review", review), to))])[0]
 
@@ -201,7 +201,7 @@ def _agrees() -> bool:
 
 
 @contextmanager
-def as_directory_error(again: str = "", place: Path | None = None) -> Iterator[None]:
+def explained(again: str = "", place: Path | None = None) -> Iterator[None]:
     """Add the repository, or the command that retries without another turn, to an error message."""
     from zenmesh.conversation.pulls.destination import PullRequestEnded
 

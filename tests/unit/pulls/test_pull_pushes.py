@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from frontends.cli.work.pull_requests import Publisher, as_directory_error
+from frontends.cli.work.pull_requests import Publisher, explained
 from tests.support.git_talk import Talk
 from tests.support.trees import repository, sh
 from zenmesh import OperationFailed, UsageError
@@ -137,7 +137,7 @@ def test_closed_pull_request_rejects_pushes_but_an_unrelated_old_one_is_ignored(
     (tmp_path / "forge.json").write_text(json.dumps(closed))
     assert publish([prepared(repo, "echo 1 >> a")])[0]["opened"]
     (tmp_path / "forge.json").write_text(json.dumps(closed))
-    with pytest.raises(UsageError, match=r"is closed.* with --branch NAME$"), as_directory_error():
+    with pytest.raises(UsageError, match=r"is closed.* with --branch NAME$"), explained():
         destination(repo)
 
 

@@ -15,7 +15,7 @@ from zenmesh.conversation.pulls.notes import PullRequestRecord
 from zenmesh.conversation.pulls.sharing import earlier_tips
 from zenmesh.errors import OperationFailed, UsageError
 from zenmesh.files.borrower.own_merge import merge_heads, merged_paths
-from zenmesh.files.borrower.survey import Survey
+from zenmesh.files.borrower.survey import DirectoryScan
 from zenmesh.files.borrower.switching import unfinished_command
 from zenmesh.files.git import git
 from zenmesh.files.git.building import names_of
@@ -113,7 +113,9 @@ class Checkout:
             raise UsageError(f"{to.local_branch} has changed in the meantime: run the command again")
         if self.moves:
             with as_directory_error(to.top):
-                Survey(to.top, repo=True)  # records what git ignores now, in case the branch has another .gitignore
+                DirectoryScan(
+                    to.top, repo=True
+                )  # records what git ignores now, in case the branch has another .gitignore
             if self.tip:
                 git.run(to.top, *_SWITCH, "--no-track", "--force-create", to.local_branch, self.tip)
             else:
