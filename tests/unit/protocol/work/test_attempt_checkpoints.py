@@ -493,7 +493,7 @@ def test_an_image_goes_only_to_lenders_that_allow_it() -> None:
     only_beta = TaskSubmit(type="indexer", image=image, swarm="beta", **REPO)
     assert "`zenmesh lend indexer --allow-image ghcr.io/acme/dev`" in refused(sim, "alpha", only_beta).message
     forget_feature(sim, "beta", Feature.ROOT_IMAGES)
-    assert "(requires zenmesh 0.5 or newer)" in refused(sim, "alpha", only_beta).message
+    assert "of beta requires zenmesh 0.5 or newer" in refused(sim, "alpha", only_beta).message
 
 
 def test_a_conversation_leaves_a_lender_who_no_longer_allows_its_image() -> None:

@@ -254,7 +254,7 @@ def test_a_booking_whose_answer_was_lost_is_released() -> None:
     sim.world.tamper = lambda host, peer, send: (
         send.message if code_of(send.message) != MessageType.BOOKING_ANSWER or next(answers) else None
     )
-    assert "did not answer" in refused(sim, "alpha", order(sim, 10)).message
+    assert "beta: the request timed out" in refused(sim, "alpha", order(sim, 10)).message
     sim.world.run(6 * SECOND)
     assert promised(sim) == []
 

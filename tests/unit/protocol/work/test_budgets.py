@@ -226,7 +226,7 @@ def test_a_plan_that_runs_again_keeps_its_reservations_until_the_lender_reports(
         sim.world.run(2 * SECOND)
         assert run_plan(sim, agents, "gamma") == 2_000_000
     restart(sim, "alpha")
-    assert "may have spent $2.00 more" in ask(sim, "alpha", ShowPlan(name="p"))["warnings"][0]
+    assert "may have spent up to $2.00 more" in ask(sim, "alpha", ShowPlan(name="p"))["warnings"][0]
     spend(sim, agents.runs[0], 10, 1)
     sim.world.heal()
     sim.world.run_until(lambda: not ask(sim, "alpha", ShowPlan(name="p"))["warnings"], 120 * SECOND)
