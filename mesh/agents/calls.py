@@ -1,6 +1,6 @@
 """A task's socket. It uses the control socket's protocol, and forwards each call to the borrower's node.
 
-Nothing is authorized or executed here, so an agent never acts with the lender's permissions.
+The lender's node neither authorizes nor executes these calls, so an agent never acts with the lender's permissions.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class TaskSocket:
         self._listener = trio.SocketListener(trio.socket.from_stdlib_socket(self._server.listen(self._path)))
 
     async def serve(self) -> None:
-        """Serve calls until cancelled. All connections close then, so none reaches the next borrower."""
+        """Serve calls until cancelled, then close all connections so that none carries over to the next borrower."""
         assert self._listener is not None, "the socket is open"
         await self._server.serve(self._listener, self._call)
 

@@ -144,7 +144,7 @@ class PoolContext:
         knows = self.directory / "knows"
         self.setup = Setup(pool=pool, sandbox=sandbox, directory=host.directory, shared=host.private, knows=knows)
         self.gateway = Gateway(pool) if uses_gateway(pool) or pool.type == CHECKER else None
-        self.requests: list[Lack] = []  # the latest
+        self.requests: list[Lack] = []  # the most recent unmet project requirements
         self.trees = KeptTrees(self.directory / "trees", host.trash, pool, host.cache, pool.closed and has_filter())
         self.own = None
         if pool.works_on:
@@ -214,19 +214,20 @@ class AgentContext:
         self.view = self.setup.view(self.workspace)
         self.log = AgentLog(self.host.directory / f"{name}.log")
         self.changes = Notifier()  # notified by this context, its agent, its process and its run
-        self.retired = False  # it accepts no more runs
-        self.is_loading = False  # its process is starting while a run's files are being written
+        self.retired = False  # True once the agent accepts no more runs
+        self.is_loading = False  # True while the agent's process starts concurrently with writing a run's files
 
     @property
     def trust(self) -> dict[str, str]:
-        """The environment variables that make its processes trust the lender's and the gateway's CA certificates."""
+        """The environment variables that make the agent trust the lender's and the gateway's CA certificates."""
         pool, is_remote = self.setup.pool, self.shared.has_remote_gateway
         return trust_variables(self.pool.index_tokens, GATEWAY_DIR, pool.indexes, pool.allow_hosts, is_remote)
 
     async def meet_needs(self, project: Project, sent: bytes | None) -> tuple[Lack, str] | None:
-        """Apply the requirements of `project` to all later processes, until `leave_image`. `sent` is its files' root.
+        """Apply the requirements of `project` to every process started from now until `leave_image` is called.
 
-        If the pool cannot meet a requirement, return what is missing and the error for the borrower.
+        `sent` is the root chunk ID of the files that the borrower sent. If the pool cannot meet a requirement, return
+        that requirement and an error message for the borrower.
         """
         setup = self.shared.setup
         if project.hosts or project.tools:
@@ -243,13 +244,16 @@ class AgentContext:
         return None
 
     def _consent(self, project: Project, sent: bytes | None) -> consent.Consent | None:
-        """Return the user's consent for the repository that was sent. An image provides its own tools."""
+        """Return the user's consent to the hosts and tools that the sent repository requests, if given.
+
+        If the project uses an image, its tools need no consent, because the image provides them.
+        """
         origin = read_root(self.host.chunks.get(sent)).origin if sent else b""
         tools = () if project.image else project.tools
         return consent.given(consent.consent_file(self.host.directory, origin, project.hosts, tools))
 
     async def use_image(self, name: str, tell: Callable[[str], None]) -> None:
-        """Start all later processes on this image, until `leave_image`. Raises ZenmeshError and OSError."""
+        """Run new processes in the image `name` until `leave_image` is called. Raises ZenmeshError and OSError."""
         root = await self.host.images.hold(self.name, name, self.pool, self.setup.sandbox, tell)
         self.setup = replace(self.setup, image=root)
 
@@ -264,19 +268,19 @@ class AgentContext:
         self.changes.notify()
 
     async def pause(self, seconds: float) -> None:
-        """Sleep, unless the agent is retired."""
+        """Sleep for `seconds`, or until the agent is retired."""
         await self.changes.within(seconds, lambda: self.retired)
 
     async def until_loaded(self) -> None:
         """Wait until it is safe to populate the agent's home.
 
-        A starting process could load the borrower's code from there, and no such code may run while files are being
-        written.
+        A process that is still starting could load the borrower's code from the home. The borrower's code must never
+        run while the node is writing files.
         """
         await self.changes.until(lambda: not self.is_loading)
 
     async def start_preloaded(self) -> Process:
-        """Start the pool's command, and with it the vendor's agent if its preset allows that. Raises OSError.
+        """Start the pool's command, and preload the vendor's agent if the preset supports that. Raises OSError.
 
         The agent's directories must be empty.
         """
@@ -317,7 +321,7 @@ def is_json(text: bytes) -> bool:
 
 
 class Backoff:
-    """The delay before a process is restarted. It doubles each time, until a process has worked for a while."""
+    """The delay before a process is restarted. It doubles after each failure, and resets after a stable run."""
 
     FIRST_S = 0.1
     LONGEST_S = 60.0
@@ -326,7 +330,7 @@ class Backoff:
         self._next = 0.0
 
     def pause(self, *, proved: bool) -> float:
-        """Return the seconds to wait now. `proved`: the last process worked for a while."""
+        """Return the delay in seconds. `proved` means that the last process was stable, which resets the delay."""
         if proved:
             self._next = 0.0
         pause, self._next = self._next, min(self.LONGEST_S, max(self.FIRST_S, 2 * self._next))

@@ -12,7 +12,7 @@ AHEAD_S = 400 * DAY_S  # a zone with daylight saving time is reread twice within
 
 
 def local_time(now_s: int) -> LocalTime:
-    """Return the UTC offset at `now_s` and its upcoming changes. Assumes that no zone changes twice in a week."""
+    """Return the UTC offset at `now_s` and its upcoming changes. Assumes at most one change per week."""
     weeks = (range(start, start + WEEK_S + 1) for start in range(now_s, now_s + AHEAD_S, WEEK_S))
     shifts = (_shift(week) for week in weeks if _offset_s(week[0]) != _offset_s(week[-1]))
     return LocalTime(utc_offset_s=_offset_s(now_s), shifts=tuple(shifts))

@@ -1,7 +1,7 @@
-"""One agent's log: a file of bounded size, and its tail for the task's result.
+"""One agent's log: a file of bounded size, whose tail is also included in the task's result.
 
-Agent output is untrusted, so control characters are escaped to keep it from controlling a terminal. In the file, a
-heading records whose work the following lines belong to, so that `delete_lines` can find them.
+Agent output is untrusted, so control characters are escaped to keep it from controlling a terminal. Heading lines in
+the file record who owns the output that follows, so that `delete_lines` can delete one owner's output.
 """
 
 from __future__ import annotations
@@ -25,19 +25,25 @@ _STYLE = re.compile(rb"\x1b\[[0-?]*[ -/]*[@-~]")  # colours and cursor movements
 
 
 def plain(line: bytes) -> str:
-    """Return a line as a terminal would finally show it. Progress meters overwrite theirs with carriage returns."""
+    """Return the text that a terminal would display for a line, after styles and carriage returns are applied."""
     line = _STYLE.sub(b"", line).rstrip().rpartition(b"\r")[2]
     return escaped(line.decode(errors="replace"))
 
 
 def _seen(line: bytes) -> str:
-    """Shorten a long line in the middle, because an error's cause often follows a path."""
+    """Return a line's display text, shortened in the middle if necessary.
+
+    The end is kept because an error's cause often follows a long path.
+    """
     text, half = plain(line).strip(), LAST_CHARS // 2
     return text if len(text) <= LAST_CHARS else f"{text[: half - 1]}…{text[-half:]}"
 
 
 def delete_lines(path: Path, covers: Callable[[str], bool]) -> None:
-    """Delete the lines of the owners that `covers` accepts, and those before the first heading. Raises OSError."""
+    """Delete from a log file the output of each owner for whom `covers` returns True. Raises OSError.
+
+    Lines before the first heading have no known owner, and are deleted too.
+    """
     before, *parts = _HEADINGS.split(path.read_text("utf-8", "replace"))
     kept = [f"{_HEADING}{who}\n{text}" for who, text in zip(parts[::2], parts[1::2], strict=True) if not covers(who)]
     if before or 2 * len(kept) < len(parts):
@@ -57,7 +63,7 @@ class AgentLog:
         self._size = path.stat().st_size if path.exists() else 0
 
     def write(self, data: bytes) -> None:
-        """Append the agent's output. A full disk loses lines, but never stops the agent."""
+        """Append the agent's output. If the disk is full, lines are dropped and the agent keeps running."""
         whole, end, self._begun = (self._begun + data).rpartition(b"\n")
         if len(self._begun) > LINE_BYTES:
             whole, end, self._begun = whole + end + self._begun, b"\n", b""
@@ -87,9 +93,10 @@ class AgentLog:
         return _seen(self._begun) or self.last
 
     def without_quotes(self, failure: str) -> str:
-        """Return a failure message that is safe for the node's log, which deletions do not cover.
+        """Return a failure message that is safe to write to the node's log.
 
-        A message that may quote a task is written only to this log.
+        Deleting a borrower's data does not touch the node's log. A message that may quote a task is therefore written
+        to this agent's log, and a pointer to that log is returned.
         """
         if not self.owner:
             return failure

@@ -88,20 +88,21 @@ from zenmesh.codes import Code
 from zenmesh.common import own_files
 
 DISK_S = 0.25  # the interval between checks of the machine, such as its free disk
-AMPLE_DISK = 4 << 30  # more free bytes than an agent can fill in a second. Above this, one check a second is enough
+# More bytes than an agent can write in a second; with this much free, one check per second is enough.
+AMPLE_DISK = 4 << 30
 ROOM = SPARE_DISK * 5 // 4  # the free space needed before agents accept work again
 INODE_BYTES = 64 * 1024  # each free inode counts as this many free bytes, so agents leave 4,096 inodes
 FULL = "the lender's disk is nearly full"
 OUTDATED = "the lender's node was upgraded and must be restarted"
 RETIRED = "it starts again with new settings"
-_LOG = re.compile(r".+-\d+\.log(\.1)?")  # the log of an agent, also of a removed pool
+_LOG = re.compile(r".+-\d+\.log(\.1)?")  # matches any agent's log file, including those of removed pools
 
 RunOrder = StopRun | LimitRun | TellRun | AnswerCall | AnswerEffect | CopyRun | FreezeRun | ThawRun | DropRun
 
 
 @dataclass(slots=True, eq=False)
 class _Generation:
-    """One pool with one set of settings, for as long as an agent uses them."""
+    """One version of a pool's settings, with its shared resources. It lasts as long as any agent uses it."""
 
     settings: object  # everything that a running process depends on
     shared: PoolContext
@@ -145,12 +146,12 @@ class Agents:
         self._epochs: dict[str, int] = {}  # the highest epoch in the orders for each agent
         self._full = False  # the disk is full, so no agent accepts work
         self._outdated = False  # zenmesh's files have changed, so no agent accepts work
-        self._covered: list[int] = []  # the inodes that the sandboxes of running processes hide
+        self._covered: list[int] = []  # the inodes of the files that running sandboxes hide
         self._utc_offset_s = time.localtime().tm_gmtoff
 
     @property
     def workers(self) -> Mapping[type[msgspec.Struct], Callable[[Any], None]]:
-        """Return the handler of each order type. None of them blocks."""
+        """The handler for each order type. No handler blocks."""
         of_runs = (StopRun, LimitRun, TellRun, AnswerCall, AnswerEffect, CopyRun, FreezeRun, ThawRun, DropRun)
         return {
             ReportAgents: self._report_agents,
@@ -164,7 +165,7 @@ class Agents:
         }
 
     async def run(self) -> None:
-        """Run the agents until cancelled. None of their processes is left afterwards."""
+        """Run the agents until cancelled. All agent processes have exited by the time this returns."""
         try:
             if self._host.private.exists():
                 coding = [name for pool in self.pools if pool.coding_agent for name in pool.agents()]
@@ -194,17 +195,17 @@ class Agents:
                 self._nursery.start_soon(agent.retire_if_outdated)
 
     def upstream_errors(self) -> dict[str, UpstreamError]:
-        """Return the latest upstream error of each type, unless its model has answered since."""
+        """Return the latest upstream error of each agent type whose model has not responded successfully since."""
         gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}
         return {type_: one.trouble for type_, one in gateways.items() if one and one.trouble}
 
     def refused_packages(self) -> dict[str, UpstreamError]:
-        """Return each type's latest package index refusal, unless a later task has downloaded without one."""
+        """Return the latest package index refusal of each agent type. A later successful download clears it."""
         gateways = {type_: generation.shared.gateway for type_, generation in self._current.items()}
         return {type_: one.refused_package for type_, one in gateways.items() if one and one.refused_package}
 
     def project_problems(self) -> list[str]:
-        """Return why the last task of a pool with `works_on` could not get its files, or its last fetch failed."""
+        """Return the current errors of the pools' own projects: failures to get a task's files or to fetch."""
         projects = (one for pool in self._current.values() for one in (pool.shared.own, pool.shared.watch))
         return [project.problem for project in projects if project and project.problem]
 
@@ -234,7 +235,7 @@ class Agents:
     # pools
 
     def _apply(self) -> None:
-        """Start the pools' missing agents, and retire those with outdated settings."""
+        """Start any agents that the pools are missing, and retire the agents whose settings are outdated."""
         if self._nursery is None or self._outdated:
             return
         self._covered = self._hidden_inodes()
@@ -270,7 +271,11 @@ class Agents:
         return generation
 
     async def _serve(self, type_: str, generation: _Generation) -> None:
-        """Run a generation's helpers: standbys and the watch while it is current, others until its last run ends."""
+        """Run a generation's background tasks.
+
+        Its standbys and project watch stop when a newer generation replaces it. Its gateway and Ray cluster keep
+        running until no agent uses the generation.
+        """
         async with trio.open_nursery() as helpers:
             if generation.shared.gateway is not None:
                 helpers.start_soon(generation.shared.gateway.serve)
@@ -315,7 +320,7 @@ class Agents:
         self._gone.pop(name, None)
 
     async def _live(self, name: str, generation: _Generation) -> str:
-        """Run one agent until it is retired. Return why it failed, if it did."""
+        """Run one agent until it is retired or fails. Return the reason for the failure, or ""."""
         reason = ""
         try:
             context = AgentContext(name, generation.shared)
@@ -347,7 +352,10 @@ class Agents:
             self._tell(KeptDeleted(done=done))
 
     async def _delete_kept(self, order: DeleteKept) -> bool:
-        """Return False while an agent still has some of the files, or the trash cannot be emptied."""
+        """Delete the files that `order` covers, and return True on success.
+
+        Return False if an agent is still using some of the files, or if the trash cannot be emptied.
+        """
         host = self._host
         host.warm.recall_of(order.covers)
         agents = [self._agents.get(name) for name in self._kept if name not in self._gone]
@@ -404,7 +412,7 @@ class Agents:
         return inodes
 
     def _heed_disk(self, free: int) -> None:
-        """Abort runs and refuse tasks while the disk is nearly full, since a node that cannot write stops."""
+        """Abort runs and refuse tasks while the disk is nearly full, because a failed write would stop the node."""
         if free < SPARE_DISK:
             for agent in self._agents.values():
                 if agent.run is not None and agent.run.working:
@@ -423,7 +431,7 @@ class Agents:
             self._report_agents(ReportAgents())
 
     def _heed_upgrade(self) -> None:
-        """Refuse tasks after an upgrade, because their processes would run another version.
+        """Refuse new tasks after zenmesh is upgraded, because their processes would not match the node's version.
 
         Running tasks continue.
         """
@@ -499,7 +507,7 @@ class Agents:
 
     def _run_task(self, order: RunTask) -> None:
         agent = self._agents.get(order.agent)
-        # Its adapter needs zenmesh's files.
+        # A coding agent's adapter runs from zenmesh's installed files.
         if agent is not None and agent.context.pool.coding_agent and own_files.look():
             self._heed_upgrade()
         if agent is None:
@@ -559,7 +567,7 @@ class Agents:
 
 
 def _has_files(agent: OnceAgent | LinesAgent | RayAgent, order: DeleteKept) -> bool:
-    """Return True while an agent may still add to the work that `order` deletes, or has it in its directories."""
+    """Return True if an agent's directories contain work that `order` deletes, or its run may create more."""
     context = agent.context
     if agent.run is not None and order.covers(agent.run.order.owner):
         return True
@@ -570,10 +578,11 @@ def _has_files(agent: OnceAgent | LinesAgent | RayAgent, order: DeleteKept) -> b
 
 
 def _until_next_check(free: int, hidden: Sequence[Path]) -> float:
-    """Return the seconds until the next machine check. Until then, agents can read a replaced key file.
+    """Return the number of seconds until the next check of the machine.
 
-    If there is no such file and plenty of disk space, wait for the next whole second, when the node's loop wakes
-    anyway.
+    Checks are frequent if disk space is low, or if the sandbox hides individual files: once a key file is replaced,
+    agents can read it until the next check. In all other cases, the check waits for the next whole second, when the
+    node's loop wakes anyway.
     """
     if free <= AMPLE_DISK or not all(map(os.path.isdir, hidden)):
         return DISK_S
@@ -581,15 +590,15 @@ def _until_next_check(free: int, hidden: Sequence[Path]) -> float:
 
 
 def _free_disk(directory: Path) -> int:
-    """Return the free bytes, or less if inodes run out first. Some file systems have no inode limit."""
+    """Return the free disk space in bytes, reduced if the file system would run out of inodes first."""
     free, disk = shutil.disk_usage(directory).free, os.statvfs(directory)
     return min(free, disk.f_favail * INODE_BYTES) if disk.f_files else free
 
 
 def _without_terms(pool: Pool) -> Pool:
-    """Return the pool without the settings that only the node reads, so that changing them restarts no process."""
+    """Return the pool with its node-only settings cleared, so that changing them does not restart any agent."""
     count = min(pool.count, 2) if pool.standby else 0  # the paths of standbys differ if count is 1
-    longest_s = pool.max_duration_s if pool.preset else 0  # a preset limits its agent's commands by it
+    longest_s = pool.max_duration_s if pool.preset else 0  # a preset uses this as its agent's command timeout
     pool = replace(pool, count=count, cost_milli=0, tags=(), max_duration_s=longest_s, keep_mib=0)
     pool = replace(pool, about="", review_days=0, notify=(), blocked=())
     return replace(pool, lend_to=(), move_to=None, tokens_per_day=0, usd_per_day=0, unpriced_quota=0, available="")

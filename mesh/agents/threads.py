@@ -25,7 +25,7 @@ async def in_thread(work: Callable[..., Result], *arguments: object) -> Result:
 
 @asynccontextmanager
 async def joining_threads() -> AsyncIterator[None]:
-    """On exit, wait for the threads abandoned inside the block, so that their files can be removed."""
+    """Wait at the end of this block for any abandoned `in_thread` calls, so their files can be safely removed."""
     limiter = trio.CapacityLimiter(trio.to_thread.current_default_thread_limiter().total_tokens)
     before = _limiter.set(limiter)
     try:

@@ -48,7 +48,8 @@ def main(preloaded: Spawned | None = None) -> None:
     )
     if preloaded is not None:
         build_validators()
-    is_loaded = preloaded is not None and preloaded.await_load()  # the node fills the home only after "ready"
+    # The node populates the agent's home only after "ready".
+    is_loaded = preloaded is not None and preloaded.await_load()
     asyncio.run(_serve(given.name, Session(agent, preloaded if is_loaded else None)))
 
 
@@ -95,7 +96,7 @@ def _say_planning(task: str, planning: bool) -> None:
 
 
 async def _interrupt(turn: asyncio.Task[None] | None) -> bool:
-    """Cancel a turn and wait until its history is saved. Return True if the turn had not answered yet."""
+    """Cancel a turn and wait until its history is saved. Return True if the turn was still unfinished."""
     if turn is None or not turn.cancel():
         return False
     await asyncio.wait([turn])
@@ -129,10 +130,10 @@ async def _work(session: Session, borrower: Borrower, order: dict[str, Any]) -> 
 
 @asynccontextmanager
 async def _services(order: dict[str, Any]) -> AsyncIterator[list[str]]:
-    """Run the project's services for the duration of the block, and yield notes for the agent. Raises TurnFailed.
+    """Run the project's services for the duration of the block, and yield notes for the agent.
 
-    A service that fails to start fails a new task. In later turns it does not, because the agent may have broken it
-    and can fix it.
+    If a service fails to start on a new task, this raises TurnFailed. In later turns the agent is only told about the
+    failure, because it may have broken the service itself and can fix it.
     """
     if "services" not in order:
         yield []

@@ -20,8 +20,8 @@ from mesh.agents.acp.process import TurnFailed
 from zenmesh.presets import declared_by, dialect_of
 from zenmesh.presets.preset import Ability
 
-MAX_TEXT = 100_000  # bytes of a text in the prompt
-MAX_INLINE = 5 << 20  # bytes of an image or a PDF in the prompt; vendors refuse more
+MAX_TEXT = 100_000  # the largest text file that is sent inline, in bytes
+MAX_INLINE = 5 << 20  # the largest image or PDF that is sent inline, in bytes; vendors reject larger ones
 _CI_LOG = ".ci.log"  # from `pr fix`, whose prompt already has the end of the log
 _PDF = "application/pdf"
 _TYPES = {
@@ -40,7 +40,10 @@ def text_block(text: str) -> Block:
 
 
 def blocks_of(directories: Iterable[str], home: str, accepts: schema.PromptCapabilities, preset: str) -> list[Block]:
-    """Return prompt blocks for the files in `directories`, which are beside the sockets. Raises TurnFailed."""
+    """Return prompt blocks for the attached files in `directories`. Raises TurnFailed.
+
+    The directory names are relative to the directory that contains the task socket.
+    """
     beside = Path(os.environ.get("ZENMESH_SOCKET", "")).parent
     blocks: list[Block] = []
     for file in (file for name in directories for file in sorted((beside / name).iterdir()) if file.is_file()):

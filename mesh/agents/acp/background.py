@@ -1,7 +1,8 @@
 """Finds and kills the commands that an agent leaves running at the end of its turn.
 
-No agent waits for such a command: it polls until the command is done, or its preset makes it run each command in the
-foreground. Anything left over, such as a server, is killed when the turn ends, and the borrower is warned.
+Agents do not rely on a background command outliving the turn: either they poll until the command is done, or their
+preset forces every command to run in the foreground. Anything left over, such as a server, is killed when the turn
+ends, and the borrower is warned.
 """
 
 from __future__ import annotations
@@ -21,7 +22,10 @@ _spared: set[int] = set()
 
 @contextmanager
 def sparing(pid: int) -> Iterator[None]:
-    """Do not count the descendants of `pid` as commands. A database starts sessions of its own at any time."""
+    """Exclude `pid` and its descendants from the search for leftover commands during this block.
+
+    A service such as a database can start new process sessions at any time, which would look like commands.
+    """
     _spared.add(pid)
     try:
         yield
@@ -30,7 +34,7 @@ def sparing(pid: int) -> Iterator[None]:
 
 
 def leftovers(before: Collection[int]) -> str:
-    """Return a warning that lists the running commands that were not running `before`, if there are any."""
+    """Return a warning that lists the running commands whose session is not in `before`, or "" if none."""
     left = [command for session, command in running_commands().items() if session not in before]
     more = f" and {len(left) - MAX_NAMED} more" if left[MAX_NAMED:] else ""
     named = ", ".join(f"`{command}`" for command in left[:MAX_NAMED]) + more
@@ -38,7 +42,7 @@ def leftovers(before: Collection[int]) -> str:
 
 
 def end_commands(before: Collection[int]) -> None:
-    """Kill the running commands that were not running `before`. The sandbox may be reused for the next turn."""
+    """Kill the processes whose session is not in `before`, because the next turn may reuse the sandbox."""
     for _ in range(MAX_ROUNDS):
         if not (left := [pid for pid, session, _ in _processes() if session not in before]):
             return
@@ -63,7 +67,7 @@ def _processes() -> Iterator[tuple[int, int, str]]:
 
 
 def _status(pid: int) -> list[bytes]:
-    """Return the fields of proc_pid_stat(5), from the state on."""
+    """Return the fields of /proc/PID/stat, starting with the process state (see proc_pid_stat(5))."""
     return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
 
 
@@ -79,14 +83,17 @@ def _lives(pid: int) -> bool:
 
 
 def _words(pid: int, name: str) -> str:
-    """Return the beginning of a file in /proc as one line. A process chooses these, and may leave them blank."""
+    """Return the start of /proc/PID/`name` as one line. The process controls this text, so it may be empty."""
     with suppress(OSError), Path(f"/proc/{pid}/{name}").open("rb") as file:
         return " ".join(file.read(MAX_COMMAND).replace(b"\0", b" ").decode(errors="replace").split())
     return ""
 
 
 def _is_in_sandbox() -> bool:
-    """Return True inside bubblewrap. Only there does /proc list just our processes. A parent of 1 is no proof."""
+    """Return True inside bubblewrap, where /proc lists only the sandbox's processes.
+
+    A parent PID of 1 also occurs outside a sandbox, so the parent's name is checked too.
+    """
     with suppress(OSError):
         return os.getppid() == 1 and Path("/proc/1/comm").read_text() == "bwrap\n"
     return False

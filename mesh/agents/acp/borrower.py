@@ -22,7 +22,10 @@ class Message(msgspec.Struct, frozen=True):
 
 
 class Borrower:
-    """The borrower's choices and messages. `on_planning` tells the node whether changes wait for an approval."""
+    """The borrower's settings and messages for one task.
+
+    `on_planning` tells the node whether the agent is in plan mode, in which changes require an approved plan.
+    """
 
     def __init__(self, order: Mapping[str, Any], on_planning: Callable[[bool], None] = lambda _: None) -> None:
         self.model: str = order.get("model", "")
@@ -30,23 +33,28 @@ class Borrower:
         self.plan: bool = order.get("plan", False)
         self.attachments: list[str] = order.get("attachments", [])
         self.personal: str = order.get("personal", "")  # identifies the version of the borrower's personal files
-        self.links: Mapping[str, str] = order.get("links", {})  # from the home to these files
+        self.links: Mapping[str, str] = order.get("links", {})  # maps paths in the agent's home to the personal files
         self.options = msgspec.convert(order.get("options", {}), AgentOptions)
         self.attended: bool = order.get("attended", False)
-        self.unheard = [msgspec.convert(one, Message) for one in order.get("unheard", ())]  # by their tasks' ids
+        # Earlier prompts that the agent may have missed; each has the ID of its task.
+        self.unheard = [msgspec.convert(one, Message) for one in order.get("unheard", ())]
         # If set, the agent is not invoked and the turn ends with this answer.
         self.answer: str = order.get("answer", "")
         self.on_planning = on_planning
         self.waiting: list[Message] = []  # messages that the agent has not received yet
         self.approval = ""  # the ID of the borrower's last reply, if it approves a plan and came as a message
         self._seen: set[str] = set()
-        self._replies: dict[str, Reply | None] = {}  # by the id of an open question
+        self._replies: dict[str, Reply | None] = {}  # keyed by the ID of an open question
         self._changed = asyncio.Event()
         for words in order.get("words", ()):
             self.tell({"words": words})
 
     def tell(self, order: Mapping[str, Any]) -> None:
-        """Handle a `tell` line. Each reply also comes as a message, which is used only if its question is closed."""
+        """Handle a `tell` line from the node.
+
+        A reply to a question also arrives as a plain message. That copy is used only if the question is no longer
+        open.
+        """
         if "reply" in order:
             self.approval = ""
         if (approves := order.get("words", {}).get("approves")) is not None:

@@ -28,7 +28,7 @@ def import_acp_lean() -> None:
 
 
 def build_validators() -> None:
-    """Build the validators that every turn needs before its prompt, for an adapter that has time to spare."""
+    """Prebuild the validators that every turn needs, while a preloaded adapter is waiting for its task."""
     schema = import_module("acp.schema")
     calls = (f"{call}{side}" for call in ("Initialize", "NewSession", "Prompt") for side in ("Request", "Response"))
     for name in (*calls, "SessionNotification"):

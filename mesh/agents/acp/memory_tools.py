@@ -1,6 +1,7 @@
-"""The tools with which a coding agent lists, reads and writes the shared memory.
+"""The tools that let a coding agent list, read and write the shared memory.
 
-Each is one call on the task socket. They check no key: the borrower's node enforces the prefix.
+Each tool makes one call on the task socket. The tools do not validate keys, because the borrower's node enforces the
+task's key prefix.
 """
 
 from __future__ import annotations
@@ -31,9 +32,10 @@ class Tool:
 
 
 def memory_tools(prefix: str) -> dict[str, Tool]:
-    """Return the tools for a task with this prefix, by name.
+    """Return the memory tools, by name, for a task whose keys must start with `prefix`.
 
-    No description names the prefix, because Claude Code keeps the first descriptions for a whole conversation.
+    The tool descriptions do not mention the prefix, which can change between turns, because Claude Code caches the
+    first descriptions for the whole conversation.
     """
     yours = f"Your keys must start with {prefix}\n"
 

@@ -20,7 +20,10 @@ Option = schema.SessionConfigOptionSelect
 
 
 class Options:
-    """The settings that the agent last reported. `usual_mode`, if set, replaces its default outside plan mode."""
+    """The session settings that the agent last reported.
+
+    If `usual_mode` is set, it is used in place of the agent's default mode whenever plan mode is off.
+    """
 
     def __init__(
         self,

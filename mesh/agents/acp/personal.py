@@ -1,6 +1,7 @@
 """Symlinks the paths where the agent looks for personal files to the read-only copy that the node provides.
 
-The history therefore contains only symlinks, and a file that the borrower stops sending is gone by the next turn.
+The agent's saved history therefore contains symlinks rather than the files themselves. If the borrower stops sending
+a file, the agent cannot read it in the next turn.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ from mesh.agents.acp.process import TurnFailed
 
 
 def link(places: Mapping[str, str], home: str) -> None:
-    """Symlink each path to its target next to the sockets, or remove the symlink if it has none.
+    """Symlink each path in `places`, relative to `home`, to its personal file. Raises TurnFailed.
 
-    Raises TurnFailed.
+    The targets are in the directory of the task socket. If a target no longer exists, its symlink is removed.
     """
     beside = Path(os.environ.get("ZENMESH_SOCKET", "")).parent
     for place, name in places.items():
@@ -24,7 +25,7 @@ def link(places: Mapping[str, str], home: str) -> None:
         try:
             is_linked = path.is_symlink() and path.readlink() == target
             if is_linked and target.exists():
-                continue  # a running agent would notice that the link is gone for a moment
+                continue  # do not recreate the symlink: a running agent would notice its brief absence
             if is_linked or (path.is_symlink() and target.exists()):
                 path.unlink()
             if target.exists():

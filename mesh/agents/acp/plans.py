@@ -1,4 +1,4 @@
-"""Read an agent's requests for permission in plan mode: which one proposes a plan, and which would change files."""
+"""Classifies an agent's permission requests in plan mode: proposals of a plan, and calls that change files."""
 
 from __future__ import annotations
 
@@ -27,9 +27,10 @@ def proposed_plan(call: schema.ToolCallUpdate, dialect: Dialect = PLAIN_ACP) -> 
 
 
 def may_change(call: schema.ToolCallUpdate, home: str) -> bool:
-    """Whether a call may change more than the agent's home, where it writes its plans.
+    """Return True if a tool call may change files outside the agent's home, where the agent writes its plans.
 
-    Agents run the commands that they know to be harmless without asking.
+    Every command counts as a change, because agents do not request permission for commands that they know to be
+    harmless.
     """
     paths = [Path(place.path).resolve() for place in call.locations or ()]
     at_home = call.kind == "edit" and paths and all(path.is_relative_to(home) for path in paths)

@@ -1,4 +1,4 @@
-"""Start a vendor's agent, connect to it, and end it so that its history is saved."""
+"""Start a vendor's agent, connect to it, and shut it down gracefully so that it saves its history."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class TurnFailed(Exception):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Agent:
-    """The vendor's program, the mode of its sessions, and the path of the lender's project."""
+    """A vendor's agent: its command line, its session mode, and the path of the lender's project."""
 
     command: tuple[str, ...]
     mode: str = ""
@@ -47,7 +47,7 @@ class Agent:
 
     @property
     def rewinds(self) -> bool:
-        """Whether it is killed instead of cancelled, so that its history keeps the turn."""
+        """Whether cancelling a turn would erase it from the agent's history. Such an agent is killed instead."""
         return self.dialect.rewinds
 
     def may(self, ability: Ability) -> bool:
@@ -66,7 +66,8 @@ async def started(
 ) -> AsyncIterator[ClientSideConnection]:
     """Run the agent's process, with `transcript` as its ACP client. Raises TurnFailed if the agent fails.
 
-    A `preloaded` process is used if it still runs and has the right environment, and is killed otherwise.
+    A `preloaded` process is reused if it is still running and has the required environment. If not, it is killed and
+    a new process is started.
     """
     environment = {**os.environ, **agent.variables(model), "HOME": home, "PWD": work}
     if preloaded is not None and (preloaded.environment != environment or preloaded.process.poll() is not None):
@@ -120,9 +121,9 @@ async def _connected(agent: Agent, client: acp.Client, process: Popen[bytes]) ->
 
 
 async def _end_group(process: Popen[bytes]) -> None:
-    """Wait for all of the agent's processes, since a child may still be writing the history.
+    """Wait for the agent's whole process group to exit, since a child may still be writing the history.
 
-    Signal any that linger.
+    Processes that do not exit in time receive SIGTERM, then SIGKILL.
     """
     with suppress(ProcessLookupError):
         for patience, number in ((LINGER_S, signal.SIGTERM), (EXIT_S, signal.SIGKILL)):
@@ -134,6 +135,6 @@ async def _end_group(process: Popen[bytes]) -> None:
 
 
 def explained(error: acp.RequestError) -> str:
-    """An agent's error with its details."""
+    """Format an agent's error together with its details."""
     details = error.data.get("details") or error.data.get("message") if isinstance(error.data, dict) else error.data
     return f"{error}: {details}" if details else str(error)

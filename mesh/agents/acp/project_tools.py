@@ -35,10 +35,10 @@ _NOT_SENT = (
 
 
 class ProjectTools:
-    """Each public method is one tool. `call` sends an operation to the node, and raises ZenmeshError.
+    """Tools for working with other projects. Each public method is one tool.
 
-    `follow_up` tells an agent how to find out an owner's decision, if the decision is not delivered with its next
-    turn.
+    `call` sends an operation to the node, and may raise ZenmeshError. `follow_up` is text that tells the agent how to
+    look up a project owner's decision. It is for agents that do not receive the decision with their next turn.
     """
 
     def __init__(self, call: Callable[[str, Json], Mapping[str, Any]], follow_up: str = "") -> None:

@@ -1,4 +1,4 @@
-"""Prepares prompts so that an agent does not misread them, or spend tokens on a title that nobody sees."""
+"""Prepares prompts and sessions: handles slash commands, and stops the agent from generating a session title."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Commands:
     """The slash commands that an agent has announced."""
 
     def __init__(self) -> None:
-        self.used = ""  # the one that the prompt begins with
+        self.used = ""  # the command that the current prompt begins with, if any
         self._names: set[str] = set()
         self._announced = asyncio.Event()
 
@@ -36,11 +36,11 @@ class Commands:
         self._announced.set()
 
     def lack(self, prompt: str) -> bool:
-        """Return True if the prompt starts with something like a command that the agent has not announced."""
+        """Return True if the prompt starts with a slash command that the agent has not announced."""
         return (found := _FIRST_NAME.match(prompt)) is not None and found[1] not in self._names
 
     async def refusal(self, prompt: str) -> str:
-        """Return the answer to a prompt whose first line is only the name of an unknown command, or else ""."""
+        """Return an error message if the prompt's first line is just an unknown slash command, or "" if not."""
         if (found := _ONLY_A_NAME.match(prompt)) is None or await self._has(name := found[1]):
             return ""
         near = difflib.get_close_matches(name, [f"/{one}" for one in sorted(self._names)], n=1, cutoff=0.8)
@@ -53,16 +53,18 @@ class Commands:
         return command[1:] in self._names
 
     async def message(self, prompt: str, notes: Sequence[str]) -> str:
-        """Join the node's notes and the prompt. A command goes alone, since all that follows would be its arguments.
+        """Join the node's notes and the prompt into one message.
 
-        The result begins with a slash only if it is a known command. Otherwise the agent would mistake a prompt such
-        as "/health answers 500" for a command, and drop it.
+        A known slash command is sent without the notes, because the agent treats all following text as its arguments.
+        No other message may begin with a slash: the agent would mistake a prompt such as "/health answers 500" for a
+        command, and drop it.
         """
         self.used = ""
         if prompt.lstrip().startswith("/"):
             if await self._has(prompt.split()[0]):
                 self.used = prompt.split()[0]
-                if prompt.startswith(broken := f"{self.used} \n"):  # as the chat sends a command's arguments
+                # The chat sends a command's arguments on a new line.
+                if prompt.startswith(broken := f"{self.used} \n"):
                     prompt = f"{self.used} {prompt.removeprefix(broken)}"
                 return prompt.lstrip()
             notes = notes or ["The request:"]

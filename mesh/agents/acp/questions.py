@@ -50,7 +50,11 @@ class Form:
         return "\n".join(f"{question} {answer}" for question, answer in given) or reply.text
 
     def _given(self, reply: Reply) -> list[tuple[str, tuple[str, ...]]]:
-        """Return each field's answers. Free text fills the unanswered fields, or else is added to the last field."""
+        """Return each field's answers.
+
+        The reply's free text is used for every unanswered field. If all fields are answered, it is appended to the
+        last one.
+        """
         answers, text = dict(reply.answers), (reply.text,) if reply.text else ()
         given = [(name, answers.get(name) or text) for name in self._fields]
         if given and all(answers.get(name) for name in self._fields):

@@ -12,7 +12,7 @@ RECORD = ".zenmesh-conversation.json"
 
 
 class Record(msgspec.Struct):
-    """The state of a conversation between turns. Older adapters know the first four fields, and drop the others."""
+    """The state of a conversation between turns. Older adapters preserve only the first four fields."""
 
     session: str = ""
     turns: int = 0  # the number of turns that have ended
@@ -21,13 +21,15 @@ class Record(msgspec.Struct):
     model: str = ""  # the borrower's choice. Agents forget the model and the effort when they load a session
     effort: str = ""
     planning: bool = False  # the task `last` is in plan mode
-    owes_plan: bool = False  # the repository requires a first plan; afterwards the borrower's node keeps plan mode
+    # The repository requires an initial plan; after that, the borrower's node tracks plan mode.
+    owes_plan: bool = False
     notes: list[str] = []  # notes held for the next prompt, because the last one was a slash command
-    heard: dict[str, str] = {}  # by id: the start of each message that the agent received in the task `last`
+    heard: dict[str, str] = {}  # the start of each message that the agent received in the task `last`, by message ID
     personal: str = ""  # the version of the borrower's personal files. An agent reads them only when it starts
-    memory_prefix: str = ""  # of the last turn. An agent also gets its tools only when it starts
-    start_in: str = ""  # the directory of the session, below the task's
-    project_tools: bool = False  # like `memory_prefix`
+    # The last turn's prefix. An agent receives its tools only at startup, so a change restarts it.
+    memory_prefix: str = ""
+    start_in: str = ""  # the session's working directory, relative to the task directory
+    project_tools: bool = False  # whether the last turn had the project tools; a change restarts the agent
 
     @property
     def has_tools(self) -> bool:
@@ -46,7 +48,7 @@ class Record(msgspec.Struct):
             ) from None
 
     def save(self, home: str) -> None:
-        """Replace the record in an agent's home."""
+        """Atomically write this record to an agent's home."""
         new = Path(home, f"{RECORD}.new")
         new.write_bytes(msgspec.json.encode(self))
         new.replace(Path(home, RECORD))

@@ -21,11 +21,13 @@ from mesh.agents.acp.record import Record
 from mesh.agents.acp.vendor import Spawned
 from zenmesh.presets.preset import Ability
 
-START_S = 120.0  # until the agent has a session
+START_S = 120.0  # the timeout for the agent to start and open a session
 
 _CLIENT = schema.ClientCapabilities(
-    session=schema.ClientSessionCapabilities(notices=schema.NoticeCapabilities()),  # else warnings are in the answer
-    elicitation=schema.ElicitationCapabilities(form=schema.ElicitationFormCapabilities()),  # else it asks nothing
+    # Without this, warnings appear in the answer.
+    session=schema.ClientSessionCapabilities(notices=schema.NoticeCapabilities()),
+    # Without this, the agent asks no questions.
+    elicitation=schema.ElicitationCapabilities(form=schema.ElicitationFormCapabilities()),
     field_meta={"terminal_output": True},  # the output of commands while they run, and their exit status
 )
 
@@ -42,20 +44,20 @@ class Listener(Protocol):
         """Decide whether a tool call may run."""
 
     async def ask(self, message: str, form: dict[str, Any], *, waits: bool) -> dict[str, Any]:
-        """Return the values for a form, which is a JSON schema. Unless the agent `waits`, it works meanwhile."""
+        """Return the values for `form`, a JSON schema. If `waits` is False, the agent keeps working meanwhile."""
 
 
 class Session:
     """The ACP client that the agent calls. It starts the agent when a turn needs it."""
 
-    connection: ClientSideConnection  # these three are set while it is open
+    connection: ClientSideConnection  # these three attributes are set while the session is open
     options: Options
     _hello: schema.InitializeResponse
 
     def __init__(self, agent: Agent, preloaded: Spawned | None = None) -> None:
         self.agent = agent
         self._preloaded = preloaded  # for the first turn
-        self.id = ""  # empty while it is closed
+        self.id = ""  # empty while the session is closed
         self.is_new = False  # True if the current turn started a new history
         self.commands = Commands()
         self.listener: Listener | None = None
@@ -77,7 +79,10 @@ class Session:
 
     @asynccontextmanager
     async def turn(self, record: Record, work: str, home: str, model: str) -> AsyncIterator[None]:
-        """Keep the session of `record` open in this block. An error ends the process, and becomes a TurnFailed."""
+        """Keep the session of `record` open during this block.
+
+        An exception in the block stops the agent's process. Errors from the agent are raised as TurnFailed.
+        """
         variables = self.agent.variables(model)
         if self._inputs != (msgspec.json.encode(record), work, home, variables) or not await self._responds():
             await self.close()
@@ -91,10 +96,10 @@ class Session:
             raise
         self._inputs = msgspec.json.encode(record), work, home, variables
         if not (self.agent.dialect.saves_each_turn or self._meta("savesEachTurn")):
-            await self.close()  # it may write its history only when it exits
+            await self.close()  # this agent may write its history only when it exits
 
     async def close(self, error: BaseException | None = None) -> None:
-        """End the process, with its history saved. With an `error` of the agent, this raises TurnFailed."""
+        """Stop the agent's process, letting it save its history. Raises TurnFailed if `error` came from the agent."""
         session, self.id, self._inputs = self.id, "", None
         if session and self._can.close is not None:
             with suppress(TimeoutError, ConnectionError, acp.RequestError):
@@ -121,7 +126,7 @@ class Session:
         steering = self._meta("steering")
         return self.agent.may(Ability.STEER) and isinstance(steering, dict) and steering.get("supported") is True
 
-    # what the agent calls
+    # methods that the agent calls
 
     async def session_update(self, update: object, **_: Any) -> None:
         match update:
@@ -198,7 +203,10 @@ class Session:
                 await self.connection.authenticate(method_id=method)
 
     def _serve_tools(self, record: Record) -> McpServer:
-        """Serve the tools of zenmesh until the session closes. Turns without tools do not load these modules."""
+        """Serve zenmesh's tools until the session closes.
+
+        The tool modules are imported lazily, so a turn without tools does not load them.
+        """
         from mesh.agents.acp.memory_tools import memory_tools
         from mesh.agents.acp.tool_server import project_tools, serving
 
@@ -208,7 +216,10 @@ class Session:
         return self._stack.enter_context(serving(tools, self.agent.dialect.tool_meta))
 
     async def _load(self, record: Record, work: str, servers: list[McpServer]) -> Opened | None:
-        """Load the session, or return None. Drop from `record.heard` the messages that its history lacks."""
+        """Load the saved session. Return None if the first turn was interrupted before anything was saved.
+
+        After an interrupted turn, messages that are missing from the agent's history are removed from `record.heard`.
+        """
         can, self._replayed = self._hello.agent_capabilities, []
         doubts = bool(record.unfinished and record.heard and can and can.load_session)
         load = self.connection.load_session if doubts or self._can.resume is None else self.connection.resume_session
@@ -227,5 +238,5 @@ class Session:
 
 
 def _below(work: str, directory: str) -> str:
-    """Return a subdirectory of the task, or the task's root if no file in that subdirectory was sent."""
+    """Return the path of `directory` inside `work`, or `work` itself if that subdirectory does not exist."""
     return inner if directory and os.path.isdir(inner := f"{work}/{directory}") else work

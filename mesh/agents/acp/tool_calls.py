@@ -1,6 +1,6 @@
-"""Turn the updates of one ACP tool call into events: its start, its output so far, its diffs and its end.
+"""Converts the updates of one ACP tool call into events: its start, its output so far, its diffs and its end.
 
-An update has only the fields that changed, and each agent puts output and exit status in another place.
+An update contains only the fields that changed. Agents differ in which fields they use for output and exit status.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from mesh.protocol.task_events import Action, Diff, Event, ToolEnd, ToolOutput, 
 MAX_TITLE = 200  # characters
 TAIL_CHARS = 3000
 TAIL_LINES = 40
-MAX_DIFFS = 20  # files of one call
-MAX_COMPARED = 20_000  # lines of a file, old and new; a comparison of more would stall the turn
-OUTPUT_S = 0.5  # between two reports of a call's output
+MAX_DIFFS = 20  # the maximum number of file diffs per call
+MAX_COMPARED = 20_000  # old plus new lines of a file; diffing more would stall the turn
+OUTPUT_S = 0.5  # the minimum interval between reports of a call's output
 
 Update = schema.ToolCallStart | schema.ToolCallProgress | schema.ToolCallUpdate
 
@@ -43,8 +43,9 @@ class ToolCall:
     def __init__(self, name: str, work: str, emit: Callable[[Event], None]) -> None:
         self._name, self._work, self._emit = name, work, emit
         self._title, self._command, self._path = "tool", "", ""
-        self._own_title = ""  # for a tool of zenmesh: the agent's own title names no key
-        self._of_projects = False  # the borrower's node shows questions and requests, so this shows only an error
+        self._own_title = ""  # replaces the agent's title for a zenmesh tool, which would omit the memory key
+        # A project tool: the borrower's node already shows its calls, so only errors are emitted.
+        self._of_projects = False
         self._action: Action = "other"
         self._start: ToolStart | None = None
         self._ended = False
@@ -56,7 +57,7 @@ class ToolCall:
         self._pause: asyncio.TimerHandle | None = None
 
     def take(self, update: Update, *, granted: bool = False) -> None:
-        """Apply an update. `granted` means that it came with a request for permission, so the call runs now."""
+        """Apply an update. `granted` means that the call has just been given permission, so it is now running."""
         if self._ended:
             return
         self._describe(update)
@@ -75,7 +76,7 @@ class ToolCall:
             self._report()
 
     def refuse(self, why: str) -> None:
-        """End a call that was denied or is shown as another event. With `why`, show it as failed for that reason."""
+        """End a call that was denied, or that a different event represents. If `why` is set, report it as failed."""
         if self._ended:
             return
         if why and self._start is None:
@@ -88,7 +89,7 @@ class ToolCall:
         self.close()
 
     def close(self) -> None:
-        """Emit nothing more."""
+        """Stop emitting events for this call."""
         self._ended, self._output, self._edits = True, "", []
         if self._pause is not None:
             self._pause.cancel()
@@ -100,7 +101,8 @@ class ToolCall:
         if tool := _OF_MEMORY.fullmatch(self._title):
             key = _field(update.raw_input, "key") or _field(update.raw_input, "arguments", "key") or ""
             self._own_title = f"{tool[1].capitalize()} shared memory {key}"
-        elif (tool := _OF_PROJECTS.fullmatch(self._title)) and (tool[1] or self._action == "other"):  # no command
+        # Not a shell command with a similar title.
+        elif (tool := _OF_PROJECTS.fullmatch(self._title)) and (tool[1] or self._action == "other"):
             self._own_title = _PROJECT_TITLES[tool[1] or tool[2] or tool[3]]
             self._of_projects = True
         if isinstance(command := _field(update.raw_input, "command"), str):
@@ -139,7 +141,7 @@ class ToolCall:
                 self._exit_status = status
 
     def _tail(self) -> tuple[str, int]:
-        """The last lines as a terminal would show them, and the number of all lines."""
+        """Return the last output lines as a terminal would show them, and the total number of lines."""
         lines = self._output.removesuffix("\n").split("\n") if self._output else []
         count = self._line_ends + bool(self._output and not self._output.endswith("\n"))
         return "\n".join(plain(line.encode(errors="replace")) for line in lines[-TAIL_LINES:]), count

@@ -1,11 +1,11 @@
-"""Serves tools to the vendor's agent, by the Model Context Protocol (MCP) over HTTP on the sandbox's loopback.
+"""Serves tools to the vendor's agent, using the Model Context Protocol (MCP) over HTTP on the sandbox's loopback.
 
-The server is a thread of the adapter. So it needs no process of its own, and no program in the sandbox's root. It
-keeps no session and sends nothing unasked: each request is one POST, and each answer one JSON object.
+The server runs in threads of the adapter, so it needs neither a separate process nor an executable in the sandbox. It
+is stateless and never initiates a message: each request is one POST, and each response is one JSON object.
 
-An agent of an open pool has the machine's own loopback, which other users and web pages reach too. So a request needs
-the random token that the agent is told. On Linux it must also come from this user, because Claude Code shows the
-token in its command line.
+An agent in an open pool shares the machine's loopback interface, which other users and web pages can also reach. Each
+request must therefore carry a random token that only the agent is given. On Linux, the connection must also belong to
+the current user, because Claude Code exposes the token in its command line.
 """
 
 from __future__ import annotations
@@ -31,7 +31,8 @@ from mesh.agents.acp.project_tools import READ_ONLY, ProjectTools, tools_of
 from zenmesh.errors import UsageError, ZenmeshError
 
 NAME = "zenmesh"
-VERSIONS = ("2025-06-18", "2025-03-26", "2025-11-25")  # the first is for a client that asks for an unknown one
+# The first is the default if a client requests an unknown version.
+VERSIONS = ("2025-06-18", "2025-03-26", "2025-11-25")
 MAX_REQUEST = 1 << 20  # bytes
 _TYPES = {"string": str, "integer": int}
 _NO_SUCH_METHOD = {"code": -32601, "message": "method not found"}
@@ -51,7 +52,10 @@ def project_tools() -> dict[str, Tool]:
 
 @contextmanager
 def serving(tools: Mapping[str, Tool], meta: Json) -> Iterator[schema.HttpMcpServer]:
-    """Serve `tools`, each with this `_meta`, and yield the address for the agent. It needs a running event loop."""
+    """Serve `tools` during this block, and yield the server's address for the agent.
+
+    Each tool is advertised with `meta` as its `_meta` field. This requires a running event loop.
+    """
     loop = asyncio.get_running_loop()
     with _Server(tools, meta) as server:
         loop.add_reader(server, server.handle_request)
@@ -78,7 +82,7 @@ class _Server(ThreadingTCPServer):
 
 
 def is_own_connection(from_port: int, to_port: int) -> bool:
-    """Return True if the kernel lists the calling end of this connection as open, and as a socket of this user."""
+    """Return True if the client socket of this loopback connection is open and belongs to the current user."""
     loopback = f"{int.from_bytes(bytes([127, 0, 0, 1]), sys.byteorder):08X}"
     calling, called = (f"{loopback}:{port:04X}" for port in (from_port, to_port))
     rows = (line.split() for table in Path("/proc/net").glob("tcp*") for line in table.read_text().splitlines()[1:])
@@ -90,7 +94,7 @@ def is_own_connection(from_port: int, to_port: int) -> bool:
 
 class _Handler(BaseHTTPRequestHandler):
     server: _Server
-    timeout = 30  # seconds for which a silent client keeps its thread
+    timeout = 30  # seconds until an idle client is disconnected
 
     def handle(self) -> None:
         with suppress(ConnectionError):  # the turn was interrupted
@@ -100,7 +104,7 @@ class _Handler(BaseHTTPRequestHandler):
         """Log nothing, because the borrower sees the adapter's standard error."""
 
     def do_GET(self) -> None:
-        """Refuse the stream for messages from the server, as MCP allows."""
+        """Reject the request for a server-to-client event stream, as MCP permits."""
         self._send(HTTPStatus.METHOD_NOT_ALLOWED)
 
     def do_POST(self) -> None:

@@ -23,17 +23,20 @@ PARTIAL_S = 0.04  # the interval at which an unfinished line is shown
 
 
 class Transcript:
-    """The updates of one turn. `show` gets the kind and the text of each event. Paths are relative to `work`."""
+    """Converts the updates of one turn into events.
+
+    `show` is called with the kind and text of each event. Paths in events are relative to `work`.
+    """
 
     def __init__(self, show: Callable[[str, str], None], work: str = "", dialect: Dialect = PLAIN_ACP) -> None:
-        self.live = False  # an agent replays its history when it loads a session
+        self.live = False  # False while the agent replays its history on loading a session
         self.failed = False  # the answer is an error message
         self.warning = ""  # for the borrower, beside the answer
         self.command = ""  # the slash command that the prompt begins with
         self._show = show
         self._kind = self._begun = self._answer = ""
         self._new_message = False
-        self._message: str | None = None  # the id of the last message
+        self._message: str | None = None  # the ID of the last message
         self._partial: asyncio.TimerHandle | None = None
         self._work, self._dialect = work, dialect
         self._calls: dict[str, ToolCall] = {}
@@ -50,7 +53,7 @@ class Transcript:
         self.live, self._answer, self._calls = True, "", {}
 
     def warn(self, sentence: str) -> None:
-        """Add to the warning."""
+        """Append `sentence` to the turn's warning, unless it is already included."""
         if sentence not in self.warning:
             self.warning = "; ".join(filter(None, (self.warning, sentence)))
 
@@ -64,7 +67,7 @@ class Transcript:
         self._emit(event)
 
     def skip(self, call: str, why: str = "") -> None:
-        """End a call that was denied or is shown as another event. With `why`, show it as failed for that reason."""
+        """End a call that was denied, or that a different event represents. If `why` is set, report it as failed."""
         self._call(call).refuse(why)
 
     async def session_update(self, update: object, **_: Any) -> None:
@@ -88,7 +91,11 @@ class Transcript:
     async def request_permission(
         self, tool_call: schema.ToolCallUpdate, options: list[schema.PermissionOption], **_: Any
     ) -> schema.RequestPermissionResponse:
-        """Grant everything. The sandbox protects the lender; a repository's hooks run without asking anyway."""
+        """Grant every permission request.
+
+        The sandbox is what protects the lender. Denying requests would add nothing, since a repository's hooks run
+        without asking for permission.
+        """
         self._on_tool(tool_call, granted=True)
         return choice(options, "allow_once", "allow_always")
 
@@ -99,7 +106,10 @@ class Transcript:
             call.close()
 
     def _on_words(self, text: str, message: str | None) -> None:
-        """Add text to the answer. A steered agent may send two messages without a tool call between them."""
+        """Append text to the answer.
+
+        After a steering message, an agent may send two messages with no tool call between them. Both are kept.
+        """
         if self._new_message and text.strip():
             self._answer, self._new_message = "", False
         elif message != self._message and self._answer.strip():
@@ -155,7 +165,8 @@ class Transcript:
         match update.raw_input:
             case {"questions": list()}:  # the event `question` shows it
                 call.refuse("")
-            case {"todos": list(todos)} if all(isinstance(todo, dict) for todo in todos):  # some send no plan
+            # Some agents send no plan update for their to-do list.
+            case {"todos": list(todos)} if all(isinstance(todo, dict) for todo in todos):
                 call.close()
                 self._on_todos([{"text": todo.get("content"), "status": todo.get("status")} for todo in todos])
         call.take(update, granted=granted)
@@ -181,7 +192,7 @@ def bounded(answer: str) -> str:
 
 
 def choice(options: Sequence[schema.PermissionOption], *kinds: str) -> schema.RequestPermissionResponse:
-    """Select the first option of the earliest of `kinds` that is offered. If none is offered, deny the request."""
+    """Select a permission option, preferring `kinds` in the order given. If none is offered, deny the request."""
     chosen = next((option.option_id for kind in kinds for option in options if option.kind == kind), None)
     if chosen is None:
         return schema.RequestPermissionResponse(outcome=schema.DeniedOutcome(outcome="cancelled"))

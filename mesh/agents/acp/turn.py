@@ -1,7 +1,8 @@
-"""One turn of a conversation: prompt the vendor's agent, and carry the dialogue between it and the borrower.
+"""One turn of a conversation: prompt the vendor's agent, and relay messages between it and the borrower.
 
-A turn is one task. It needs several prompts if the agent cannot take a new message while it works, or if a plan is
-rejected. It ends when the agent has answered, no message is queued, and no question is open.
+A turn is one task. It may take several prompts, for example if the agent cannot accept a new message while it is
+working, or if a plan is rejected. The turn ends when the agent has answered, no message is queued, and no question is
+open.
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ from mesh.agents.acp.transcript import Transcript, bounded, choice
 from mesh.protocol.agent_io import Reply
 from mesh.protocol.task_events import Answered, Plan, Question, Said
 
-CANCEL_S = 2.5  # for the agent to end a turn
+CANCEL_S = 2.5  # the time that the agent has to finish a cancelled turn
 REPLY_S = 0.2  # the time for the agent to read a reply; it may delay a message that comes sooner
-BEGINNING = 200  # characters by which the record recognises a message
+BEGINNING = 200  # how many leading characters of a message the record stores to recognize it
 
 UNKNOWN_OUTCOME = (
     "Your last turn was interrupted, and all processes that it started have been stopped. If a tool call was in"
@@ -73,8 +74,8 @@ async def take_turn(
 ) -> str:
     """Run one turn and return the agent's answer. Raises TurnFailed. A cancelled turn can be retried on any node.
 
-    `notes` are the node's instructions to the agent. With `repeats`, the prompt is the same in all attempts at
-    `task`. A `session` may stay open afterwards.
+    `notes` are the node's instructions to the agent. `repeats` means that every attempt at `task` has the same
+    prompt. If the caller passes a `session`, it may be left open for the next turn.
     """
     used, borrower, record = session or Session(agent), borrower or Borrower({}), Record.load(home)
     if not (record.last or record.start_in) and borrower.options.start_in:
@@ -135,14 +136,17 @@ async def take_turn(
 
 
 def _skip_turn(record: Record, notes: Sequence[str], is_new: bool, home: str) -> None:
-    """Keep the node's notes for the next prompt. Forget a new session: an agent saves none that had no prompt."""
+    """Save the record for a turn that sends no prompt, keeping the node's notes for the next prompt.
+
+    A new session is forgotten, because agents do not save a session that never received a prompt.
+    """
     record.notes = list(dict.fromkeys((*record.notes, *notes)))
     record.session = "" if is_new else record.session
     record.save(home)
 
 
 def _unheard(borrower: Borrower, record: Record, task: str) -> list[Message]:
-    """Return the earlier prompts that were submitted after the last one that the agent received."""
+    """Return the prompts of earlier tasks that never reached the agent."""
     ids = [*(words.id for words in borrower.unheard), task]
     return borrower.unheard[ids.index(record.last) + 1 :] if record.last in ids else borrower.unheard
 
@@ -176,13 +180,13 @@ class _Turn:
         self._answers: list[str] = []  # one for each prompt
         self._asking = asyncio.Lock()  # the borrower sees one question at a time
         self._open = 0  # the number of open questions and plans
-        self._blocking = 0  # how many of those the agent waits for
+        self._blocking = 0  # how many of the open questions and plans block the agent
         self._declined: str | None = None  # a plan that was not approved during the present prompt
         self._may_steer = True  # the agent has refused no message since the last question or prompt
 
     @property
     def answer(self) -> str:
-        """The agent's last message to each prompt."""
+        """The turn's answer: the agent's final message for each prompt, joined together."""
         return bounded("\n\n".join(filter(None, self._answers)))
 
     async def prepare(self, task: str) -> None:
@@ -199,7 +203,10 @@ class _Turn:
         record.unfinished = record.last = task
 
     async def _choose(self, name: str, wanted: str, earlier: str) -> str:
-        """Set the model or effort, and return it. If an earlier turn's choice is unavailable here, only warn."""
+        """Set the model or effort, and return the chosen value.
+
+        If the value was chosen in an earlier turn and this agent does not offer it, warn rather than fail.
+        """
         session, value = self._session, wanted or earlier
         by_variables = name == "model" and session.agent.model_variables and not session.options.value(name)
         try:
@@ -246,17 +253,24 @@ class _Turn:
     # the borrower's messages
 
     def _due(self) -> list[Message]:
-        """Return the queued messages. Those that an earlier attempt delivered are reported again and dropped."""
+        """Return the queued messages, after acknowledging and dropping any that an earlier attempt delivered."""
         for words in [words for words in self._borrower.waiting if words.id in self._record.heard]:
             self._report(words)
         return list(self._borrower.waiting)
 
     def _approves(self, all_words: Sequence[Message]) -> bool:
-        """Return True if a message approves a plan that is no longer open, as after a move. That ends plan mode."""
+        """Return True if one of the messages approves a plan, which ends plan mode.
+
+        An approval arrives as a message if the plan is no longer awaiting a reply, for example after the task has
+        moved to another node.
+        """
         return self._record.planning and any(words.id and words.id == self._borrower.approval for words in all_words)
 
     def _note(self, all_words: Sequence[Message]) -> None:
-        """Record messages before sending them, so that no checkpoint has them only in the agent's history."""
+        """Add messages to the record before they are sent to the agent.
+
+        This order ensures that any message in a checkpoint of the agent's history is also in the record.
+        """
         self._record.heard |= {words.id: words.text.strip()[:BEGINNING] for words in all_words if words.id}
         self._record.save(self._home)
 
@@ -278,7 +292,7 @@ class _Turn:
         return blocks_of(directories, self._home, self._session.accepts, self._session.agent.preset)
 
     async def _prompt(self, blocks: list[Block], all_words: Sequence[Message]) -> str:
-        """Send one prompt, and pass on new messages until the agent stops. Return the stop reason."""
+        """Send one prompt, and forward new messages until the agent stops. Return the stop reason."""
         session, transcript = self._session, self._transcript
         blocks = [*blocks, *(block for words in all_words for block in self._blocks(words))]
         if self._approves(all_words):
@@ -311,7 +325,7 @@ class _Turn:
         return "end_turn" if reason == "cancelled" and self._declined is not None else reason  # after a declined plan
 
     async def _steer(self, answer: asyncio.Future[Any]) -> None:
-        """Pass on messages until the prompt is answered. Refused messages stay queued for the next prompt."""
+        """Forward steering messages until the prompt is answered. Refused ones stay queued for the next prompt."""
 
         def can_steer() -> object:
             due = self._may_steer and not self._blocking and self._declined is None and self._due()
@@ -352,7 +366,7 @@ class _Turn:
         return choice(options, "reject_once")
 
     async def ask(self, message: str, form: dict[str, Any], *, waits: bool) -> dict[str, Any]:
-        """Ask the borrower to fill in a form. An agent that does not wait gets the answer as a message."""
+        """Ask the borrower to fill in a form. If the agent is not waiting, queue the answer as a message."""
         fields = Form(message, form)
         question = fields.question(secrets.token_hex(8))
         reply = await self._reply_to(question, blocks=waits)
@@ -365,9 +379,10 @@ class _Turn:
         return {}
 
     async def _review(self, plan: str, *, goes_on: bool = True) -> bool:
-        """Ask the borrower to approve a plan, and return the verdict. Start the agent unless it `goes_on` by itself.
+        """Ask the borrower to approve a plan, and return True if it is approved.
 
-        If no borrower is attached, a plan that nobody asked for counts as approved.
+        `goes_on` means that the agent continues by itself after an approval. If it is False, a message is queued to
+        start the work. With no borrower attached, a plan is approved automatically unless the turn is in plan mode.
         """
         event = Plan(id=secrets.token_hex(8), text=plan)
         reply = await self._reply_to(event, blocks=True)

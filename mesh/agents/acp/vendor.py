@@ -1,7 +1,7 @@
 """Spawns the process of a vendor's agent. Some presets are *preloaded*: they start before their task arrives.
 
-Such an agent reads nothing from its project or home until it receives its first message. The adapter starts it before
-its own imports, so this module keeps its imports minimal.
+A preloaded agent reads nothing from its project or home until it receives its first message. The adapter starts the
+agent before importing its other modules, so this module keeps its imports minimal.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ class Spawned:
         )
 
     def await_load(self) -> bool:
-        """Wait until the agent reads its input, and kill it if it does not.
+        """Wait until the agent starts reading stdin. If it does not in time, kill it and return False.
 
-        The probe is a space, which is valid JSON padding.
+        The probe is a single space, which a JSON parser ignores.
         """
         assert self.process.stdin is not None, "stdin must be a pipe"
         deadline = time.monotonic() + LOAD_S
@@ -64,10 +64,13 @@ class Spawned:
 
 
 def preload() -> Spawned | None:
-    """Start the agent from the adapter's command line, if the node requests it. The turn reports any failure."""
+    """Start the agent named on the adapter's command line, if the node requested preloading.
+
+    A failure to start is ignored, because the first turn tries again and reports the error.
+    """
     if not (work := os.environ.pop(PRELOAD, "")):
         return None
-    os.write(1, b'{"op": "loading"}\n')  # the sandbox has its mounts
+    os.write(1, b'{"op": "loading"}\n')  # tells the node that the sandbox's mounts are in place
     with suppress(OSError):
         return Spawned(sys.argv[sys.argv.index("--") + 1 :], {**os.environ, "PWD": work})
     return None

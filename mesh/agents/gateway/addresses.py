@@ -14,13 +14,13 @@ from urllib.parse import urlsplit
 from mesh.agents.gateway.apis import APIS
 
 WEB_PORTS = (80, 443)  # the ports that an entry without a port allows
-MAX_REFUSED = 8  # the most refused hosts that are reported for a run or a pool
+MAX_REFUSED = 8  # the maximum number of refused hosts reported per run or pool
 
 _BEARER, _AZURE_KEY = ("authorization", "Bearer "), ("api-key", "")
 _AZURE = re.compile(
     r".+\.(openai|cognitiveservices|services\.ai)\.azure\.(com|us|cn)|.+\.api\.cognitive\.microsoft\.com"
 )
-_PROJECT = re.compile(r"/api/projects/[^/]+")  # of Foundry
+_PROJECT = re.compile(r"/api/projects/[^/]+")  # the path of a Foundry project
 _BEDROCK = re.compile(r"bedrock-(mantle|runtime)\.[\w-]+\.(api\.aws|amazonaws\.com)")
 _VERSION = re.compile(r"/v\d\w*(/|$)")
 _ENDPOINT = re.compile(r"/(messages|chat/completions|responses)$")
@@ -30,7 +30,7 @@ _QUERIES = ("alt=sse", "beta=true")
 
 
 def is_loopback(entry: str) -> bool:
-    """Return True if an entry of `allow_hosts` names the lender's own machine."""
+    """Return True if an `allow_hosts` entry is a loopback address or `localhost`."""
     host = urlsplit(f"//{entry}").hostname or ""
     with suppress(ValueError):
         return ip_address(host).is_loopback
@@ -49,13 +49,13 @@ def joined(host: str, port: int) -> str:
 
 
 def names_for(port: int, allowed: Iterable[str]) -> set[str | None]:
-    """Return the hosts for which the entries of `allow_hosts` allow this port."""
+    """Return the hosts that the `allow_hosts` entries in `allowed` permit on this port."""
     entries = [urlsplit(f"//{entry}") for entry in allowed]
     return {entry.hostname for entry in entries if port in ((entry.port,) if entry.port else WEB_PORTS)}
 
 
 def allows_url(url: str, allowed: Iterable[str]) -> bool:
-    """Return True if the entries of `allow_hosts` allow the host and the port of `url`."""
+    """Return True if the `allow_hosts` entries in `allowed` permit the host and port of `url`."""
     with suppress(ValueError):
         place = urlsplit(url)
         return place.hostname in names_for(place.port or (80 if place.scheme == "http" else 443), allowed)
@@ -63,17 +63,17 @@ def allows_url(url: str, allowed: Iterable[str]) -> bool:
 
 
 def is_bedrock(url: str) -> bool:
-    """Return True if `url` is a server of Amazon Bedrock."""
+    """Return True if `url` points to Amazon Bedrock."""
     return _BEDROCK.fullmatch(urlsplit(url).hostname or "") is not None
 
 
 def lacks_betas(url: str) -> bool:
-    """Return True for an address of the form that Bedrock and Foundry have. They refuse Anthropic's newer betas."""
+    """Return True if `url` looks like Bedrock or Foundry, which reject Anthropic's newer beta features."""
     return "anthropic" in _base("anthropic", url).split("/")
 
 
 def key_headers(api: str, url: str) -> tuple[tuple[str, str], ...]:
-    """Return the headers in which the server may look for the key, each with its prefix, the likely one first."""
+    """Return the candidate headers for the API key as (name, value prefix) pairs, most likely first."""
     own = APIS[api].key_header, APIS[api].key_prefix
     if api == "anthropic" and not APIS[api].is_vendor(url):
         return (_BEARER, own) if is_bedrock(url) else (own, _BEARER)  # vLLM and Ollama read only a Bearer
@@ -85,10 +85,11 @@ def key_headers(api: str, url: str) -> tuple[tuple[str, str], ...]:
 
 
 def request_url(api: str, url: str, target: str, model: str) -> str:
-    """Return the upstream URL for `target`. Raises ValueError if `model` cannot be part of a URL.
+    """Return the upstream URL for the request path `target`. Raises ValueError if `model` is unsafe in a URL.
 
-    An address for OpenAI's libraries may have its version anywhere, as in /v1beta/openai. For the other APIs, a
-    version in the middle belongs to a proxy. The only query parameter allowed in an address is Azure's `api-version`.
+    If the base URL already contains an API version, the version in `target` is dropped. An OpenAI base URL may
+    contain it anywhere, as in /v1beta/openai. For the other APIs only a trailing version counts, because one in the
+    middle of the path belongs to a proxy. The only query parameter allowed in a base URL is Azure's `api-version`.
     """
     server, base = urlsplit(url), _base(api, url)
     path, _, query = target.partition("?")
@@ -109,7 +110,7 @@ def request_url(api: str, url: str, target: str, model: str) -> str:
 def _base(api: str, url: str) -> str:
     """Return the base path that precedes the API's own paths.
 
-    Users may paste a full endpoint, or just a host or project.
+    The configured `url` may be a full endpoint URL, a bare host or an Azure project URL.
     """
     server = urlsplit(url)
     base, at_azure = _ENDPOINT.sub("", server.path.rstrip("/")), _AZURE.fullmatch(server.hostname or "")

@@ -11,7 +11,7 @@ PLACEHOLDER_KEY = "zenmesh-gateway"  # clients do not start without a key
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Api:
-    """One vendor's API. Paths are regular expressions; in `environment`, $url is the gateway."""
+    """One vendor's API. The paths are regular expressions. In `environment`, $url stands for the gateway's URL."""
 
     url: str
     inference: str  # paths that cost tokens

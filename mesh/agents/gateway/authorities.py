@@ -14,7 +14,7 @@ from pathlib import Path
 from mesh.agents.gateway.own_settings import values_of
 
 _CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
-_ADDED = (  # by an administrator to the system's store: on Debian, Red Hat, SUSE and Arch
+_ADDED = (  # where administrators add certificates on Debian, Red Hat, SUSE and Arch
     "/usr/local/share/ca-certificates",
     "/etc/pki/ca-trust/source/anchors",
     "/etc/pki/trust/anchors",
@@ -36,7 +36,8 @@ def has_custom_ca_certificates() -> bool:
 def bundle(more: bytes = b"") -> bytes:
     """Return all CA certificates as one bundle.
 
-    It includes the defaults, since most variables replace a program's list.
+    The default CA certificates are included, because most environment variables that point a program at a bundle
+    replace its built-in list.
     """
     import ssl  # a node imports this module but never builds a bundle
 
@@ -48,9 +49,9 @@ def bundle(more: bytes = b"") -> bytes:
 
 
 def _certificates_in(places: Iterable[str]) -> list[bytes]:
-    """Return the certificates in these files and directories. Such a file may hold a key too, which is left out.
+    """Return the certificates in these files and directories, omitting any private keys.
 
-    npm's `ca` has the certificate itself in place of a path.
+    An entry may also be the certificate text itself, as in npm's `ca` setting.
     """
     found: list[bytes] = []
     for place in dict.fromkeys(map(os.path.expanduser, filter(None, places))):

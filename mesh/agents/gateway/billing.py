@@ -1,7 +1,7 @@
 """Computes a request's maximum cost and its actual cost.
 
-A server reports the tokens of a complete response. For an interrupted response they are estimated from its text, the
-cached share of the run's last prompt, and this server's earlier output rate.
+The server reports token counts for a complete response. For an interrupted response, the counts are estimated from
+the text received, the cached fraction of the run's previous prompt, and the server's observed output rate.
 """
 
 from __future__ import annotations
@@ -32,7 +32,9 @@ class Billing:
         self._cached_share = 0.0
 
     def most(self, upstream: Upstream) -> Usage:
-        """Return the reservation for a request: the longest prompt at its highest rate, and the longest answer."""
+        """Return the worst-case usage to reserve for a request: its maximum input and output, at the highest
+        price.
+        """
         if not upstream.most_tokens:
             return NO_USAGE
         prompt, price = upstream.size.prompt, self._prices.of(upstream.model, upstream.tier)
@@ -46,7 +48,7 @@ class Billing:
         return sum((part for _, part in self.by_model(upstream, meter, took_s, cut=cut)), NO_USAGE)
 
     def by_model(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> list[tuple[str, Usage]]:
-        """Return the parts of `cost`: that of the request's model, then those of the models that advised it."""
+        """Return a request's usage per model: first the requested model, then any advisor models that it used."""
         unseen_s = took_s if cut and not (meter.ending.reason or meter.error) else 0
         usage = meter.usage(min(upstream.size.answer, int(unseen_s * self._pace.tokens_per_s)))
         if not meter.has_counts:
@@ -65,7 +67,7 @@ class Billing:
 
 
 def _possible(usage: Usage) -> Usage:
-    """Limit the cached tokens to the input tokens. A server may report more, which the price table refuses."""
+    """Cap the cached token counts at the input count. Some servers report more, which the price table rejects."""
     from_cache = min(usage.cache_read_tokens, usage.input_tokens)
     to_cache = min(usage.cache_write_tokens, usage.input_tokens - from_cache)
     return replace(usage, cache_read_tokens=from_cache, cache_write_tokens=to_cache)

@@ -2,13 +2,15 @@
 
     python -I -S bridge.py PORT[,HOST:PORT…] SOCKET COMMAND…
 
-Few HTTP clients can use a Unix socket. Each HOST:PORT is an allowed server on the lender's loopback. Clients use no
-proxy for such an address, so the bridge listens on it too, and asks the gateway for a tunnel.
+The bridge exists because few HTTP clients can use a Unix socket. Each HOST:PORT is an allowed server on the lender's
+loopback. Clients bypass the proxy for loopback addresses, so the bridge also listens on each of these and asks the
+gateway for a tunnel.
 
-A test may call its own server by an address that NO_PROXY cannot list, such as 127.0.0.2 or the machine's name. The
-bridge serves such a request for the proxy itself, if a server of the sandbox listens there.
+A project's tests may reach their own server at an address that NO_PROXY cannot list, such as 127.0.0.2 or the
+machine's hostname. If a server inside the sandbox is listening at that address, the bridge handles the proxy request
+itself.
 
-This script starts before each plain program, so it imports very little.
+This script runs before every plain program, so it keeps its imports minimal.
 """
 
 import os
@@ -51,7 +53,7 @@ def _serve(listeners: dict[socket.socket, str], path: str) -> None:
         os.dup2(nothing, standard)
     while True:
         for listener in select.select(listeners, (), ())[0]:
-            with suppress(ConnectionError, RuntimeError):  # RuntimeError: the limit of processes allows no thread
+            with suppress(ConnectionError, RuntimeError):  # RuntimeError: the process limit prevents a new thread
                 threading.Thread(target=_connect, args=(listener.accept()[0], path, listeners[listener])).start()
 
 
@@ -90,7 +92,7 @@ def _is_loopback_address(name: str) -> bool:
 def _for_server(request: bytes) -> bytes:
     """Rewrite the head of a proxy request as a direct request.
 
-    Disable keep-alive: the next may be for another server.
+    Keep-alive is disabled, because the client's next request may be for a different server.
     """
     head, end, body = request.partition(b"\r\n\r\n")
     if head.startswith(b"CONNECT "):
@@ -113,9 +115,9 @@ def _join(agent: socket.socket, far: socket.socket, begun: bytes) -> None:
 
 
 def _tunnel(gateway: socket.socket, host: str) -> bool:
-    """Request a tunnel to `host` from the gateway.
+    """Request a tunnel to `host` from the gateway, and return True if it was opened.
 
-    Read only its response, since server data may follow immediately.
+    The response is read byte by byte, because data from the server may follow it immediately.
     """
     gateway.sendall(f"CONNECT {host} HTTP/1.1\r\nhost: {host}\r\n\r\n".encode())
     answer = b""

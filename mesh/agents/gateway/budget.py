@@ -1,12 +1,14 @@
 """Enforces a task's limits and its borrower's daily quota: reserve before a request, settle after it.
 
 The cost of a request is unknown until it completes. Each request therefore reserves its maximum cost, and starts only
-while the spent and reserved amounts are below the limits. Otherwise it waits for the requests in flight.
+while the spent and reserved amounts are below the limits. If they are not, the request waits for those in flight to
+finish.
 
-For the daily quota, the largest reservation of each *other* task is ignored. As a result, a task seldom waits for
-another, and once the last request has started, at most one request per task can exceed the quota.
+For the daily quota, the largest reservation of each *other* task is ignored. As a result, tasks seldom wait for each
+other, and the quota can be exceeded by at most one request per task.
 
-A borrower releases a task's limit in increments. A request beyond the released amount waits a while for the next one.
+A borrower releases a task's budget in increments. Once the released amount is spent, a request waits up to
+`ALLOWANCE_WAIT_S` for the next increment.
 """
 
 from __future__ import annotations
@@ -32,20 +34,23 @@ class Account:
         self._changed = trio.Event()
 
     def update(self, quota: Quota) -> None:
-        """Apply the node's quota. The node may lack the last reports, so within a day `spent` only grows."""
+        """Apply a quota from the node.
+
+        The node may not have received the latest usage reports, so `spent` is never lowered within the same day.
+        """
         self.spent = self.spent + (quota.spent - self.spent) if quota.day == self._day else quota.spent
         self.limits, self._day = quota.limits, quota.day
         self.notify()
 
     def committed(self, asker: Budget) -> Usage:
-        """Return the spent and reserved amounts, without the largest reservation of each other run."""
+        """Return the total spent and reserved, excluding the largest reservation of each run other than `asker`."""
         total = self.spent
         for budget, reserved in self.reserved.items():
             total += sum(reserved, NO_USAGE) - (NO_USAGE if budget is asker else _largest(reserved))
         return total
 
     def notify(self) -> None:
-        """Wake the requests that wait."""
+        """Wake all waiting requests."""
         self._changed.set()
         self._changed = trio.Event()
 
@@ -67,12 +72,15 @@ class Budget:
         self._allowed = NO_LIMITS
 
     def allow(self, allowed: Limits) -> None:
-        """Set how much of the limit may be spent for now."""
+        """Set how much of the limit the borrower has released so far."""
         self._allowed = allowed
         self.account.notify()
 
     async def reserve(self, most: Usage) -> bool:
-        """Wait until a request may start. Return False if a limit is reached, or no more is allowed in time."""
+        """Wait until a request may start, then reserve `most` for it.
+
+        Return False if a limit is reached, or if the borrower does not release more budget in time.
+        """
         account, give_up = self.account, math.inf
         while not (self.limit.reached_by(self.spent) or account.limits.reached_by(account.spent)):
             own = sum(account.reserved.get(self, ()), self.spent)

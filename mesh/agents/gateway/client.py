@@ -35,14 +35,17 @@ def client_for(url: str, proxy: str | None = None) -> httpx.AsyncClient:
     return httpx.AsyncClient(
         verify=tls,
         proxy=parsed_proxy(proxy) if proxy else None,
-        trust_env=False,  # httpx would fail for any proxy that it cannot use, also if this server needs none
+        trust_env=False,  # httpx would fail on any unsupported proxy, even if this server needs no proxy
         timeout=httpx.Timeout(SILENCE_S, connect=CONNECT_S),
         limits=httpx.Limits(max_connections=None, keepalive_expiry=KEEP_ALIVE_S),
     )
 
 
 def proxy_for(url: str) -> str:
-    """Return the environment's proxy for `url`, or "". Plain HTTP gets none, because a proxy would see the key."""
+    """Return the environment's proxy for `url`, or "".
+
+    Plain HTTP is never proxied, because the proxy would see the API key.
+    """
     proxies = getproxies_environment()
     if not url.startswith("https:") or is_exempt(url, proxies.get("no", "")):
         return ""
@@ -50,7 +53,7 @@ def proxy_for(url: str) -> str:
 
 
 def is_exempt(url: str, no_proxy: str) -> bool:
-    """Return True if a list in the form of NO_PROXY covers `url`."""
+    """Return True if `url` matches `no_proxy`, a list in NO_PROXY format."""
     return any(_exempts(entry, url) for entry in no_proxy.replace(",", " ").split())
 
 
@@ -61,7 +64,7 @@ def failure_of_transport(error: httpx.HTTPError, url: str, key: str) -> Upstream
         cause = cause.__cause__ or cause.__context__
     if isinstance(cause, ssl.SSLCertVerificationError):
         return replace(BAD_CERTIFICATE, words=sanitize_message(getattr(cause, "verify_message", cause), key))
-    words = sanitize_message(str(error) or cause or "", key)  # httpx has no text for an error of TLS
+    words = sanitize_message(str(error) or cause or "", key)  # httpx gives TLS errors an empty message
     if isinstance(error, httpx.ReadTimeout):
         return SILENT if is_local(url) else replace(CUT, words=f"no response for {SILENCE_S} s")
     if not isinstance(error, httpx.ConnectError | httpx.ConnectTimeout | httpx.ProxyError):
@@ -70,10 +73,10 @@ def failure_of_transport(error: httpx.HTTPError, url: str, key: str) -> Upstream
 
 
 def tls_context() -> ssl.SSLContext:
-    """Trust the user's CA certificates and, unless OpenSSL's variables are set, the system's and certifi's.
+    """Create the client TLS context. It trusts the user's configured CA certificates.
 
-    Unlike the default context of Python 3.13, this one is not strict about extensions, because many corporate CAs
-    lack some.
+    It also trusts the system's and certifi's, unless SSL_CERT_FILE or SSL_CERT_DIR is set. Unlike Python 3.13's
+    default context, it does not enforce strict X.509 extension checks, which many corporate CAs fail.
     """
     file, directory = os.environ.get("SSL_CERT_FILE"), os.environ.get("SSL_CERT_DIR")
     context = (ssl.SSLContext if file or directory else truststore.SSLContext)(ssl.PROTOCOL_TLS_CLIENT)
@@ -94,7 +97,7 @@ def tls_context() -> ssl.SSLContext:
 
 
 def parsed_proxy(proxy: str) -> httpx.Proxy:
-    """Parse a proxy's address. Its password may have any character, and the error does not quote it."""
+    """Parse a proxy URL. The password may contain any character, and never appears in an error message."""
     scheme, _, rest = proxy.partition("://") if "://" in proxy else ("http", "", proxy)
     login, _, address = rest.rpartition("@")
     user, _, password = map(unquote, login.partition(":"))
@@ -109,7 +112,7 @@ def parsed_proxy(proxy: str) -> httpx.Proxy:
 
 
 def _exempts(entry: str, url: str) -> bool:
-    """Return True if an entry of NO_PROXY covers `url`: a star, a network, or a domain with or without a port."""
+    """Return True if a NO_PROXY entry matches `url`. An entry is `*`, an IP network, or DOMAIN[:PORT]."""
     server, entry = urlsplit(url), entry.lower().rpartition("://")[2]
     host = (server.hostname or "").removesuffix(".")
     with suppress(ValueError):

@@ -28,7 +28,10 @@ class Refused(Exception):
 
 
 class Connection:
-    """One HTTP exchange. Reading may raise `Refused`. Writing never fails, so a started answer is metered fully."""
+    """One HTTP exchange with an agent. Reading may raise `Refused`.
+
+    Writing never fails, so a model's response is metered to the end even if the agent disconnects.
+    """
 
     def __init__(self, stream: trio.abc.Stream) -> None:
         self.stream = stream
@@ -61,7 +64,10 @@ class Connection:
 
     @asynccontextmanager
     async def tunnel(self, tls: ssl.SSLContext | None = None) -> AsyncIterator[Connection]:
-        """Accept CONNECT, and yield the connection inside the tunnel. A refusal in the block is answered there."""
+        """Accept CONNECT, and yield the connection inside the tunnel.
+
+        If the block raises `Refused`, the error response is sent through the tunnel.
+        """
         with suppress(trio.BrokenResourceError):
             await self.stream.send_all(b"HTTP/1.1 200 Connection established\r\n\r\n")
         inner = Connection(self.stream if tls is None else trio.SSLStream(self.stream, tls, server_side=True))
@@ -73,17 +79,17 @@ class Connection:
             await inner.refuse(refused)
         if tls is not None:
             with trio.move_on_after(LINGER_S), suppress(trio.BrokenResourceError):
-                await inner.stream.aclose()  # an answer without a length ends with this
+                await inner.stream.aclose()  # this marks the end of a response that has no content length
 
     @asynccontextmanager
     async def while_awaited(self) -> AsyncIterator[None]:
-        """Cancel the block if the agent hangs up before the first part of its answer."""
+        """Cancel the block if the agent disconnects before the first part of the response body is sent."""
         refused = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch, nursery.cancel_scope)
             try:
                 yield
-            except Refused as error:  # the nursery would put it into a group
+            except Refused as error:  # caught so that the nursery does not wrap it in an exception group
                 refused = error
             nursery.cancel_scope.cancel()
         if refused:
@@ -111,7 +117,7 @@ class Connection:
             await self.write(msgspec.json.encode({"type": "error", "error": error}, enc_hook=plain))
             await self.end()
         with trio.move_on_after(LINGER_S), suppress(trio.BrokenResourceError):
-            if isinstance(self.stream, trio.abc.HalfCloseableStream):  # TLS is not
+            if isinstance(self.stream, trio.abc.HalfCloseableStream):  # a TLS stream cannot be half-closed
                 await self.stream.send_eof()
             async for _ in self.stream:  # closing with unread input would reset the connection, and lose the answer
                 pass

@@ -1,7 +1,7 @@
 """The node's side of the gateway: it supervises the gateway process, and requests a socket for each run.
 
-For coding agents, the gateway runs only from when a run is expected until `warm_s` after the last one. Stopping it
-loses nothing: the node has recorded all spending, and each `Open` includes the borrower's quota.
+For coding agents, the process starts when a run is expected, and stops `warm_s` seconds after the last run. Stopping
+it loses no state: the node has recorded all spending, and each `Open` includes the borrower's quota.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ LOGGER = logging.getLogger("zenmesh.agents")
 ANSWER_S = 60.0  # the timeout for the process to answer an order, including its startup
 RESTART_S = 1.0
 LAST_USAGE_S = 2.0  # the time allowed for counting the requests that are aborted when the node stops
-LINGER_S = 3.0  # the minimum time that it stays up after a run, which may reopen it for a check
+LINGER_S = 3.0  # the minimum time that the process stays up after a run, which may reopen its socket for a check
 _STOPPED = UpstreamError(reason="the lender's model gateway stopped")
 
 
@@ -65,7 +65,7 @@ def uses_gateway(pool: Pool) -> bool:
 
 
 def key_problem(pool: Pool) -> str:
-    """Return why the key of `pool` cannot be read, for the lender. Return "" if it can, or if none is needed."""
+    """Return a message for the lender if the pool's API key cannot be read, or "" if there is no problem."""
     try:
         read_key(pool)
     except ValueError as error:
@@ -99,7 +99,7 @@ class _Run:
 
 
 class Gateway:
-    """The gateway of one pool. `serve` must run while the other methods are used."""
+    """The gateway of one pool. `serve` must be running while the other methods are used."""
 
     def __init__(self, pool: Pool) -> None:
         # the last upstream error that the lender must fix; cleared when the model answers a later run
@@ -117,7 +117,10 @@ class Gateway:
         self._orders, self._unsent = trio.open_memory_channel[Order](float("inf"))
 
     async def serve(self) -> None:
-        """Keep the process alive while it is needed. Runs fail when it dies, because their token counts are lost."""
+        """Keep the gateway process running while it is needed.
+
+        If the process dies, all open runs fail, because their token counts are lost.
+        """
         while True:
             try:
                 await self._serve_on_demand()
@@ -167,9 +170,9 @@ class Gateway:
     ) -> None:
         """Create a socket for `run` in `directory`. The lender can replace the key in its file at any time.
 
-        After each request, `on_spent` receives the run's total usage, and `on_usage` its input and output tokens.
-        `on_trouble` is called when the run cannot continue. `model` is the borrower's choice among the lent models,
-        and replaces the default. `pool` overrides the permissions of this run.
+        After each request, `on_spent` receives the run's total usage, and `on_usage` receives its input and output
+        token counts. `on_trouble` is called when the run cannot continue. `model` is the borrower's choice among the
+        lent models, and replaces the default. If `pool` is given, the run uses that pool's permissions.
 
         Raises OSError with a message that is safe to show to the borrower.
         """
@@ -208,7 +211,7 @@ class Gateway:
     def limit(
         self, run: str, max_tokens: int | None, quota: Quota | None = None, allowed: Limits = NO_LIMITS
     ) -> None:
-        """Set a new limit for `run`, and a new quota for its borrower. What it has spent counts towards the limit."""
+        """Update the limit of `run` and its borrower's quota. Earlier spending counts toward the new limit."""
         if run in self._runs:
             self._orders.send_nowait(Limit(run=run, max_tokens=max_tokens, quota=quota, allowed=allowed))
 
@@ -261,7 +264,7 @@ class Gateway:
         )
 
     async def _serve_on_demand(self) -> None:
-        """Start the process whenever it is needed. Return when one has died."""
+        """Start the gateway process whenever it is needed. Return if the process dies unexpectedly."""
         while True:
             await self._until_needed(needed=True)
             with trio.CancelScope() as running:

@@ -32,7 +32,7 @@ _BROKEN = {
 
 
 class Ending:
-    """Detects how one answer ends, in any of the APIs. It reads the whole answer, or one event after another."""
+    """Detects how one response ends, for any supported API. It accepts a whole response or a stream of events."""
 
     def __init__(self) -> None:
         self.reason = ""  # as the server spells it; empty while the answer has not ended

@@ -23,7 +23,7 @@ _IGNORED = re.compile(r"[\s\\]")  # a page may break lines, and JSON may escape 
 
 
 def has_login(proxy: httpx.Proxy | None) -> bool:
-    """Return True if requests to this proxy carry a password. A SOCKS password is never part of a request."""
+    """Return True if HTTP requests to this proxy include a password, which is never the case for SOCKS."""
     return proxy is not None and proxy.raw_auth is not None and proxy.url.scheme in ("http", "https")
 
 
@@ -37,7 +37,10 @@ def is_of_proxy(status: int, headers: Iterable[tuple[bytes, bytes]]) -> bool:
 
 
 def safe_body(proxy: httpx.Proxy | None, content_type: str, body: bytes) -> bytes:
-    """Return an error's body, or nothing if it is a web page or quotes the proxy's password."""
+    """Return an error response's body, or b"" if it could leak the proxy's password.
+
+    With a password-protected proxy, HTML pages and bodies that quote the password are dropped.
+    """
     if proxy is None or proxy.raw_auth is None or not has_login(proxy):
         return body
     text, password = body.decode(errors="replace"), proxy.raw_auth[1].decode()
@@ -48,7 +51,7 @@ def safe_body(proxy: httpx.Proxy | None, content_type: str, body: bytes) -> byte
 
 
 async def safe_error(proxy: httpx.Proxy, answer: h11.Response, http: h11.Connection, far: trio.abc.Stream) -> bytes:
-    """Read the rest of an error from `far`, and return the whole answer for the agent."""
+    """Read the rest of an error response from `far`, and return a sanitized HTTP response for the agent."""
     named, body = dict(answer.headers), b""
     if b"content-encoding" not in named:
         body = safe_body(proxy, named.get(b"content-type", b"").decode("latin-1"), await _body(http, far))

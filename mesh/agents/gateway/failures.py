@@ -1,4 +1,4 @@
-"""Classifies the errors of a model server: whose fault they are, when to retry, and what the lender can do."""
+"""Classifies a model server's errors: who is at fault, when to retry, and how the lender can fix them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,8 @@ MAX_WORDS = 400  # characters of a server's error
 LARGER_CONTEXT = "increase the server's context size, and specify it with --context-window"
 
 BAD_KEY = UpstreamError(
-    reason=str(frozen("reason", Code.BAD_KEY)),  # it reaches borrowers in an offer, which has no code
+    # Frozen text, because borrowers receive it in an offer, which has no error code field.
+    reason=str(frozen("reason", Code.BAD_KEY)),
     retry_after_s=REPAIR_S,
     remedy="save a valid API key for this server in the key file",
 )
@@ -124,18 +125,18 @@ _NO_CREDIT = re.compile(
     r"|Your \w+( \w+)? has exceeded its (monthly )?spending cap"
 )
 _NO_BUDGET = re.compile(r"Budget has been exceeded|ExceededBudget:")  # LiteLLM's Anthropic API drops the type
-_NO_MODEL = re.compile(r"[\w ]+ not allowed to access model")  # of LiteLLM
+_NO_MODEL = re.compile(r"[\w ]+ not allowed to access model")  # LiteLLM's message
 # Any other 404 may be temporary: a router returns it while its server restarts, and vendors for a missing part of a
 # request.
 _OF_A_MODEL = re.compile(r"\bmodel|DeploymentNotFound", re.IGNORECASE)
-_NO_QUOTA = re.compile(r"^\* Quota exceeded for metric: \S+ limit: 0\b", re.MULTILINE)  # of Google
+_NO_QUOTA = re.compile(r"^\* Quota exceeded for metric: \S+ limit: 0\b", re.MULTILINE)  # Google's message
 _NO_HEADER = re.compile(r"anthropic-workspace-id\b|OpenAI-(Organization|Project) header")
-_TOO_OLD = re.compile(r"The \S+ model requires a newer version of ")  # of OpenAI
+_TOO_OLD = re.compile(r"The \S+ model requires a newer version of ")  # OpenAI's message
 _TOO_LONG = re.compile(r"too (long|large)|context.(size|length|window)|maximum number of tokens", re.IGNORECASE)
 
 
 def error_in(body: bytes) -> dict[str, Any]:
-    """Return the error object in a failed response. If there is none, create one with the text as its message."""
+    """Return the error object in a failed response, or wrap the body's text in one if it has none."""
     try:
         value = msgspec.json.decode(body)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -146,7 +147,7 @@ def error_in(body: bytes) -> dict[str, Any]:
 
 
 def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str]) -> UpstreamError | None:
-    """Return the upstream error in an answer. None if it succeeded, or if the request itself was at fault."""
+    """Return the upstream error for a response, or None if it succeeded or the request itself was at fault."""
     code, message = error.get("code"), str(error.get("message"))
     if status == 200 and error:
         status = _status_of_event(error)
@@ -175,7 +176,8 @@ def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[st
         )
     if status in (401, 403) or any(detail.get("reason") == "API_KEY_INVALID" for detail in details):
         return BAD_VENDOR_KEY if error.get(OF_VENDOR) else BAD_KEY
-    if status == 429 and _NO_QUOTA.search(message):  # Google specifies a delay of a few seconds for these two as well
+    # Google suggests retrying in seconds even for these two quota errors.
+    if status == 429 and _NO_QUOTA.search(message):
         return NO_QUOTA
     if status == 429 and any("PerDay" in str(detail.get("violations")) for detail in details):
         return DAILY_QUOTA
@@ -197,7 +199,7 @@ def upstream_error_of(status: int, error: Mapping[str, Any], headers: Mapping[st
 
 
 def _status_of_event(error: Mapping[str, Any]) -> int:
-    """Return the HTTP status that fits an error in an answer with status 200."""
+    """Return the HTTP status that corresponds to an error event inside a 200 response."""
     code, kind = str(error.get("code")), str(error.get("type"))
     if re.fullmatch(r"[45][0-9][0-9]", code):
         return int(code)
@@ -220,7 +222,7 @@ def failure_of(status: int, error: Mapping[str, Any], headers: Mapping[str, str]
 
 
 def sanitize_message(message: object, key: str) -> str:
-    """Return `message` as one short line with the key masked, also where only its start or end is quoted."""
+    """Return `message` as one short line with the API key masked, even if only part of the key is quoted."""
     marks = (key[:8], key[-4:]) if len(key) > 12 else (key,) if key else ()
     words = str(message)[: 8 * MAX_WORDS].split()
     return clean(" ".join("***" if any(mark in word for mark in marks) else word for word in words)[:MAX_WORDS])

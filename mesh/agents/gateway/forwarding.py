@@ -14,7 +14,8 @@ from mesh.agents.gateway import way_out
 from mesh.agents.gateway.connection import Connection, Refused
 from mesh.agents.gateway.error_pages import has_login, is_of_proxy, safe_error
 
-_METHODS = (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE", b"OPTIONS")  # TRACE shows a password
+# Not TRACE, which would echo the proxy's password.
+_METHODS = (b"GET", b"HEAD", b"POST", b"PUT", b"PATCH", b"DELETE", b"OPTIONS")
 _NOT_PASSED = (
     *(b"host", b"connection", b"proxy-connection", b"proxy-authorization", b"upgrade"),
     *(b"content-length", b"transfer-encoding", b"expect"),
@@ -51,10 +52,10 @@ class Forwarded:
         origin: str = "",
         failures: Container[int] = (),
     ) -> None:
-        """Send the request to `far`, and relay the response to `near`. With `origin`, `far` is a proxy that forwards
-        it.
+        """Send the request to `far`, and relay the response to `near`.
 
-        Raises Refused, including for a response whose status is one of `failures`.
+        If `origin` is set, `far` is a proxy that forwards the request to that origin. Raises Refused on failure,
+        which includes a response whose status is in `failures`.
         """
         http, address = h11.Connection(h11.CLIENT), dict(self.headers)[b"host"].decode()
         login = way_out.login_of(proxy) if proxy and origin else []
@@ -97,6 +98,6 @@ async def _copy(source: trio.abc.Stream, sink: trio.abc.Stream, first: bytes) ->
             await sink.send_all(first)
         async for part in source:
             await sink.send_all(part)
-    if isinstance(sink, trio.abc.HalfCloseableStream):  # TLS is not
+    if isinstance(sink, trio.abc.HalfCloseableStream):  # a TLS stream cannot be half-closed
         with suppress(trio.BrokenResourceError):
             await sink.send_eof()

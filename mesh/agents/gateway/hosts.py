@@ -1,14 +1,14 @@
 """An HTTP proxy for the hosts in `allow_hosts`, so that an agent can install packages.
 
-A name is resolved once, and the gateway connects to an address that it has checked. A non-public address must itself
-be listed in `allow_hosts`, or the name's owner could point it into the lender's network. No one else controls the
-name `localhost`, so it is never resolved and always means the lender's loopback.
+A name is resolved once, and the gateway connects only to an address that it has checked. A non-public address must
+itself be listed in `allow_hosts`, because the name's owner could otherwise point the name into the lender's network.
+`localhost` is never resolved, and always means the lender's loopback.
 
-The lender's upstream proxy may resolve a name to any address. However, its rules are based on names, and in many
-companies only the proxy can resolve public names. It is therefore given a name only when the gateway itself makes the
-TLS connection and verifies the server's certificate on it. A server inside the lender's network cannot present a
-valid certificate for someone else's name. The gateway then terminates the agent's TLS. In all other cases, the proxy
-is given a checked address.
+The lender's upstream proxy could resolve a name to any address, so the gateway normally gives it a checked address.
+However, proxy rules are based on names, and in many companies only the proxy can resolve public names. The gateway
+therefore passes a name in one case: when it makes the TLS connection itself and verifies the server's certificate.
+This is safe because a server inside the lender's network cannot present a valid certificate for someone else's name.
+In that case, the gateway also terminates the agent's TLS.
 
 If the proxy has a password, the gateway inspects each response: see `error_pages.py`.
 """
@@ -46,14 +46,15 @@ if TYPE_CHECKING:
 
 Resolver = Callable[[str], Awaitable[list[str]]]
 
-_ENTRY = re.compile(r"([a-z0-9][a-z0-9._-]{0,252}|\[[0-9a-f:.]{2,45}\])(:\d+)?", re.ASCII)  # the agent chose it
+# Host names come from the agent, so they are validated.
+_ENTRY = re.compile(r"([a-z0-9][a-z0-9._-]{0,252}|\[[0-9a-f:.]{2,45}\])(:\d+)?", re.ASCII)
 _NAT64 = ip_network("64:ff9b::/96")
 _UNREACHED = (502, 503)  # a proxy that inspects TLS returns these when a server does not support HTTPS
 _WITHOUT_TLS = (22, 80)  # ports
 
 
 class Unresolved(Refused):
-    """This machine cannot resolve an allowed host name."""
+    """Raised when this machine cannot resolve an allowed host name."""
 
 
 class TlsVerificationFailed(Refused):
@@ -106,7 +107,7 @@ class Proxy:
             raise Refused(str(error), 502) from None
 
     async def serve(self, request: h11.Request, connection: Connection) -> None:
-        """Open a tunnel for CONNECT, or pass on one request of plain HTTP. Raises Refused."""
+        """Open a tunnel for CONNECT, or forward one plain HTTP request. Raises Refused."""
         target, host, port = target_of(request)
         if target.scheme != "http":
             raise Refused("the proxy only supports CONNECT, and the standard methods for http:// URLs")
@@ -141,12 +142,13 @@ class Proxy:
             try:
                 return Far(await self._prove(proxy, host, port), is_proved=True)
             except TlsVerificationFailed:
-                if not addresses or (has_login(proxy) and port == 443):  # the gateway could not read that tunnel
+                # The gateway could not inspect responses in an opaque tunnel.
+                if not addresses or (has_login(proxy) and port == 443):
                     raise
         return Far(await _connect(proxy, host, addresses, port))
 
     async def _addresses(self, proxy: httpx.Proxy | None, host: str, port: int) -> list[str]:
-        """Return the checked addresses, or none if only the proxy can resolve `host`. Raises Refused."""
+        """Return the checked addresses of `host`, or [] if only the proxy can resolve it. Raises Refused."""
         may_choose = proxy is not None and not way_out.takes_addresses(proxy)
         try:
             return await allowed_addresses(host, port, self._allowed, each=may_choose)
@@ -156,7 +158,10 @@ class Proxy:
             return []
 
     async def _prove(self, proxy: httpx.Proxy, host: str, port: int) -> trio.abc.Stream:
-        """Open a tunnel by host name and start TLS. Raises Unproved, or Refused if the proxy rejects the request."""
+        """Open a tunnel through the proxy by host name, and start TLS on it.
+
+        Raises TlsVerificationFailed, or Refused if the proxy rejects the request.
+        """
         tls = self._tls
         secure = await way_out.secured(await way_out.tunnel(proxy, host, port), host, tls)
         if isinstance(secure, str):
@@ -166,7 +171,8 @@ class Proxy:
     async def _pass_on(self, request: h11.Request, connection: Connection, host: str, port: int, path: str) -> None:
         """Forward a plain HTTP request.
 
-        It is upgraded to HTTPS if that is the only way to pass the name to the proxy.
+        If the upstream proxy must be given the host name rather than an address, the request is upgraded to HTTPS, so
+        that the gateway can verify the server.
         """
         forwarded = await Forwarded.read(request, connection, joined(host, port).removesuffix(":80"), path)
         proxy = way_out.proxy_to("http", host, port)
@@ -202,7 +208,7 @@ class Proxy:
         return host in names_for(port, self._allowed)
 
     def demand(self, host: str, port: int) -> None:
-        """Report a host as refused and raise NotAllowed, unless it is allowed."""
+        """Check that a host is allowed. If it is not, report it and raise NotAllowed."""
         if not self.allows(host, port):
             self._report((error := _not_listed(host, port)).lacks)
             raise error
@@ -214,7 +220,7 @@ class Proxy:
 
 
 def _asks_by_name(proxy: httpx.Proxy, host: str, addresses: list[str]) -> bool:
-    """Return True if the gateway's own TLS is tried first."""
+    """Return True if the gateway should first try a tunnel by host name, making the TLS connection itself."""
     return has_login(proxy) or not addresses or not (way_out.takes_addresses(proxy) or is_address(host))
 
 
@@ -241,9 +247,10 @@ async def _resolve(host: str) -> list[str]:
 async def allowed_addresses(
     host: str, port: int, allowed: Iterable[str], resolve: Resolver = _resolve, *, each: bool = False
 ) -> list[str]:
-    """Return the addresses at which the agent may reach `host`. With `each`, all must be allowed. Raises Refused.
+    """Return the IP addresses at which the agent may reach `host`. Raises Refused.
 
-    Names that are not allowed are not even resolved, because a DNS query can carry data out.
+    With `each`, the host is refused unless all of its addresses are allowed. A name that is not allowed is never
+    resolved, because a DNS query can exfiltrate data.
     """
     if host not in (names := names_for(port, allowed)):
         raise _not_listed(host, port)
@@ -269,7 +276,7 @@ def _is_public(address: IPv4Address | IPv6Address) -> bool:
 
 
 def target_of(request: h11.Request) -> tuple[SplitResult, str, int]:
-    """Return the address in a request to the proxy, with its host and port. Raises Refused."""
+    """Return the target URL, host and port of a proxy request. Raises Refused."""
     try:
         target = urlsplit(("http://" if request.method == b"CONNECT" else "") + request.target.decode())
         return target, target.hostname or "", target.port or 80
@@ -278,7 +285,7 @@ def target_of(request: h11.Request) -> tuple[SplitResult, str, int]:
 
 
 def path_of(target: SplitResult) -> str:
-    """Return the path of an address, with its query."""
+    """Return a URL's path and query."""
     return (target.path or "/") + (f"?{target.query}" if target.query else "")
 
 

@@ -32,7 +32,7 @@ from mesh.agents.gateway.waits import Waits
 from mesh.protocol.spending import NO_USAGE, Usage
 from mesh.protocol.task_events import Wait
 
-MAX_REQUESTS = 8  # concurrent requests of one run; further ones wait
+MAX_REQUESTS = 8  # the maximum concurrent requests per run; further requests wait
 MAX_ANSWER = 128 * 1024 * 1024
 MAX_MODELS = 16  # the most models that are reported for one run
 USUAL_IMAGE = 1600  # tokens
@@ -60,7 +60,7 @@ class Inference:
         on_omitted: OnOmitted = lambda kind, name: None,
     ) -> None:
         self.models: list[str] = []  # the models that the run has spent tokens on
-        self.unreported: list[tuple[str, Usage]] = []  # by model: what the next report of the budget adds
+        self.unreported: list[tuple[str, Usage]] = []  # usage per model that has not been reported to the node yet
         self._on_omitted = on_omitted
         self.progress = Progress(access, on_failed)
         self.waits = Waits(on_wait)
@@ -73,7 +73,7 @@ class Inference:
 
     @property
     def trouble(self) -> UpstreamError | None:
-        """Return the reason why the run must not count as done if it ends now."""
+        """The error that would fail the run if it ended now, if any."""
         return self.progress.trouble
 
     async def serve(self, request: h11.Request, connection: Connection) -> None:
@@ -97,7 +97,10 @@ class Inference:
                 await self._forward(upstream, most, connection)
 
     def _refusal(self, upstream: Upstream, failure: UpstreamError) -> Refused:
-        """Record an error that no retry can fix. It ends the run, except for a helper request (`progress.py`)."""
+        """Record an error that no retry can fix, and return the exception to raise.
+
+        The error ends the run, unless the request is only a helper request (see `progress.py`).
+        """
         asked = self.progress.begin(offers_tools=upstream.offers_tools, model=upstream.model)
         self.progress.failed(asked, failure)
         if asked.is_work:
@@ -213,7 +216,7 @@ class Inference:
         await connection.write(_without(upstream.key, body))
 
     async def _refuses_everything(self, refused: Upstream) -> bool:
-        """Return True if the server refuses even a minimal request: then the lender is at fault, not the task."""
+        """Return True if the server refuses even a minimal request, which means that the lender is at fault."""
         is_work = self._access.takes_turns and refused.offers_tools and refused.most_tokens > 0
         return is_work and not self.progress.accepted and await self._server.refuses_smallest(refused)
 

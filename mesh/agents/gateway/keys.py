@@ -16,7 +16,7 @@ from wire.text import saved_text
 MAX_KEY_BYTES = 16 * 1024
 
 _KEY = re.compile(r"[!-~]+")  # what an HTTP header can carry
-_INVISIBLE = dict.fromkeys(map(ord, "\u200b\u200c\u200d\u2060\ufeff"))  # web pages put them into long words
+_INVISIBLE = dict.fromkeys(map(ord, "\u200b\u200c\u200d\u2060\ufeff"))  # web pages insert these into long words
 _QUOTES = "\"'`\u2018\u2019\u201c\u201d"
 # A line of a .env file, a shell, PowerShell, YAML, TOML or JSON.
 _ASSIGNMENT = re.compile(
@@ -38,7 +38,7 @@ _VENDORS = {"sk-ant-": "anthropic", "sk-proj-": "openai", "sk-svcacct-": "openai
 
 
 def read_key(pool: Pool) -> str:
-    """The key of `pool`; empty if it needs none. Raises ValueError with a message for the lender."""
+    """Return the pool's API key, or "" if it needs none. Raises ValueError with a message for the lender."""
     if pool.key_file:
         return _key_in_file(pool.key_file, pool.model_api, pool.model_url)
     if not pool.key_env:
@@ -50,9 +50,9 @@ def read_key(pool: Pool) -> str:
 
 
 def renewed(access: Access) -> Access:
-    """Return `access` with the key reloaded from its file.
+    """Return `access` with the API key reloaded from its file.
 
-    The previous key is kept while the file is being rewritten.
+    If the file cannot be read, for example while it is being rewritten, the previous key is kept.
     """
     if access.key_file:
         with suppress(ValueError):

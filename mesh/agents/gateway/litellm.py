@@ -1,7 +1,7 @@
-"""Finds the vendor's error inside an error of LiteLLM.
+"""Extracts the vendor's original error from a LiteLLM error.
 
-LiteLLM writes it into its own message, between a prefix and a footer: as JSON, as Python's literal for the bytes of
-that JSON, or as the vendor's sentence alone.
+LiteLLM embeds the vendor's error in its own message, between a prefix and a footer. The embedded error is JSON, a
+Python bytes literal containing JSON, or just the vendor's message text.
 """
 
 from __future__ import annotations
@@ -37,7 +37,10 @@ def unwrapped(error: dict[str, Any]) -> dict[str, Any]:
 
 
 def _error_at_start(text: str) -> dict[str, Any]:
-    """Return the error in the JSON that begins `text`. JSON further on may be a quote of the borrower's request."""
+    """Return the error in the JSON at the start of `text`.
+
+    Later JSON is ignored, because it may be quoted from the borrower's request.
+    """
     with suppress(ValueError, RecursionError):
         value, _ = json.JSONDecoder().raw_decode(text)
         answer = as_object(value[0] if isinstance(value, list) and value else value)

@@ -9,7 +9,7 @@ from mesh.protocol.agent_io import RunUsage
 from mesh.protocol.spending import NO_LIMITS, NO_USAGE, Limits, Quota, Usage
 from mesh.protocol.task_events import Wait
 
-SOCKET = "socket"  # its name in the directory of a run
+SOCKET = "socket"  # the socket's file name in a run's directory
 
 
 class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
@@ -18,7 +18,8 @@ class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
     reason: str
     limit: bool = False  # True if the run reached a spending limit, False if the lender's key or server is at fault
     retry_after_s: int = 0
-    of_task: bool = False  # the lender is not at fault: the model refused or spoiled the turn, and the task fails
+    # The lender is not at fault: the model refused the request or gave an unusable answer, so the task fails.
+    of_task: bool = False
     words: str = ""  # the model server's own message; it may name the lender's account
     remedy: str = ""
     rate_limit: bool = False
@@ -44,7 +45,7 @@ class PrivateIndex(msgspec.Struct, frozen=True, kw_only=True):
     url: str
     user: str | None  # None: `secret` is a standalone token
     secret: str  # empty: it needs no login
-    file: str = ""  # the login is read from it again for each request
+    file: str = ""  # the login is reloaded from this file for each request
 
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,17 +54,17 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
     api: str = ""
     url: str = ""
     key: str = ""
-    key_file: str = ""  # the key is read from it again for each request
+    key_file: str = ""  # the key is reloaded from this file for each request
     models: tuple[str, ...] = ()
     vendor_tools: bool = False
     hosts: tuple[str, ...] = ()
     headers: tuple[str, ...] = ()  # "name: value"
-    takes_turns: bool = False  # a coding agent: its turn is done only after a whole answer of the model
-    preset: bool = False  # the agent is a preset: it works with tools, and chooses some models by itself
+    takes_turns: bool = False  # True for a coding agent, whose turn succeeds only after a complete model response
+    preset: bool = False  # True for a preset agent, which uses tools and selects some models itself
     prices: tuple[str, ...] = ()  # the lender's own prices, as `named_price` parses them
     premium_tiers: bool = False
     indexes: tuple[PrivateIndex, ...] = ()
-    mirrors: dict[str, str] = {}  # the address of each, by its kind
+    mirrors: dict[str, str] = {}  # mirror URLs, by index kind
     with_tokens: tuple[str, ...] = ()  # the addresses of indexes that have a token in their path
 
 
@@ -89,7 +90,7 @@ class Open(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Limit(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Replace the run's token limit, which includes what it has already spent, and its borrower's quota."""
+    """Update the run's token limit and its borrower's quota. Tokens already spent count toward the limit."""
 
     run: str
     max_tokens: int | None
@@ -115,7 +116,7 @@ class Spent(RunUsage, frozen=True, kw_only=True, tag=True):
 
 
 class Waiting(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The run starts or stops waiting for its model."""
+    """Reports that the run has started or stopped waiting for its model."""
 
     run: str
     wait: Wait
@@ -129,7 +130,7 @@ class Failed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class HostRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The run asked for a host that is not allowed. Each is reported once, as an entry for `allow_hosts`."""
+    """Reports a request for a host that is not allowed. Each host is reported once, in `allow_hosts` format."""
 
     run: str
     host: str
@@ -143,7 +144,7 @@ class PackageRefused(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Omitted(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The gateway has removed something from a request, or could not count it. Each is reported once."""
+    """Reports, once per name, something that the gateway removed from a request or could not count."""
 
     run: str
     kind: Omission

@@ -1,4 +1,4 @@
-"""Read the tokens and errors in a model's answer while it passes through.
+"""Extracts token counts and errors from a model's response as it is forwarded to the agent.
 
     API               input                                         output
     Anthropic         input_tokens + both cache_…_input_tokens      output_tokens
@@ -6,11 +6,12 @@
     OpenAI Chat       prompt_tokens (cached ones included)          completion_tokens (reasoning included)
     Gemini            promptTokenCount + toolUsePromptTokenCount    candidatesTokenCount + thoughtsTokenCount
 
-The tokens that were read from the cache or written to it are counted apart, too: they have their own prices.
-Some servers, such as xAI's, have the reasoning only in `total_tokens`. So the output is at least the rest of that.
+Tokens that were read from or written to the cache are also counted separately, because they have their own prices.
+Some servers, such as xAI's, include reasoning tokens only in `total_tokens`, so the output count is at least
+`total_tokens` minus the input count.
 
-In a stream all counts are cumulative, so the last one holds. Where a count is missing, because the answer was cut or
-the server reports none, it is estimated from the length of the text.
+In a stream, all counts are cumulative, so the last one applies. If a count is missing, because the response was
+interrupted or the server reports none, it is estimated from the length of the text.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from mesh.agents.gateway.endings import Ending
 from mesh.agents.gateway.tiers import tier_in
 from mesh.protocol.spending import MAX_TOKENS, NO_USAGE, Usage
 
-BYTES_PER_TOKEN = 3  # code and English have 3 to 4, so an estimate is rather too high
+BYTES_PER_TOKEN = 3  # code and English average 3 to 4 bytes per token, so estimates err on the high side
 TOKENS_PER_SECOND = 100  # the assumed top speed for output that the gateway cannot see, such as hidden reasoning
 
 _INPUT = (
@@ -48,7 +49,7 @@ _TEXT = re.compile(
 
 
 class Meter:
-    """Measures one answer. `error` is the error object that an answer with status 200 turned out to hold."""
+    """Counts the tokens of one response. If a 200 response contains an error object, it is stored in `error`."""
 
     def __init__(self, prompt_bytes: int, *, hide_usage: bool = False) -> None:
         self.streamed = False  # the answer consists of server-sent events
@@ -63,7 +64,7 @@ class Meter:
         self._unread = bytearray()
         self._counts: dict[str, int] = {}
         self._text_bytes = 0
-        self._uncounted_bytes = 0  # of text after the last count
+        self._uncounted_bytes = 0  # bytes of text received since the last token count
 
     def feed(self, part: bytes) -> bytes:
         """Process a chunk of the response, and return the bytes to forward to the agent now."""
@@ -102,7 +103,7 @@ class Meter:
         return self._counts.get("ttl_12h_tokens", 0)
 
     def usage(self, least_output: int = 0) -> Usage:
-        """Return the request's usage. An error before any count or text is a refusal, and uses no tokens."""
+        """Return the request's usage. If an error arrived before any token count or text, the usage is zero."""
         if self.error and not (self.has_counts or self._text_bytes):
             return NO_USAGE
         read, written = self._sum(_INPUT) or _estimate(self._prompt_bytes), self._sum(_OUTPUT)
@@ -116,7 +117,10 @@ class Meter:
         return Usage(read, max(written, least_output), from_cache, min(to_cache, read - from_cache))
 
     def tokens(self, cut_after_s: float = 0) -> tuple[int, int]:
-        """Return the input and output tokens, assuming the fastest server."""
+        """Return the input and output token counts.
+
+        For a response that was interrupted after `cut_after_s` seconds, assume output at `TOKENS_PER_SECOND`.
+        """
         usage = self.usage(int(cut_after_s) * TOKENS_PER_SECOND)
         return usage.input_tokens, usage.output_tokens
 
@@ -178,7 +182,7 @@ class Meter:
 
 
 def as_object(value: object) -> dict[str, Any]:
-    """`value` if it is a JSON object, else an empty one."""
+    """Return `value` if it is a JSON object, or an empty dict if not."""
     return value if isinstance(value, dict) else {}
 
 

@@ -26,13 +26,13 @@ _UNKNOWN_BETAS = re.compile(r"Unexpected value\(s\) (.+) for the .?anthropic-bet
 
 @dataclass(slots=True)
 class KeyHeader:
-    """Remembers for all runs of a pool that its server looks for the key in `Upstream.other_headers`."""
+    """Records whether a pool's model server expects the API key in `Upstream.other_headers`. Runs share it."""
 
     is_other: bool = False
 
 
 class ModelServer:
-    """The model server, as one run uses it. The methods raise `httpx.HTTPError`."""
+    """One run's client for the model server. The methods raise `httpx.HTTPError`."""
 
     def __init__(self, client: httpx.AsyncClient, key_header: KeyHeader | None = None) -> None:
         self._client = client
@@ -42,10 +42,11 @@ class ModelServer:
         self._probed = False
 
     async def send(self, upstream: Upstream) -> httpx.Response:
-        """Return the response as a stream, which the caller must close.
+        """Send a request, and return the response as a stream that the caller must close.
 
-        OpenAI encrypts a model's reasoning for one organization, and rejects it in another. A conversation that has
-        moved continues without that reasoning, but keeps its messages and tool calls.
+        OpenAI encrypts a model's reasoning for one organization, and rejects it when another organization sends it.
+        This happens after a conversation moves to another lender. The request is then resent without that reasoning,
+        but with all messages and tool calls.
         """
         answer = await self._post(upstream, self._without_foreign(upstream.body))
         if answer.status_code == 400 and _FOREIGN in await answer.aread():
@@ -56,7 +57,7 @@ class ModelServer:
         return answer
 
     async def refuses_smallest(self, refused: Upstream) -> bool:
-        """Return True if the server also refuses a minimal request. Only a run's first call sends one."""
+        """Return True if the server also refuses a minimal request. Only one probe is sent per run."""
         if self._probed:
             return False
         self._probed = True
@@ -65,7 +66,7 @@ class ModelServer:
             return answer.status_code in (400, 422)
 
     async def _post(self, upstream: Upstream, body: bytes) -> httpx.Response:
-        """Send a request. If the server refuses the key, try the other header that it may read."""
+        """Send a request. If the server rejects the API key, retry with the key in the alternative header."""
         if upstream.other_headers is None:
             return await self._post_with(upstream.headers, upstream.url, body)
         choices, is_other = (upstream.headers, upstream.other_headers), self._key_header.is_other
@@ -82,9 +83,9 @@ class ModelServer:
         return second
 
     async def _post_with(self, headers: dict[bytes, bytes], url: str, body: bytes) -> httpx.Response:
-        """Send a request without the betas that the server rejects.
+        """Send a request, retrying without any beta flags that the server rejects.
 
-        Bedrock does not say which, so it is sent none.
+        Bedrock does not say which flag it rejected, so the retry omits all of them.
         """
         wanted = headers.get(_BETAS, b"").decode("latin-1").replace(",", " ").split()
         others = {name: value for name, value in headers.items() if name != _BETAS}

@@ -13,9 +13,9 @@ PRICE_FORM = (
 )
 NAME_A_PRICE = "run `zenmesh lent update`, or `zenmesh lend TYPE --price MODEL=INPUT,OUTPUT,CACHE_READ,CACHE_WRITE`"
 
-# The cost of a cache read and of a cache write, as multiples of other input, in the present families of models.
+# The prices of a cache read and a cache write, as multiples of the input price, for current model families.
 _CACHE_RATES = {r"claude|gpt-(5\.[6-9]|[6-9]|[12]\d)": ("0.1", "1.25"), r"gpt-5|gemini": ("0.1", "1")}
-_HOUR_RATE = 2  # the same for a write to the cache of one hour, which only Anthropic's API has
+_HOUR_RATE = 2  # the multiple for a write to the one-hour cache, which only Anthropic's API has
 _PRICE = re.compile(r"(\S{1,200})=((?:\d{1,6}(?:\.\d{1,9})?(?:, ?(?=\d)|\Z)){2,5})", re.ASCII)
 
 
@@ -38,9 +38,9 @@ class NamedPrice(NamedTuple):
 
 
 def named_price(text: str) -> NamedPrice:
-    """Parse `PRICE_FORM`.
+    """Parse a price in the format `PRICE_FORM`. Raises ValueError.
 
-    Missing rates default to the model family's, or else to the input rate. Raises ValueError.
+    Omitted cache rates default to the usual rates for the model's family, or to the input rate for an unknown family.
     """
     if not (found := _PRICE.fullmatch(text)):
         raise ValueError(PRICE_FORM)

@@ -20,7 +20,7 @@ _NAME = re.compile(r"[\w./:@\[\]-]{1,80}", re.ASCII)
 
 
 class Omission(StrEnum):
-    """A kind of thing that the gateway leaves out. Its value is the note for the lender."""
+    """A kind of item that the gateway removes or cannot count. The value is the warning for the lender."""
 
     TOOL = (
         "the gateway removed the tool {}, which may run on the vendor's servers; use --vendor-tools to allow all such"
@@ -46,7 +46,7 @@ class Omissions:
         return [kind.value.format(name) for kind, names in self._names.items() for name in names]
 
     def add(self, kind: Omission, name: str) -> str:
-        """Record an omission. If it is new, return its name as it may be shown; else return ""."""
+        """Record an omission. Return its sanitized name if it is new, or "" if it is known or over the limit."""
         name, known = name if _NAME.fullmatch(name) else "(unnamed)", self._names.setdefault(kind, [])
         if name in known or len(known) >= MAX_NAMES:
             return ""

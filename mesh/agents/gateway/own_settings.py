@@ -25,7 +25,7 @@ PROGRAMS = {
     "go": ("go",),
 }  # the programs of each kind of index
 
-_VARIABLES = {  # the program that reads each, and its common name
+_VARIABLES = {  # maps each variable to the program that reads it and the normalized setting name
     "PIP_INDEX_URL": ("pip", "index"),
     "PIP_EXTRA_INDEX_URL": ("pip", "extra"),
     "PIP_PROXY": ("pip", "proxy"),
@@ -50,7 +50,7 @@ _VARIABLES = {  # the program that reads each, and its common name
     "CARGO_HTTP_CAINFO": ("", "certificates"),
     "DENO_CERT": ("", "certificates"),
 }
-_FILES = (  # the user's own come first
+_FILES = (  # per-user files come before system files
     ("pip", "$PIP_CONFIG_FILE"),
     ("uv", "$UV_CONFIG_FILE"),
     ("npm", "$NPM_CONFIG_USERCONFIG"),
@@ -83,7 +83,8 @@ _URL = re.compile(r"(https?://)(?:[^/\s]*@)?([^\s,|?#\"']+)")
 _SERVER = re.compile(r"([\w.-]+|\[[\w:.]+])(:\d+)?(/|$)")
 
 _UPPER = (*_VARIABLES, "PIP_CONFIG_FILE", "UV_CONFIG_FILE", "NPM_CONFIG_USERCONFIG", "XDG_CONFIG_HOME")
-VARIABLES = (*_UPPER, *(name.lower() for name in _UPPER if name.startswith("NPM_")))  # all that are read here
+# Every variable that this module reads.
+VARIABLES = (*_UPPER, *(name.lower() for name in _UPPER if name.startswith("NPM_")))
 INDEXES = {  # the variables that name an index of each kind
     kind: tuple(one for one, (program, name) in _VARIABLES.items() if program in programs and name == "index")
     for kind, programs in PROGRAMS.items()
@@ -118,7 +119,7 @@ def values_of(name: str, *programs: str) -> list[str]:
 
 
 def own_indexes() -> dict[str, str]:
-    """Return the address of each index that is not the public one, by its kind, without its password."""
+    """Return the URLs of the user's non-public indexes, by kind, without passwords."""
     found = {}
     for kind, programs in PROGRAMS.items():
         urls = filter(None, map(without_login, values_of("index", *programs)))
@@ -133,18 +134,22 @@ def extra_indexes() -> list[str]:
 
 
 def scoped_indexes() -> dict[str, str]:
-    """Return the address of each "@SCOPE:registry" of npm, without its password."""
+    """Return the URL of each npm "@SCOPE:registry" setting, without its password."""
     return {one.name: without_login(one.value) for one in reversed(own_settings()) if one.name.startswith("@")}
 
 
 def has_proxy() -> bool:
-    """Return True if the user has configured a proxy. This mirrors `urllib.request`, which costs 2 MB to import."""
-    variables = {name.lower(): value for name, value in sorted(os.environ.items())}  # so the lower case wins
+    """Return True if the user has configured a proxy.
+
+    This reimplements the lookup in `urllib.request`, because importing that module costs 2 MB.
+    """
+    # Sorted so that lowercase names take precedence.
+    variables = {name.lower(): value for name, value in sorted(os.environ.items())}
     return any(variables.get(f"{scheme}_proxy") for scheme in ("http", "https", "all")) or bool(values_of("proxy"))
 
 
 def own_proxy(host: str) -> tuple[str, str]:
-    """Return the proxy of the package manager that downloads from `host`, and the hosts that it exempts."""
+    """Return the proxy and no-proxy settings of the package manager that downloads from `host`."""
     for kind, programs in PROGRAMS.items():
         settings = [one for one in own_settings() if one.program in programs]
         proxies = [one.value for one in settings if one.name == "proxy" and one.value not in ("null", "false")]

@@ -1,6 +1,7 @@
 """Selects the copy of `genai-prices` that a process uses: a downloaded one, or the one installed with zenmesh.
 
-That package stores its table as code, so a process can load only one. `rates_in` tests another in a child process.
+That package stores its price table as code, so a process can load only one copy. To test a different copy, `rates_in`
+runs a child process.
 """
 
 from __future__ import annotations
@@ -27,7 +28,10 @@ def use_table(directory: str = "") -> None:
 
 
 def version_in(directory: str) -> str:
-    """Return the version of the table in `directory`, or "" if it has none. Without a directory, of zenmesh's own."""
+    """Return the version of the price table in `directory`, or "" if there is none.
+
+    If `directory` is an empty string, return the version that is installed with zenmesh.
+    """
     from importlib.metadata import distributions
 
     fetched = [path for path in sys.path if os.path.basename(path).startswith(PACKAGE)]
@@ -36,7 +40,10 @@ def version_in(directory: str) -> str:
 
 
 def rates_in(directory: str, models: Sequence[tuple[str, str]]) -> list[Rates]:
-    """Return the rates of each pair of server and model. Raises ZenmeshError if the gateway cannot use the table."""
+    """Return the rates for each (server URL, model) pair, using the price table in `directory`.
+
+    Raises ZenmeshError if the gateway cannot use that table.
+    """
     command, asked = launch.command(__name__, directory), json.dumps(models).encode()
     try:
         ran = subprocess.run(command, input=asked, capture_output=True, timeout=TRIAL_S)

@@ -1,6 +1,7 @@
-"""Find the price of a model: the lender's own price first, then the table of `genai-prices`.
+"""Looks up a model's price: first in the lender's configured prices, then in the `genai-prices` table.
 
-The table takes memory and time to load, so the node never imports this module. Its updater stays off.
+The table is slow to load and uses a lot of memory, so the node never imports this module. The automatic updater of
+`genai-prices` is not enabled.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ from mesh.protocol.spending import MAX_TOKENS, USD, Usage
 
 MAX_NAME = 200  # characters of a model's name
 
-# These vendors only sell their models, so an unknown server that has one is a proxy. Other models may run locally for
-# free.
+# These vendors' models cannot be self-hosted, so an unknown server that offers one must be a proxy for the vendor.
+# Other models may run locally for free.
 _CLOSED_VENDORS = ("anthropic", "openai", "google")
 _OPEN_MODELS = re.compile(r"gpt-oss|gemma")
-# These choose a context window at Anthropic and a route at OpenRouter, or are Google's long form of a name.
+# Affixes of model names: Anthropic's context window, OpenRouter's routes, and Google's "models/" prefix.
 _AFFIXES = re.compile(r"^models/|\[1m\]$|(:(nitro|floor|exacto|online|thinking|extended))+$")
 
 Price = table.ModelPrice
@@ -65,7 +66,7 @@ def priced(
     media: Mapping[str, int] | None = None,
     cached_for_12_hours: int = 0,
 ) -> Usage:
-    """Return the usage of one request with its cost. Long prompts and `media` have their own rates."""
+    """Return `usage` with its cost filled in. Long prompts and `media` output are billed at separate rates."""
     if price is None:
         return usage
     images = min((media or {}).get("image", 0), usage.output_tokens)

@@ -1,9 +1,10 @@
-"""Decides from a run's request results whether the run can continue, and whether it may count as done.
+"""Decides from the results of a run's model requests whether the run can continue, and whether it succeeded.
 
 Agents cannot be trusted to report that their model failed: some report success, and others retry forever.
 
-A request that offers the agent's tools is *work*. The others are *helpers*: they ask for a title, a summary or a
-model choice. A helper's success does not clear a failure. Its failure counts only if the work then stops unfinished.
+A request that offers the agent's tools is a *work* request. All other requests are *helper* requests, which ask for a
+title, a summary or a model choice. A successful helper request does not clear an earlier failure. A failed helper
+request fails the run only if the work then stops unfinished.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class Progress:
         self._takes_turns = access.takes_turns
         self._uses_tools = access.preset  # if a program has no tools, all its requests are work
         self._on_failed = on_failed
-        self._answered = False  # the last request of the work got an answer that can end a turn
+        self._answered = False  # the last work request received a response that can end a turn
         self._of_work: UpstreamError | None = NOT_ASKED if access.takes_turns else None
         self._of_helper: UpstreamError | None = None
         self._failed_model = ""
@@ -47,7 +48,7 @@ class Progress:
 
     @property
     def trouble(self) -> UpstreamError | None:
-        """Return the reason why the run must not count as done if it ends now."""
+        """The error that would fail the run if it ended now, if any."""
         if self.final or self._answered or self._of_helper is None:
             return self.final or self._of_work
         if self._of_work in (None, NOT_ASKED) or not self._of_helper.of_task:
@@ -89,7 +90,7 @@ class Progress:
             self.give_up(failure)
 
     def refused(self, why: str) -> None:
-        """Record a request that the gateway itself refused. Its purpose is unknown, so it counts as a helper."""
+        """Record a request that the gateway refused. Its purpose is unknown, so it counts as a helper request."""
         self.failed(
             PendingRequest(False, "", 0),
             UpstreamError(reason=f"the lender's gateway rejected a request: {why}", of_task=True),

@@ -30,14 +30,14 @@ _UNREACHED = (502, 503, 504)
 
 
 class Targets(msgspec.Struct, frozen=True):
-    """The `allow_hosts` of a pool, and the addresses of its indexes."""
+    """A pool's `allow_hosts` and index URLs."""
 
     hosts: tuple[str, ...]
     indexes: tuple[str, ...]
 
 
 class Tried(msgspec.Struct, frozen=True):
-    """A host or an index, and why it cannot be reached."""
+    """The result of testing a host or index. `problem` is empty if it is reachable."""
 
     name: str
     problem: str
@@ -68,9 +68,10 @@ async def try_all(pools: list[Targets]) -> list[list[Tried]]:
 
 
 def _hosts_to_try(targets: Targets) -> list[str]:
-    """Return the hosts to test.
+    """Return the hosts to test, excluding index hosts, which are tested separately.
 
-    Skip index hosts, and IP addresses listed alongside names, which they often only support.
+    If any host names are listed, IP addresses are skipped: they are often listed only to allow a name's private
+    address.
     """
     hosts = [host for host in targets.hosts if not is_address(urlsplit(f"//{host}").hostname or "")] or targets.hosts
     return [host for host in hosts if host not in {urlsplit(url).netloc for url in targets.indexes}]

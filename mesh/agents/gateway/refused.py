@@ -21,7 +21,10 @@ class RefusedHosts:
         self._pool = pool
 
     def add(self, host: str) -> bool:
-        """Record a refused host and warn the lender. Return False for a host that the preset does not need."""
+        """Record a refused host and warn the lender.
+
+        Return False, recording nothing, for a host that the preset's agent contacts by itself but does not need.
+        """
         pool = self._pool
         if pool.preset and host in PRESETS[pool.preset].calls_home:
             return False

@@ -1,7 +1,7 @@
-"""Check an agent's request for inference, and build the request that the model server gets.
+"""Validates an agent's inference request, and builds the request that is sent to the model server.
 
-The body is decoded and encoded again, so the server reads exactly what was checked. Names of fields are compared
-without case and underscores: Gemini takes both `fileData` and `file_data`, and Ollama takes `MODEL`.
+The body is decoded and re-encoded, so the server receives exactly what was validated. Field names are compared
+ignoring case and underscores, because Gemini accepts both `fileData` and `file_data`, and Ollama accepts `MODEL`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from mesh.agents.gateway.omissions import Omission
 from mesh.agents.gateway.reservations import Size, longest_answer, size_of
 from mesh.agents.gateway.tiers import premium_tier_in, remove_premium_tiers
 
-MAX_VALUES = 1_000_000  # in one body; decoded, each takes about 100 bytes
+MAX_VALUES = 1_000_000  # the maximum number of JSON values in a body; each uses about 100 bytes when decoded
 
 Json = dict[str, Any]
 OnOmitted = Callable[[Omission, str], None]
@@ -34,9 +34,9 @@ _OF_A_VENDOR = re.compile(rb"(anthropic|openai|x-goog)-(?!api-key$|api-client$|d
 # Request fields that use data stored in the lender's account, choose other models, or avoid the token count.
 _ACCOUNT = ("previousresponseid", "conversation", "prompt", "cachedcontent", "container", "thread", "resumption")
 _STORED = ("fileid", "fileids", "vectorstoreids", "filesearchstorenames", "containerid", "skillid")  # at any depth
-_UPLOADED = re.compile(r"(^|/v1\w*/)files/")  # the address of a file that Gemini stores
+_UPLOADED = re.compile(r"(^|/v1\w*/)files/")  # the URI of a file stored at Gemini
 _UNCOUNTED = ("background", "models", "fallbacks")
-# Proxies such as LiteLLM and OpenRouter build another request from these, after the gateway has checked this one.
+# Proxies such as LiteLLM and OpenRouter use these fields to rewrite the request after the gateway has checked it.
 _OF_A_PROXY = re.compile(
     r"extra(body|headers|query)|headers|api(key|base)|baseurl|userconfig|modellist|customllmprovider|preset"
     r"|litellm.*|.+fallbacks"
@@ -55,25 +55,28 @@ _LOCAL_TOOL = re.compile(r"function|custom|namespace|local_shell|apply_patch|(ba
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Upstream:
-    """A request that may go to the model server. It costs at most `most_tokens`; counting tokens costs 0."""
+    """A validated request for the model server.
+
+    `most_tokens` is the most that it can cost. It is 0 for a request that only counts tokens.
+    """
 
     url: str
     headers: dict[bytes, bytes]
     body: bytes
     most_tokens: int
-    hide_usage: bool  # the gateway asked for a last event with the usage, and the agent does not expect it
+    hide_usage: bool  # the gateway requested a final usage event that the agent does not expect
     model: str = ""
     offers_tools: bool = False  # the model may call the agent's own tools, and answers in free text
     size: Size = field(default_factory=Size)
     tier: dict[str, str] = field(default_factory=dict)
-    other_headers: dict[bytes, bytes] | None = None  # `headers` with the key in another place
-    key: str = field(default="", repr=False)  # the one in `headers`; a later request may have another
+    other_headers: dict[bytes, bytes] | None = None  # like `headers`, but with the API key in the alternative header
+    key: str = field(default="", repr=False)  # the API key in `headers`; it may be replaced before the next request
 
 
 def check_request(
     request: h11.Request, content: bytes, access: Access, on_omitted: OnOmitted = lambda kind, name: None
 ) -> Upstream:
-    """Return what to send for `request`. Raises Refused."""
+    """Validate an agent's request, and return the request to send upstream. Raises Refused."""
     if not access.api:
         raise Refused("no model is configured for this agent", 404)
     api = APIS[access.api]
@@ -81,7 +84,7 @@ def check_request(
     counting = re.fullmatch(api.counting, path)
     route = counting or re.fullmatch(api.inference, path)
     if request.method != b"POST" or route is None:
-        if request.method == b"POST":  # with other methods, agents only probe
+        if request.method == b"POST":  # agents use other methods only to probe for features
             on_omitted(Omission.PATH, path)
         raise Refused(f"only inference requests to the {access.api} API are allowed", 404)
     body = _decode(content)
@@ -133,21 +136,24 @@ def check_request(
 def _with_model(model: str, route: re.Match[str], body: Json) -> str:
     """Redirect a request to `model`, and return the request's new path.
 
-    Agents choose models for sub-agents and summaries by themselves, and replace names by those of newer versions.
-    None of their settings covers all these cases.
+    Agents choose their own models for sub-agents and summaries, and may replace a model name with a newer version's.
+    No agent setting prevents all of this, so the gateway rewrites the model.
     """
     if "model" not in route.groupdict():
         body["model"] = model
         return route.string
     thinking = _fields(body.get("generationConfig")).get("thinkingconfig")
-    if isinstance(thinking, dict):  # each generation of Gemini refuses some values of the others
+    if isinstance(thinking, dict):  # each Gemini generation rejects some thinking settings of the other generations
         thinking.pop("thinkingLevel", None)
         thinking.pop("thinkingBudget", None)
     return route.string[: route.start("model")] + model + route.string[route.end("model") :]
 
 
 def _lenders_headers(access: Access) -> list[dict[bytes, bytes]]:
-    """Return the lender's headers, once for each place where the server may look for the key. AWS refuses two."""
+    """Return one set of the lender's headers for each header in which the server may expect the API key.
+
+    The key is never sent in two headers of one request, because AWS rejects that.
+    """
     lines = (header.encode().partition(b":") for header in access.headers)
     named = {name.lower(): value.strip() for name, _, value in lines}
     places = key_headers(access.api, access.url) if access.key else ()
@@ -183,7 +189,7 @@ def _plain(name: str) -> str:
 
 
 def _fields(value: object) -> Json:
-    """Return an object's fields by their names in lower case without underscores. Raises Refused for duplicates."""
+    """Return an object's fields, with names lowercased and underscores removed. Raises Refused on duplicates."""
     if not isinstance(value, dict):
         return {}
     fields = {_plain(name): inner for name, inner in value.items()}
@@ -193,7 +199,7 @@ def _fields(value: object) -> Json:
 
 
 def _check_options(body: Json, access: Access, on_omitted: OnOmitted) -> Json:
-    """Check the fields at the top of a request. Return them with Gemini's options, by their plain names."""
+    """Validate a request's top-level fields. Return them and Gemini's generation options, by normalized name."""
     forbidden = (*_ACCOUNT, *_UNCOUNTED, *(() if access.vendor_tools else _VENDOR_TOOLS))
     for name, value in body.items():
         if (_plain(name) in forbidden or _OF_A_PROXY.fullmatch(_plain(name))) and (value or value == {}):

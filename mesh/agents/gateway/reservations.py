@@ -1,8 +1,9 @@
-"""Estimates the most tokens that a request can cost.
+"""Estimates the maximum number of tokens that a request can cost.
 
-Text and the answer have true upper bounds. The bytes of an image say nothing about its tokens, so it gets more than
-the vendors charge for the largest one. Documents and the results of a vendor's tools have no useful bound: a whole
-context window for each would make all requests go one by one. They get an estimate.
+The prompt's text and the response have exact upper bounds. An image's size in bytes does not predict its token count,
+so each image is assumed to cost more than any vendor charges for its largest image. Documents and the results of
+vendor-side tools have no useful upper bound. Reserving a whole context window for them would force requests to run
+one at a time, so a fixed estimate is used.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import Any, NamedTuple
 LONGEST_ANSWER = 128_000  # tokens, for a request that specifies no limit
 PROMPT_OVERHEAD = 2_000  # tokens that a server may add to a prompt
 IMAGE_TOKENS = 10_000
-UNSEEN_TOKENS = 200_000  # for the documents of a request, and for what the vendor's tools find
+UNSEEN_TOKENS = 200_000  # the estimate for a request's documents and for the results of vendor-side tools
 
 _LIMITS = ("maxtokens", "maxcompletiontokens", "maxoutputtokens", "npredict")
 _MEDIA = ("mediatype", "mimetype", "filedata", "inputaudio", "fileurl", "videourl", "audiourl", "fileuri")
@@ -25,17 +26,17 @@ class Size(NamedTuple):
 
     text_bytes: int = 0
     images: int = 0
-    unseen: bool = False  # the prompt has documents, or grows by what the vendor's tools find
-    answer: int = LONGEST_ANSWER  # tokens at most
+    unseen: bool = False  # the prompt contains documents, or vendor-side tools may add to it
+    answer: int = LONGEST_ANSWER  # the maximum number of output tokens
 
     @property
     def prompt(self) -> int:
-        """The tokens to reserve for the prompt. A token has at least one byte."""
+        """The number of tokens to reserve for the prompt. This assumes the worst case of one token per byte."""
         return self.text_bytes + PROMPT_OVERHEAD + self.images * IMAGE_TOKENS + self.unseen * UNSEEN_TOKENS
 
 
 def size_of(objects: Iterable[Mapping[str, Any]], length: int, answer: int, *, vendor_tools: bool) -> Size:
-    """Measure a body of `length` bytes. `objects` has the fields of its JSON objects, by their plain names."""
+    """Measure a request body of `length` bytes. `objects` are its JSON objects, with normalized field names."""
     images, unseen = 0, vendor_tools
     for fields in objects:
         links = [fields[name] for name in _LINKS if isinstance(fields.get(name), str)]
@@ -50,9 +51,10 @@ def size_of(objects: Iterable[Mapping[str, Any]], length: int, answer: int, *, v
 
 
 def longest_answer(path: str, body: Mapping[str, Any], options: Mapping[str, Any]) -> int:
-    """Return the answer's token limit. `options` has the fields of `body` and Gemini's options, by plain name.
+    """Return the maximum number of output tokens for a request.
 
-    A server may ignore a limit whose place or spelling differs from its API, so such a limit only raises the result.
+    `options` contains the fields of `body` and Gemini's generation options, by normalized name. A server may ignore a
+    limit that is misplaced or misspelled for its API, so such a limit can raise the result but never lower it.
     """
     if path.endswith("Content"):
         heeded = config.get("maxOutputTokens") if isinstance(config := body.get("generationConfig"), dict) else None

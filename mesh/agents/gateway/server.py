@@ -54,8 +54,8 @@ if TYPE_CHECKING:
 
 LOGGER = logging.getLogger("zenmesh.gateway")
 
-MAX_CONNECTIONS = 128  # of one run; more wait
-MAX_REFUSED_PACKAGES = 3  # that are reported for one run; a wrong token fails them all
+MAX_CONNECTIONS = 128  # per run; further connections wait
+MAX_REFUSED_PACKAGES = 3  # the maximum reported per run, since a wrong token makes every download fail
 
 
 class _Run:
@@ -66,7 +66,7 @@ class _Run:
         self.budget.allow(order.allowed)
         self.model: Inference | None = None
         self._hosts: list[str] = []  # the hosts that the run reached; bounded, since only allowed ones are added
-        self._refused: list[str] = []  # the proxy bounds them
+        self._refused: list[str] = []  # the refused hosts; the proxy limits their number
         self._refused_packages: set[UpstreamError] = set()
         self._omissions = Omissions()
 
@@ -193,7 +193,7 @@ def _write_certificates(order: Open, proxy: Proxy, relay: Relay | None) -> None:
 
 
 def _listen(directory: bytes) -> trio.SocketListener:
-    """Bind by a relative name, because the path of a Unix socket may have only 107 bytes."""
+    """Listen on the run's socket. It is bound by a relative path, since socket paths are limited to 107 bytes."""
     with chdir(directory), socket.socket(socket.AF_UNIX) as listening:
         with suppress(FileNotFoundError):
             os.unlink(SOCKET)
@@ -218,7 +218,7 @@ async def _serve_connection(
                 await proxy.serve(request, connection)
         except Refused as refused:
             await connection.refuse(refused)
-    except Exception:  # one borrower's request must not end the runs of the others
+    except Exception:  # one borrower's request must not end other borrowers' runs
         LOGGER.exception("the gateway failed to serve a request")
     finally:
         stream.socket.close()

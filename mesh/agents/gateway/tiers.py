@@ -1,7 +1,8 @@
-"""Keep requests at the vendor's standard price.
+"""Keeps requests at the vendor's standard price.
 
-Vendors charge up to several times that price for faster tiers and specific regions. A setting in a borrower's
-repository is enough to make an agent request them, so the gateway removes the option and forwards the request.
+Vendors charge up to several times the standard price for faster service tiers and specific regions. A setting in a
+borrower's repository is enough to make an agent request such a tier, so the gateway removes the field before it
+forwards the request.
 """
 
 from __future__ import annotations
@@ -23,12 +24,15 @@ def remove_premium_tiers(body: dict[str, Any]) -> list[str]:
 
 
 def premium_tier_in(body: Mapping[str, Any]) -> dict[str, str]:
-    """Return the premium tiers that a request asks for. A cheaper tier counts only if the answer confirms it."""
+    """Return the premium tiers that a request asks for.
+
+    Discounted tiers are omitted, because a discount applies only if the response confirms it.
+    """
     return {choice: value for choice, value in tier_in(body).items() if value not in _NOT_DEARER}
 
 
 def tier_in(fields: Mapping[str, Any]) -> dict[str, str]:
-    """The tier that a request asks for or an answer reports, as the table of prices names it."""
+    """Return the service tier in a request or response, using the price table's field names."""
     named = ((_choice(name), value) for name, value in fields.items())
     return {choice: value.lower() for choice, value in named if choice and type(value) is str}
 

@@ -1,4 +1,4 @@
-"""Tracks a run's waits for its model: for an answer, or for its agent's retry after the server failed."""
+"""Tracks when a run is waiting on its model: for a response, or for the agent's retry after a server error."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import trio
 from mesh.agents.gateway.messages import UpstreamError
 from mesh.protocol.task_events import Wait
 
-NOTICE_S = 60  # the borrower is told of a silence this long
+NOTICE_S = 60  # the borrower is notified if the model sends nothing for this long
 
 SLOW = Wait(
     what="model", text="the model server has sent nothing for over a minute; a long prompt can take many minutes"
@@ -19,7 +19,7 @@ SLOW = Wait(
 
 
 class Waits:
-    """Tracks the requests of one run. A run waits for one thing at a time, and `tell` is called on each change."""
+    """Tracks what one run is waiting for. There is at most one wait at a time, and `tell` receives each change."""
 
     def __init__(self, tell: Callable[[Wait], None]) -> None:
         self._tell = tell
@@ -47,7 +47,7 @@ class Waits:
             self._set(Wait(what="model"))
 
     def end(self, failure: UpstreamError | None) -> None:
-        """Record the end of a request. After an upstream error, agents pause and ask again."""
+        """Record the end of a request. After an upstream error the wait continues, because the agent will retry."""
         self._under_way -= 1
         if self._under_way:
             return

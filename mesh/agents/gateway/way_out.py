@@ -39,10 +39,10 @@ def proxy_to(scheme: str, host: str, port: int) -> httpx.Proxy | None:
 
 
 def package_client(url: httpx.URL) -> httpx.AsyncClient:
-    """Return the shared client for an index. Raises ValueError if the lender's settings are invalid.
+    """Return the shared HTTP client for an index. Raises ValueError if the lender's settings are invalid.
 
-    Unlike a model server, a plain HTTP index does use the proxy, because it can only have a token if it is on
-    loopback.
+    Unlike a model server, a plain HTTP index is reached through the proxy. This cannot expose a token: plain HTTP
+    indexes may have a token only on loopback, which is never proxied.
     """
     proxy = _address_of_proxy(url.scheme, url.host, url.port or _PORTS.get(url.scheme, 80))
     return client_for(f"{url.scheme}://{url.netloc.decode()}", proxy)
@@ -106,7 +106,7 @@ def speaks_http(proxy: httpx.Proxy) -> bool:
 
 
 def takes_addresses(proxy: httpx.Proxy) -> bool:
-    """Return True if the lender's programs resolve a name themselves for this proxy, unlike for socks5h://."""
+    """Return True if clients of this proxy resolve host names locally, as with socks5:// but not socks5h://."""
     return proxy.url.scheme == "socks5"
 
 
@@ -118,7 +118,7 @@ def login_of(proxy: httpx.Proxy) -> list[tuple[bytes, bytes]]:
 
 
 def refusal(status: int, address: str) -> Refused:
-    """Return the error for a proxy's answer with this status."""
+    """Return the error to raise when the proxy responds with this status."""
     if status == httpx.codes.PROXY_AUTHENTICATION_REQUIRED:
         return Refused("the lender's proxy requires a password, or rejected the configured one", 502)
     return Refused(f"the lender's proxy returned HTTP {status} for {address}", 403 if status == 403 else 502)
@@ -126,7 +126,7 @@ def refusal(status: int, address: str) -> Refused:
 
 @asynccontextmanager
 async def answering(address: str) -> AsyncIterator[None]:
-    """Raise Refused if the proxy breaks its protocol or the connection in this block."""
+    """Convert a proxy's protocol errors, timeouts and dropped connections in this block to Refused."""
     try:
         yield
     except (trio.BrokenResourceError, trio.TooSlowError, h11.ProtocolError, socksio.ProtocolError):

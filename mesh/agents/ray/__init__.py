@@ -1,10 +1,10 @@
-"""Agents on a Ray cluster. Ray finds a machine for each agent and carries bytes; the usual runtime does the rest.
+"""Runs agents on a Ray cluster. Ray only schedules each agent and transports data, and the usual runtime runs it.
 
     node                  bridge               Ray actor         worker process
     agent.py ── socket ── bridge.py ── Ray ── actor.py ── socket ── worker.py ── the agent, in its sandbox
         └────────────────────── one channel.py for each agent ──────────┘
 
-The channel carries the node's orders, the runtime's reports, chunks, and the bytes of two sockets that stay with the
-node: the gateway's and the task's. Each part ends when the stream from its left neighbour ends, so nothing outlives
-the node. The node never imports Ray.
+The channel carries the node's orders, the runtime's reports and chunks. It also tunnels the gateway socket and the
+task socket, which both stay on the node. Each process in the diagram exits when the stream from its left neighbour
+closes, so nothing outlives the node. The node never imports Ray.
 """

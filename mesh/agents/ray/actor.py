@@ -1,6 +1,7 @@
-"""The Ray actor of one agent: it holds the agent's CPUs and GPUs, starts the worker process, and passes bytes.
+"""The Ray actor for one agent. It reserves CPUs and GPUs, starts the worker process, and relays its data.
 
-Ray sends this module by value, and it imports nothing of zenmesh. So it can report a machine without zenmesh.
+Ray serializes this module by value, and the module imports nothing from zenmesh. The actor therefore also starts on a
+machine where zenmesh is not installed, and can report that error.
 """
 
 from __future__ import annotations
@@ -11,12 +12,12 @@ import sys
 import tempfile
 from contextlib import suppress
 
-# In the background, because Ray kills the children of an actor: the worker must live on to remove its files.
+# The worker is detached, because Ray kills an actor's children and the worker must survive to remove its files.
 _WORKER = '"$0" -P -m zenmesh_launcher mesh.agents.ray.worker 3<&1 >&2 &'
 
 
 class ZenmeshAgent:
-    """The actor. Ray's dashboard shows the name of this class. `read` and `write` run in two threads."""
+    """The Ray actor, shown under this name in Ray's dashboard. `read` and `write` run in separate threads."""
 
     def __init__(self) -> None:
         self._socket, other = socket.socketpair()
@@ -26,7 +27,7 @@ class ZenmeshAgent:
             subprocess.run(command, stdout=other.fileno(), stderr=self._errors, start_new_session=True, check=True)
 
     def read(self, most: int) -> bytes | str:
-        """Wait for the worker's next bytes. Once it has exited, return the last line of its stderr."""
+        """Return the worker's next bytes. If the worker has exited, return the last line of its stderr."""
         with suppress(ConnectionError):
             if data := self._socket.recv(most):
                 return data

@@ -1,6 +1,8 @@
-"""The node's side of an agent on a Ray cluster. It forwards orders, and forwards reports after fetching files.
+"""The node's side of an agent on a Ray cluster.
 
-When the worker is lost, its run ends as lost, so the borrower tries again, and Ray places a new actor.
+Orders are forwarded to the worker. The worker's reports are forwarded to the node after the files that they refer to
+have been fetched. If the worker is lost, its run is reported as lost so that the borrower retries, and Ray schedules
+a new actor.
 """
 
 from __future__ import annotations
@@ -59,28 +61,28 @@ from mesh.protocol.agent_io import (
 from wire.errors import ZenmeshError
 from zenmesh.codes import Code, Coded, code_in
 
-STUCK_S = 120.0  # for a worker to end a stopped run, and to send its files
+STUCK_S = 120.0  # the time that a worker has to end a stopped run and send its files
 LOST = "its Ray worker was lost"
 NOT_COPIED = "failed to copy its files from the Ray worker"
 
 
 class RayAgent:
-    """One agent on a Ray cluster. It gets a new actor whenever its actor ends."""
+    """One agent on a Ray cluster. Whenever its actor exits, a new one is started."""
 
-    _channel: Channel  # these three belong to the present actor
+    _channel: Channel  # these three attributes belong to the current actor
     _nursery: trio.Nursery
     _reports: trio.MemorySendChannel[msgspec.Struct]
 
     def __init__(self, place: AgentContext, cluster: Cluster) -> None:
         self.context = place
         self.run: RemoteRun | None = None
-        self.ready: AgentReady | None = None  # the report to send while it is free
-        self.started = False  # a worker has accepted it
-        self.sandbox_problem = ""  # of that worker
+        self.ready: AgentReady | None = None  # the report to send while the agent is idle
+        self.started = False  # True once a worker has accepted the agent
+        self.sandbox_problem = ""  # why that worker has no sandbox
         self._cluster = cluster
         self._placed: Placed | None = None
-        self._failure = ""  # why the present actor ends
-        self._programs = b""  # the root that the worker got
+        self._failure = ""  # why the current actor is being stopped
+        self._programs = b""  # the root of the programs that were sent to the worker
         self._move = Move.NONE
         self._runs: deque[str] = deque(maxlen=2)  # the last two: a copy may be reported after its run ended
         self._checks: dict[bytes, CheckDependencies] = {}  # the checks that wait for the worker's answer
@@ -95,7 +97,7 @@ class RayAgent:
         self._channel.send(order)
 
     def steer(self, order: AnswerEffect | CopyRun | FreezeRun | ThawRun | DropRun) -> None:
-        """Pass on an order about its run."""
+        """Forward an order about the current run to the worker."""
         match order, self._move:
             case FreezeRun(), Move.NONE:
                 self._move = Move.FREEZING
@@ -113,9 +115,9 @@ class RayAgent:
         self._channel.send(order)
 
     async def delete(self, order: DeleteKept) -> bool:
-        """Ask the worker to delete its copies.
+        """Ask the worker to delete its copies of a borrower's files. Return False if any remain.
 
-        Return False while any remain. An exited worker has removed them all.
+        A worker that has exited has already removed all its files.
         """
         if not self.started:
             return True
@@ -129,7 +131,7 @@ class RayAgent:
         return self._deleted is not None and self._deleted.done
 
     async def retire_if_outdated(self) -> None:
-        """Restart the agent after its current run if its programs changed, or if it lacks a worker or a sandbox."""
+        """Restart the agent after its current run if its programs changed, or if it has no worker or no sandbox."""
         with suppress(OSError, ZenmeshError):
             fit = self.started and not self.sandbox_problem
             if fit and await in_thread(pack_programs, self.context) == self._programs:
@@ -157,7 +159,7 @@ class RayAgent:
                 await context.pause(backoff.pause(proved=proved))
 
     async def _use_actor(self) -> None:
-        programs_of(self.context)  # a refusal here is no fault of a worker
+        programs_of(self.context)  # check first, so that this error is not blamed on a worker
         pool, avoided = self.context.pool, self._cluster.avoided()
         async with await self._cluster.connect() as stream, trio.open_nursery() as self._nursery:
             self._channel = Channel(stream, self.context.host.chunks)
@@ -178,7 +180,7 @@ class RayAgent:
         self._nursery.cancel_scope.cancel()
 
     async def _end_when_stuck(self) -> None:
-        """End the actor if a stopped run hangs. Ray watches only the actor, not the worker process behind it."""
+        """End the actor if a stopped run hangs. Ray monitors only the actor, not the worker process."""
         changes = self.context.changes
         while True:
             await changes.until(lambda: self.run and self.run.reason)
@@ -267,7 +269,10 @@ class RayAgent:
                 self._reports.send_nowait(message)
 
     def _is_its_own(self, report: msgspec.Struct) -> bool:
-        """Return True if the report is about this agent or its run. A worker may not report usage or calls."""
+        """Return True if a worker's report is about this agent or its run.
+
+        Reports of usage and calls are never accepted from a worker.
+        """
         match report:
             case AgentReady() | AgentGone():
                 return report.agent == self.context.name

@@ -1,8 +1,8 @@
-"""The Ray driver of one pool: a process whose argument is the cluster's address.
+"""The Ray driver process for one pool. Its argument is the cluster's address.
 
-The node sends one socket for each agent over standard input. The bridge starts an actor for it, and copies bytes in
-both directions until either side ends. It owns the actors, so Ray ends them even if this process is killed.
-If the cluster cannot be used, the bridge writes the reason back to standard input and exits.
+The node passes one socket per agent over standard input. For each socket, the bridge starts an actor and copies bytes
+in both directions until either side closes. The bridge owns the actors, so Ray stops them even if this process is
+killed. If the cluster cannot be used, the bridge writes the reason to its standard input socket and exits.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ import ray
 from mesh.agents.ray import actor
 from mesh.agents.ray.messages import READ_BYTES, Lost, Placed, Queued, StartActor, decode, encode, take_frames
 
-LEAVE_S = 2.0  # to end the actors, after the node has gone
+LEAVE_S = 2.0  # the time allowed for stopping the actors after the node disconnects
 ANSWER_S = 60.0  # the timeout for the Ray head; Ray's own processes wait as long for a head that restarts
 WATCH_S = 5.0  # the interval between health checks of the Ray head
 
@@ -47,7 +47,10 @@ def main(address: str) -> None:
 
 @contextmanager
 def _or_give_up(control: socket.socket) -> Iterator[None]:
-    """Exit if the block fails or hangs. Ray's calls cannot be cancelled, and `init` retries for 14 minutes."""
+    """Exit the process if the block fails or hangs.
+
+    Exiting is the only option, because Ray's calls cannot be cancelled, and `ray.init` retries for 14 minutes.
+    """
     timer = threading.Timer(ANSWER_S, _give_up, (control, f"timed out after {ANSWER_S:.0f} s"))
     timer.start()
     try:
@@ -76,7 +79,7 @@ def _listen(control: socket.socket, actors: Future[Any]) -> None:
 
 
 def _serve(node: socket.socket, control: socket.socket, actors: Future[Any]) -> None:
-    """Keep one actor for as long as the node keeps this socket."""
+    """Run one actor until the node closes the socket `node`."""
     with node, suppress(OSError):
         order = _first_message(node)
         with _or_give_up(control):
@@ -137,7 +140,7 @@ def _copy_to_node(handle: Any, node: socket.socket) -> None:
 
 
 def _summary(error: Exception) -> str:
-    """Shorten a Ray error to one line. Lines that begin with a tab are ids, and are dropped."""
+    """Shorten a Ray error to one line. Lines that begin with a tab contain only IDs, and are dropped."""
     lines = [line.strip() for line in str(error).splitlines() if not line.startswith("\t")]
     if "Traceback (most recent call last):" in lines:  # keep only the last line of a remote traceback
         lines = list(filter(None, lines))[-1:]

@@ -1,7 +1,8 @@
 """Messages, requests and chunks multiplexed over one stream. The node and the worker use the same implementation.
 
 Messages arrive in order. Each request is served by its own task. Large data is sent only in requests and replies,
-which provides backpressure. Live output and the log cannot wait, so their sender checks `congested`.
+which provides backpressure. Live output and log lines have no backpressure, so their sender must check `congested`
+first.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ Serve = Callable[[msgspec.Struct], Awaitable[object]]
 
 
 class Channel:
-    """One end of a channel. The other methods need `run` to be running; their callers are cancelled when it ends."""
+    """One end of a channel.
+
+    `run` must be running while the other methods are used. Tasks that call them are cancelled when `run` ends.
+    """
 
     def __init__(self, stream: trio.abc.Stream, chunks: ChunkStore) -> None:
         self._stream = stream

@@ -1,4 +1,4 @@
-"""The node's side of the bridge: it starts the process, and remembers the Ray nodes that cannot run the pool."""
+"""The node's side of the bridge. It starts the bridge process, and tracks Ray nodes that cannot run the pool."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ import trio
 from mesh.agents.ray.messages import READ_BYTES, RemoteError
 from zenmesh.common import launch
 
-AVOID_S = 60.0  # then a Ray node that refused is tried again
+AVOID_S = 60.0  # how long a Ray node is avoided after it failed to start an agent
 END_S = 3.0
 RESTART_S = 10.0  # the minimum interval between restarts of the bridge
 _CRASHED = "the Ray driver process exited; see the node's log"
 _SETTINGS = {
-    # Below `uv run`, Ray would upload the node's working directory to the cluster, with any keys in it.
+    # Under `uv run`, Ray would upload the node's working directory to the cluster, including any keys in it.
     "RAY_ENABLE_UV_RUN_RUNTIME_ENV": "0",
     # After Ray Client has lost its connection, the next call would start a new cluster on this machine.
     "RAY_ENABLE_AUTO_CONNECT": "0",
@@ -34,13 +34,13 @@ def ray_problem() -> str:
 
 
 def ray_secrets() -> list[Path]:
-    """Return the paths of this machine's credentials for the cluster. No agent may see them."""
+    """Return the paths of this machine's Ray credentials, which must be hidden from agents."""
     named = map(os.environ.get, ("RAY_AUTH_TOKEN_PATH", "RAY_TLS_SERVER_KEY"))
     return [Path(os.path.abspath(os.path.expanduser(path))) for path in ("~/.ray", *named) if path]
 
 
 class Cluster:
-    """The Ray cluster of one pool. `serve` must run while the other methods are used."""
+    """The Ray cluster of one pool. `serve` must be running while the other methods are used."""
 
     def __init__(self, address: str) -> None:
         self._address = address
@@ -51,7 +51,7 @@ class Cluster:
         self._refusals: dict[str, tuple[float, str]] = {}  # by Ray node: until when, and why
 
     async def serve(self) -> None:
-        """Wait until cancelled, and end the bridge."""
+        """Wait until cancelled, then stop the bridge process."""
         try:
             await trio.sleep_forever()
         finally:
@@ -62,7 +62,8 @@ class Cluster:
         if problem := ray_problem():
             raise RemoteError(problem)
         async with self._lock:
-            if self._bridge is None or self._said or self._bridge[1].is_readable():  # it writes only before it exits
+            # The bridge writes only just before it exits.
+            if self._bridge is None or self._said or self._bridge[1].is_readable():
                 await trio.sleep_until(self._started + RESTART_S)
                 await self._end_bridge()
                 self._started, self._said = trio.current_time(), b""
@@ -74,7 +75,7 @@ class Cluster:
                 return trio.SocketStream(trio.socket.from_stdlib_socket(mine.dup()))
 
     def why_ended(self) -> str:
-        """Return the reason why a stream ended without a message."""
+        """Return why the bridge closed an actor's stream without sending `Lost`."""
         if self._bridge is not None and self._bridge[1].is_readable():
             with suppress(OSError):
                 self._said += os.read(self._bridge[1].fileno(), READ_BYTES)
@@ -90,7 +91,7 @@ class Cluster:
         self._refusals.clear()
 
     def avoided(self) -> dict[str, str]:
-        """The Ray nodes to avoid now, each with its reason."""
+        """Return the Ray nodes that are currently avoided, with the reason for each."""
         self._refusals = {node: entry for node, entry in self._refusals.items() if entry[0] > trio.current_time()}
         return {node: reason for node, (_, reason) in self._refusals.items()}
 

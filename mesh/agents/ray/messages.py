@@ -1,4 +1,4 @@
-"""The messages and frames between node, bridge and worker, beside the orders and reports of `agent_io`."""
+"""The messages and framing between node, bridge and worker. They supplement the messages in `agent_io`."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class StartActor(Message, frozen=True):
 
     cpus: float
     gpus: float
-    avoid: tuple[str, ...]  # ids of Ray nodes
+    avoid: tuple[str, ...]  # Ray node IDs
 
 
 class Queued(Message, frozen=True):
@@ -45,7 +45,7 @@ class Queued(Message, frozen=True):
 
 
 class Placed(Message, frozen=True):
-    """The actor runs on this Ray node."""
+    """Reports the Ray node on which the actor is running."""
 
     node: str
     host: str
@@ -72,7 +72,7 @@ class StartAgent(Message, frozen=True):
     name: str
     pool: agent_io.Pool
     directory: str  # `agents/` of the node's home
-    programs: bytes  # root of what the command names in that directory
+    programs: bytes  # the root of the files in that directory that the agent's command refers to
     hidden: tuple[str, ...]  # the node's secrets: the worker may share its machine, or its file system
     environment: dict[bytes, bytes]
 
@@ -84,37 +84,37 @@ class Logged(Message, frozen=True):
 
 
 class GetChunks(Message, frozen=True):
-    """A request of either side. The answer has the chunks, in this order."""
+    """A request for chunks, which either side may send. The reply contains them in the order of `names`."""
 
     names: list[bytes]
 
 
 class GetKnows(Message, frozen=True):
-    """A request for the root of the lender's project as it is now."""
+    """A request for the root of a current snapshot of the lender's project."""
 
 
 class OpenGateway(Message, frozen=True):
-    """A request to open the gateway, until the request `Close`. The node sets the limit and counts the tokens."""
+    """A request to open the gateway until `Close` is sent. The node sets the limit and counts the tokens."""
 
     run: str
 
 
 class Connect(Message, frozen=True):
-    """A request for a new connection to a socket of the present run."""
+    """A request for a new connection to one of the current run's sockets on the node."""
 
     connection: int
     service: Service
 
 
 class Write(Message, frozen=True):
-    """A request to send bytes, or the end of the stream if there are none."""
+    """A request to write `data` to a connection. Empty `data` signals the end of the stream."""
 
     connection: int
     data: bytes
 
 
 class Read(Message, frozen=True):
-    """A request for the next bytes. The answer is empty at the end of the stream."""
+    """A request to read from a connection. An empty reply signals the end of the stream."""
 
     connection: int
 
@@ -136,13 +136,13 @@ _AGENT_IO = [kind for kind in vars(agent_io).values() if isinstance(kind, type) 
 _ALL: list[type[msgspec.Struct]] = [*Message.__subclasses__(), *_AGENT_IO, Close, Failed]
 _KINDS = {kind.__name__: kind for kind in _ALL}
 _FIELDS = [(name, kind.__struct_fields__) for name, kind in _KINDS.items()]
-# A worker with other fields would ignore settings that it does not know, such as a new limit.
+# The schema covers pool fields, because a worker would silently ignore an unknown setting, such as a new limit.
 _OF_POOL = [field.name for field in dataclasses.fields(agent_io.Pool)]
 SCHEMA = sha256(repr((_FIELDS, _OF_POOL, agent_options.NAMES)).encode()).hexdigest()
 
 
 def encode(message: msgspec.Struct, number: int = 0) -> bytes:
-    """Return the frame of a message. Requests and their answers have a number."""
+    """Encode a message as a frame. `number` pairs a request with its reply, and is 0 for other messages."""
     kind = type(message).__name__
     try:
         body = msgspec.msgpack.encode((kind, number, message), enc_hook=plain)

@@ -1,4 +1,4 @@
-"""Packs an agent's programs for a Ray worker. They are the files in the home's `agents/` that its command names."""
+"""Packs an agent's programs for a Ray worker: the files in the home's `agents/` that its command refers to."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from zenmesh import files
 
 
 def programs_of(place: AgentContext) -> dict[str, Path]:
-    """Return the agent's programs by name. Raises RemoteError if one contains a secret, which must stay here."""
+    """Return the agent's programs by name. Raises RemoteError if one contains a secret, which must not be sent."""
     paths = [path for path in map(Path, place.pool.readable) if path.parent == place.host.directory]
     found = {path.name: path.resolve() for path in paths if path.exists()}
     for name, path in found.items():

@@ -22,7 +22,7 @@ from zenmesh import files
 
 
 class GatewayProxy(Gateway):
-    """A socket that leads to the node's gateway. The node handles the key, the limit and the usage."""
+    """A local socket that forwards to the node's gateway. The node handles the API key, limits and usage."""
 
     def __init__(self, pool: Pool, channel: Channel, forwarder: Forwarder, nursery: trio.Nursery) -> None:
         super().__init__(pool)
@@ -49,7 +49,7 @@ class GatewayProxy(Gateway):
         self._nursery.start_soon(self._forward, listener, scope)
 
     async def close(self, run: str) -> UpstreamError | None:
-        """Close both ends. Return the reason why the run must not count as done."""
+        """Close the gateway on the worker and on the node. Return the error that fails the run, if any."""
         if run not in self._open:
             return None
         self._open.pop(run)[0].cancel()
@@ -57,7 +57,7 @@ class GatewayProxy(Gateway):
         return msgspec.convert(failure, UpstreamError) if failure else None
 
     def fail(self, failed: Failed) -> None:
-        """Tell a run that the gateway refuses it from now on."""
+        """Tell a run that the gateway will reject all its further requests."""
         if failed.run in self._open:
             self._open[failed.run][1](failed.trouble)
 
@@ -79,11 +79,14 @@ class SharedProxy(PoolContext):
         self._known = b""  # the root of the copy
 
     async def update_knows(self) -> str:
-        """Make the copy equal to the node's. It changes in place, because the sandbox has it mounted."""
+        """Update the worker's copy of the lender's project to match the node's.
+
+        The copy is updated in place, because the sandbox has it mounted.
+        """
         if self.setup.pool.knows and (root := await self._channel.ask(GetKnows())) != self._known:
             self._known = b""
             await self._channel.fetch(root)
             await in_thread(files.empty, self.setup.knows)
             await in_thread(files.restore, root, self.host.chunks, self.setup.knows)
             self._known = root
-        return ""  # the node names the commit
+        return ""  # the node reports the commit itself

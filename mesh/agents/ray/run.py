@@ -1,4 +1,4 @@
-"""The part of a run on Ray that stays with the node: its gateway, its count of tokens, and its task socket."""
+"""The part of a Ray run that stays on the node: its gateway, its token count and its task socket."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class RemoteRun(Run):
         self._channel.send(order)
 
     async def serve(self, request: msgspec.Struct) -> object:
-        """Answer a request of the worker. Raises OSError and ZenmeshError."""
+        """Handle a request from the worker. Raises OSError and ZenmeshError."""
         shared, sockets = self._context.shared, self._context.workspace.sockets
         match request:
             case Read() | Write():
@@ -67,7 +67,7 @@ class RemoteRun(Run):
         return None
 
     async def close(self) -> None:
-        """Close the run's connections, and count their tokens. A second call is harmless."""
+        """Close the run's connections, and record their token usage. This is idempotent."""
         self.connections.close_all()
         if self._calls is not None:
             self._calls.cancel()

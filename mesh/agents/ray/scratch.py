@@ -1,4 +1,7 @@
-"""The scratch directory of a worker process. The worker locks it, so unlocked leftovers can be removed safely."""
+"""The scratch directory of a worker process.
+
+A running worker holds a lock on its directory, so any unlocked directory is a leftover that can safely be removed.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ def scratch_directory() -> Iterator[Path]:
     """Create a private directory, and remove it afterwards. Its parent is shared by all agents on this machine."""
     parent = Path(os.environ.get("ZENMESH_RAY_DIR") or "~/.cache/zenmesh-ray").expanduser().resolve() / "workers"
     parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    prefix = f"{socket.gethostname()}@"  # machines may share a home, but not its locks
+    prefix = f"{socket.gethostname()}@"  # machines may share a home directory without sharing its file locks
     with ExitStack() as stack:
         with _locked(parent, fcntl.LOCK_EX):
             for left in parent.glob(f"{prefix}*"):

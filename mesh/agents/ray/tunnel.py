@@ -1,4 +1,4 @@
-"""Connections of an agent on a worker to the Unix sockets that its run has on the node."""
+"""Tunnels an agent's connections from a Ray worker to its run's Unix sockets on the node."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from mesh.agents.ray.channel import Channel
 from mesh.agents.ray.messages import Connect, Disconnect, Read, RemoteError, Service, Write
 from zenmesh.common.sockets import address_of
 
-MAX_CONNECTIONS = 64  # to one socket; more wait
+MAX_CONNECTIONS = 64  # per socket; further connections wait
 PART_BYTES = 256 * 1024
 _CLOSED = "the connection is closed"
 
 
 def listen(path: Path) -> socket.socket:
-    """Listen at a path of any length, in a private directory."""
+    """Listen on a Unix socket at `path`, which may be of any length and must be in a private directory."""
     path.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX) as listening, address_of(path) as address:
         listening.bind(address)
@@ -28,14 +28,14 @@ def listen(path: Path) -> socket.socket:
 
 
 class Forwarder:
-    """The worker's end: it accepts the agent's connections."""
+    """The worker's end of the tunnel. It accepts the agent's connections and forwards them to the node."""
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._numbers = itertools.count(1)
 
     async def serve(self, listener: trio.SocketListener, service: Service) -> None:
-        """Forward connections until cancelled. All of them close then."""
+        """Forward connections until cancelled, then close them all."""
         free = trio.Semaphore(MAX_CONNECTIONS)
         async with trio.open_nursery() as nursery:
             while True:
@@ -57,7 +57,7 @@ class Forwarder:
             free.release()
 
     async def _send(self, stream: trio.SocketStream, number: int) -> None:
-        with suppress(RemoteError):  # the server may answer before it has read all
+        with suppress(RemoteError):  # the server may respond before it has read the whole request
             with suppress(trio.BrokenResourceError):
                 while data := await stream.receive_some(PART_BYTES):
                     await self._channel.ask(Write(number, data))
@@ -65,7 +65,7 @@ class Forwarder:
 
 
 class Connections:
-    """The node's end of the tunnel: it holds one connection to the real socket for each of the agent's."""
+    """The node's end of the tunnel. It opens one connection to the real socket per agent connection."""
 
     def __init__(self) -> None:
         self._streams: dict[int, trio.SocketStream] = {}
@@ -78,7 +78,7 @@ class Connections:
             self._streams[number] = trio.SocketStream(trio.socket.from_stdlib_socket(connection.dup()))
 
     async def serve(self, request: Read | Write) -> bytes:
-        """Read or write. Raises RemoteError."""
+        """Perform a `Read` or `Write` request on its connection. Raises RemoteError."""
         if (stream := self._streams.get(request.connection)) is None:
             raise RemoteError(_CLOSED)
         try:

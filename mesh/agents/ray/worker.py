@@ -43,10 +43,10 @@ from mesh.storage.chunks import ChunkStore, chunks_of_all
 from wire.errors import ZenmeshError
 from zenmesh import files
 
-LOG_S = 1.0  # between two parts of the log
+LOG_S = 1.0  # the interval between log uploads
 CACHE_S = 3600.0  # how long a chunk is cached after its last use
 TOO_FAST = "[zenmesh] some lines were dropped: output was too fast for the connection to the Ray worker"
-# Ray names the GPUs of an actor in these.
+# Ray lists an actor's GPUs in these environment variables.
 _DEVICES = (
     "CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "ONEAPI_DEVICE_SELECTOR",
     "ZE_AFFINITY_MASK",
@@ -77,7 +77,7 @@ class Worker:
         self._orders, self._due = trio.open_memory_channel[msgspec.Struct](math.inf)
         self._fetching: dict[str, trio.CancelScope] = {}  # by run
         self._left_out = False  # the last live output was dropped
-        self._roots: list[bytes] = []  # of the last run, which may need them for longer than CACHE_S
+        self._roots: list[bytes] = []  # the last run's roots; it may need them for longer than CACHE_S
         self._owner, self._began = "", 0.0  # of the last run
 
     async def run(self) -> None:
@@ -109,7 +109,7 @@ class Worker:
         return sandbox.problem
 
     def _report(self, report: msgspec.Struct) -> None:
-        """Send a report to the node. Drop live output if the link is congested, or it would delay the result."""
+        """Send a report to the node. Live output is dropped during congestion, so it cannot delay the result."""
         if isinstance(report, RunOutput):
             told, self._left_out = self._left_out, self._channel.congested
             if self._left_out and told:
@@ -130,7 +130,7 @@ class Worker:
         self._orders.send_nowait(message)
 
     async def _follow_orders(self, agents: Agents) -> None:
-        """Carry out the node's orders in turn. A run waits for its files, and later orders wait behind it."""
+        """Execute the node's orders in sequence. While a run's files are being fetched, later orders wait."""
         async for order in self._due:
             if isinstance(order, RunTask):
                 on_image = bool(order.project and order.project.image)
@@ -148,7 +148,10 @@ class Worker:
             agents.workers[type(order)](order)
 
     async def _empty_cache(self, order: DeleteKept) -> None:
-        """Drop all chunks but those that the last run may still need. The node asks only after `order`'s runs."""
+        """Drop all cached chunks except those that the last run may still need.
+
+        The node sends `order` only after the runs that it covers have ended.
+        """
         if is_deleted := order.covers(self._owner):
             self._roots = []
         await in_thread(self._chunks.settle)
@@ -217,8 +220,11 @@ async def serve(stream: trio.abc.Stream, directory: Path) -> None:
 
 
 def main() -> None:
-    """Run the worker on descriptor 3. It stays open until the exit, since the actor then reads the last error."""
-    LOGGER.setLevel(logging.ERROR)  # the reports already carry everything below errors
+    """Run the worker on file descriptor 3.
+
+    The descriptor stays open until the process exits, because the actor reads the worker's last error once it closes.
+    """
+    LOGGER.setLevel(logging.ERROR)  # anything less severe is already sent in reports
     with scratch_directory() as directory:
         trio.run(serve, trio.SocketStream(trio.socket.from_stdlib_socket(socket.socket(fileno=os.dup(3)))), directory)
 

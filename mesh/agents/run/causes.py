@@ -1,4 +1,7 @@
-"""Finds the cause of a failed setup in its output. The last line often only points to a log file in the sandbox."""
+"""Finds the cause of a failed setup in its output.
+
+The last line alone is not enough, because it often just points to a log file inside the sandbox.
+"""
 
 from __future__ import annotations
 

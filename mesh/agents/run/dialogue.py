@@ -101,7 +101,7 @@ _decoder = msgspec.json.Decoder(_Line)
 
 
 def _parse_line(line: bytes) -> tuple[bytes, _Line | None]:
-    """Split a line into its text and the message that follows it, if there is one."""
+    """Split a line into plain text and the JSON message that follows it, if any."""
     begins = 0
     if line[:1] != b"{" and (found := _MESSAGE.search(line)):
         begins = found.start()
@@ -118,7 +118,10 @@ def _parse_line(line: bytes) -> tuple[bytes, _Line | None]:
 
 
 def _broken_answer(line: bytes) -> str:
-    """Return "result" or "error" if an invalid line looks like such a message, or like part of an indented one."""
+    """Return "result" or "error" if an unparsable line looks like a malformed message of that type, or "".
+
+    This also matches one line of a message that was printed with indentation.
+    """
     found = _ANSWER.search(line)
     if found is None:
         return ""
@@ -139,12 +142,13 @@ class Dialogue:
 
     def __init__(self, place: AgentContext, process: Process, nursery: trio.Nursery) -> None:
         self.process = process
-        self.ready: AgentReady | None = None  # None while it loads
-        self.uses_state = False  # it keeps a task's progress in `state`, so `work` need not move
+        self.ready: AgentReady | None = None  # None while the agent is loading
+        self.uses_state = False  # the agent keeps a task's progress in `state`, so a move need not copy `work`
         self.ended: Ended | None = None  # set once all of its output has been read
         self.fault = ""  # why the node killed it
         self.asked: list[str] = []  # unanswered effect requests
-        # how many `done` messages may still be forwarded: one per answer, and some for an earlier process
+        # how many more `done` messages may be forwarded: one per answered effect, plus an allowance for the effects
+        # of an earlier process
         self._dones_left = 0
         self.leaving = False  # it was told to drain
         self._held: list[EffectAsked] | None = None  # requests for effects that are held back before a `drain`
@@ -153,7 +157,7 @@ class Dialogue:
         self._given: Run | None = None
         self._last_task: str | None = None  # the previous task; late messages about it are ignored
         self._told_at = 0.0  # when progress was last reported
-        self._progress: RunProgress | None = None  # what is reported next
+        self._progress: RunProgress | None = None  # the next progress report to send
 
     @property
     def _run(self) -> Run | None:
@@ -172,7 +176,7 @@ class Dialogue:
             self._kill("the agent is not reading its standard input")
 
     def give(self, run: Run, value: bytes) -> None:
-        """Send the agent a task with its input, which is JSON text."""
+        """Send a task to the agent. `value` is the task's input as JSON text."""
         self._last_task = self._given.order.task if self._given else None
         self._given, self._told_at, self.asked, self._dones_left = run, 0.0, [], MAX_ASKED
         order, view = run.order, self._context.view
@@ -188,7 +192,7 @@ class Dialogue:
         run.notes, run.feedback = [], ""
 
     async def _forward(self, run: Run, members: object) -> None:
-        """Forward the borrower's messages until the agent has answered or the task is sent to it again."""
+        """Forward the borrower's messages until the agent answers the task, or the task is sent to it again."""
 
         def is_over() -> object:
             return self._run is not run or self.leaving or run.talk.members is not members
@@ -199,7 +203,10 @@ class Dialogue:
             run.stop(f"cannot use an attached file: {self._context.workspace.without_paths(str(error))}")
 
     def take_back(self) -> None:
-        """Ignore further messages about the answered task, because a failed check may reopen its run."""
+        """Ignore further messages about the task that the agent has answered.
+
+        A failed check may reopen the run, and late messages must not affect the reopened run.
+        """
         self._given = None
 
     async def cancel(self) -> None:
@@ -218,11 +225,11 @@ class Dialogue:
         self._context.changes.notify()
 
     def hold_effects(self) -> None:
-        """Queue the agent's new requests for effects instead of sending them to the borrower."""
+        """Queue the agent's new effect requests instead of sending them to the borrower."""
         self._held = []
 
     def release_effects(self) -> None:
-        """Send the queued requests for effects to the borrower, because the agent does not move after all."""
+        """Send the queued effect requests to the borrower. This is called when a move is abandoned."""
         held, self._held = self._held or [], None
         for request in held:
             self._ask(request)
@@ -236,7 +243,7 @@ class Dialogue:
     # reading
 
     async def listen(self, heard: bytes) -> None:
-        """Read the process's output, beginning with `heard`, until the process has ended."""
+        """Read the process's output until the process exits. `heard` is output that has already been read."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.process.pump)
             nursery.start_soon(self._read, heard)
@@ -407,7 +414,7 @@ class Dialogue:
                 f"the agent's result exceeds the limit of {self._max_result} bytes: write large results to files"
                 " instead"
             )
-        elif len(value) <= MAX_VALUE and not is_json(value):  # no node decodes a larger one
+        elif len(value) <= MAX_VALUE and not is_json(value):  # nodes never decode a larger value
             run.fail("the agent's result contains a number that is out of range")
         else:
             run.is_command = bool(said.command)
@@ -420,10 +427,10 @@ class Dialogue:
             run.fail(message, retry_after_s=float(min(MAX_RETRY_AFTER_S, max(0, wait_s))))
 
     def _ended_by(self, said: _Line) -> Run | None:
-        """Return the run that this answer ends.
+        """Return the run that a `result` or `error` message ends, or None if there is none.
 
-        An answer without a matching task ID fails the run. Otherwise the agent would wait for the next task while the
-        node waits for this one.
+        A message with the wrong task ID fails the run. Ignoring it would cause a deadlock: the agent would wait for
+        the next task while the node waited for this one.
         """
         run = self._run
         if run is None or (self._last_task and said.task == self._last_task != run.order.task):

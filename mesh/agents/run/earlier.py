@@ -1,6 +1,7 @@
-"""Passes an agent the results of its task's dependencies. Other agents wrote them, so they are untrusted.
+"""Gives an agent the results of its task's dependencies, which are untrusted because other agents wrote them.
 
-Every agent receives them as JSON in the file `$ZENMESH_AFTER`, and never in its input, which a shell would execute.
+The results are provided as JSON in the file `$ZENMESH_AFTER`. They are never added to the task's input, because a
+shell agent would execute them.
 """
 
 from __future__ import annotations
@@ -27,7 +28,10 @@ def write(after: After | None, sockets: Path) -> None:
 
 
 def notes(after: After) -> list[str]:
-    """Return the earlier results as prompt text. Each is in a block with a random tag, which it cannot close."""
+    """Return the results of earlier tasks as prompt text.
+
+    Each result is wrapped in a tag with a random name, so that its text cannot forge the closing tag.
+    """
     tag, room = f"earlier-task-{os.urandom(6).hex()}", MAX_NOTE // max(1, len(after.earlier))
     blocks = [f"<{tag}>\n{_shortened(one, room)}\n</{tag}>" for one in after.earlier]
     if after.conflicts:

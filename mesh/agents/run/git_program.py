@@ -73,7 +73,7 @@ def _on_disk(path: str) -> Path:
 
 
 def _restore() -> None:
-    """Turn the one-commit repository into the full one: the borrower's history, and the agent's earlier work."""
+    """Expand the single-commit repository to include the borrower's history and the agent's earlier work."""
     sent, work = _read("sent.json"), _read("work.json")
     history, branch = sent.get("history"), sent.get("branch", "refs/heads/main")
     base = _add_history(sent["head"], history) if history else _first_commit(sent.get("base", ()))
@@ -107,7 +107,7 @@ def _add_history(head: str, history: Record) -> str:
 
 
 def _first_commit(changes: list[list[str]]) -> str:
-    """Return a first commit that differs from HEAD by `changes`."""
+    """Return the ID of a root commit whose tree is HEAD's tree with `changes` applied."""
     if not changes:
         return _git("rev-parse", "HEAD")
     first = _parse_commit(_git("cat-file", "commit", "HEAD") + "\n")
@@ -180,7 +180,7 @@ def _import_commits(commits: list[Record], base: str) -> dict[str, str]:
 
 
 def _content(path: str, mode: str, file: str) -> str:
-    """Return a change's file content: from `file` in the git data, or else from the working tree."""
+    """Return a changed file's content: from the git data if `file` is set, or from the working tree if not."""
     if not file and mode == _LINK:
         return os.readlink(path.encode("latin-1")).decode("latin-1")
     return (DATA / file if file else _on_disk(path)).read_bytes().decode("latin-1")
@@ -198,7 +198,10 @@ def _quoted(path: str) -> str:
 
 
 def _update() -> None:
-    """Apply `update.json`. The working tree already has the new files, and `changes` is their diff from `commit`."""
+    """Apply `update.json` to the repository.
+
+    The working tree already contains the new files. In `update.json`, `changes` is their diff from `commit`.
+    """
     orders, top, packs = _read("update.json"), Path(".git"), Path(".git/objects/pack")
     used = [path for path in top.iterdir() if path.name not in ("objects", "index", DATA.name)]
     used += [path for name in (*orders["dropped"], "multi-pack-index") for path in packs.glob(f"{name}*")]
@@ -287,7 +290,10 @@ def _read_work(index: Path) -> Record:
 
 
 def _unfinished_merge(index: Path) -> str:
-    """Return a commit that concludes the agent's merge with its tracked files. The repository does not keep it."""
+    """Return a commit that completes the agent's unfinished merge, or "" if no merge is in progress.
+
+    The commit contains the current tracked files, and is not stored in the repository.
+    """
     heads, message = Path(".git/MERGE_HEAD"), Path(".git/MERGE_MSG")
     if not (heads.is_file() and message.is_file()):
         return ""
@@ -300,7 +306,10 @@ def _unfinished_merge(index: Path) -> str:
 
 
 def _worktrees(index: Path) -> Iterator[Record]:
-    """Yield the additional worktrees. Each one's files become a commit that is not stored in the repository."""
+    """Yield the agent's additional worktrees.
+
+    Each worktree's uncommitted changes are captured in a commit that is not stored in the repository.
+    """
     top = os.fsencode(os.getcwd()).decode("latin-1") + "/"
     for block in _git("worktree", "list", "--porcelain").split("\n\n")[1:]:
         fields = dict(row.partition(" ")[::2] for row in block.split("\n"))

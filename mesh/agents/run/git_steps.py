@@ -1,7 +1,7 @@
 """The git steps of a run: prepare the agent's repository before it starts, and collect its commits afterwards.
 
-Git opens a task's repository only in a closed sandbox (`git_program.py`). In other pools the agent sees one commit,
-and only its files are returned.
+Git is run on a task's repository only inside a closed sandbox (see `git_program.py`). In other pools, the agent sees
+a single commit, and only its file changes are returned, without its commits.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class GitSteps:
         self._lock = trio.Lock()
 
     async def restore(self, sent: bytes, changes: bytes | None) -> bool:
-        """Build the repository from the git data, and return whether it has the history. Raises ZenmeshError."""
+        """Build the repository from the git data. Return True if it includes the history. Raises ZenmeshError."""
         space, task, store = self._context.workspace, self._context.workspace.task, self._context.host.chunks
         history = await in_thread(has_history, sent, store)
         if not self._may_run:
@@ -82,7 +82,10 @@ class GitSteps:
         return history and not why
 
     async def follow(self, sent: bytes, difference: Difference) -> None:
-        """Update the repository for the next turn, whose files are in place. Raises ZenmeshError if it cannot."""
+        """Update the repository in place, after the next turn's files have been written.
+
+        Raises ZenmeshError if an in-place update is not possible.
+        """
         space, repository = self._context.workspace, self._repository
         if any(map(_READ_AT_START.search, difference.kinds)):
             raise DirectoryError("the project's instructions or settings for agents have changed")
@@ -99,14 +102,14 @@ class GitSteps:
         self._collected = await in_thread(stamp_of_refs, space.task)
 
     def take_over(self, last: GitSteps) -> None:
-        """Continue in the previous turn's repository without restoring it."""
+        """Reuse the previous turn's repository without restoring it."""
         self._collected, self._repository = last._collected, last._repository
 
     async def collect(self) -> None:
         """Update the git data for `pack_changes`. The agent may still be running. Never raises."""
         task = self._context.workspace.task
         async with self._lock:
-            # An old borrower sends no git data, and would fetch none.
+            # A borrower on an older version neither sends nor fetches git data.
             if not (self._may_run and await in_thread(has_in_git, task, b"zenmesh")):
                 if await in_thread(has_in_git, task, b"worktrees"):
                     self._note_once(left_out("the agent's git worktrees cannot be sent"))
@@ -139,5 +142,5 @@ class GitSteps:
 
 @cache
 def _program() -> str:
-    """Return the source of `git_program.py`, because this package is not visible in the sandbox."""
+    """Return the source of `git_program.py`, which is run with `-c` since the sandbox cannot see this package."""
     return Path(__file__).with_name("git_program.py").read_text()

@@ -16,7 +16,7 @@ LINE_S = 10.0  # the minimum interval between output lines about one stage of a 
 
 
 async def enter_image(context: AgentContext, order: RunTask, name: str, say: Callable[[str], None]) -> None:
-    """Start the agent's later processes on the image `name`. Raises ZenmeshError and OSError.
+    """Run the agent's new processes in the image `name`, pulling it first. Raises ZenmeshError and OSError.
 
     Every pull update is reported as task progress. Only occasional lines are written to the output, through `say`.
     """

@@ -2,15 +2,17 @@
 
 An agent alternates between two phases. While its process is running, `_serve` gives it runs. Between processes,
 `_settle` does the work that requires stable files: it restores an arriving run, copies a frozen one, or reports the
-end of a run that consumed its process. A run that outlives this phase is resumed by the next process.
+end of a run whose process had to exit. If a run is still unfinished after this phase, the next process resumes it. A
+coding agent's process does not exit at the end of a turn, but is paused and kept for the next turn (see
+`workspaces/warm.py`).
 
-A coding agent's process is instead paused at the end of a turn, and kept for the next one (`workspaces/warm.py`).
-Starting `warm_s` after its last run, a coding agent *rests*: it is free, but has no process until a run is expected.
-It rests only after a process has reported that it is ready, so an agent that cannot start is still reported.
+After `warm_s` seconds without a run, a coding agent *rests*: it is available, but has no process until a run is
+expected. An agent rests only after one of its processes has reported that it is ready, so that an agent that cannot
+start is still detected.
 
-An idle process that may serve any borrower never runs on an image or with a project's environment variables, so it is
-replaced when a run needs either. It is also replaced when a run has services, because these need the run's files: the
-new process starts after them. Only the coding agent adapter starts services itself.
+An idle process may serve any borrower, so it never runs in an image or with a project's environment variables. It is
+replaced when a run needs either. It is also replaced when a run has services: the services need the run's files, and
+the new process starts after the services. The exception is the coding agent adapter, which starts services itself.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ from mesh.protocol.agent_io import AgentGone, AgentReady, AnswerEffect, ExpectRu
 from wire.errors import ZenmeshError
 from zenmesh import files
 
-LOAD_S = 30.0  # a program that is not ready by then may not be an agent
+LOAD_S = 30.0  # the startup timeout; a program that is not ready by then may not implement the contract
 PROVED_S = 10.0  # a process that was ready this long counts as healthy when it exits
 FIRST_IDLE_S = 3.0  # the first process of a coding agent waits this long, since tasks may be queued for it
 QUICK_S = 0.01  # limits and live output start only after this time, which saves work for very short tasks
@@ -62,14 +64,15 @@ class LinesAgent:
     def __init__(self, place: AgentContext, standbys: Standbys | None, nursery: trio.Nursery) -> None:
         self.context = place
         self.run: Run | None = None
-        self.ready: AgentReady | None = None  # the report to send while it is free
+        self.ready: AgentReady | None = None  # the report to send while the agent is idle
         self._standbys = standbys
         self._nursery = nursery
         self._dialogue: Dialogue | None = None  # the dialogue with the latest process
         self._last: Run | None = None  # the ended turn whose process is paused, with its files in place
         self._uses_state = False
         self._is_slow = False  # its last task took longer than SLOW_S
-        self._gives_way = False  # the latest process was ended, because the run needs another root or services
+        # The latest process was stopped because the run needs a different image, environment or services.
+        self._gives_way = False
         # The open run's input, saved for a process that starts after its services.
         self._held_input: bytes | None = None
         self._move = Move.NONE
@@ -83,7 +86,7 @@ class LinesAgent:
     # orders
 
     def expect(self, order: ExpectRun) -> None:
-        """Prepare a process for an upcoming run, or cancel that expectation."""
+        """Record that a run is expected, so that a process is started for it, or withdraw that expectation."""
         if order.comes:
             self._expected = order
         elif self._expected is not None and self._expected.run == order.run:
@@ -107,12 +110,12 @@ class LinesAgent:
             self._set_move(Move.FREEZING)
 
     def thaw(self) -> None:
-        """Resume the frozen run here."""
+        """Resume the frozen run on this node."""
         if self._move is not Move.DROPPED:
             self._set_move(Move.NONE)
 
     def drop(self) -> None:
-        """Forget the frozen run, which continues elsewhere."""
+        """Discard the frozen run, because it continues on another node."""
         if self._move is not Move.NONE:
             self._set_move(Move.DROPPED)
 
@@ -172,7 +175,7 @@ class LinesAgent:
                 await context.pause(pause)
 
     async def _await_need(self) -> bool:
-        """Wait until the agent needs a process. Return False if it is retired instead."""
+        """Wait until the agent needs a process, and return True. Return False if the agent is retired first."""
         context = self.context
 
         def is_over() -> object:
@@ -185,9 +188,9 @@ class LinesAgent:
         return self.run is not None or not context.retired
 
     async def _needs_process(self) -> bool:
-        """Switch a coding agent to its run's image.
+        """Return True if a new process should be started, after switching a coding agent to its run's image.
 
-        Return False if a new process would only have to be stopped again.
+        Return False if the run's files must be restored first, or if the run has already failed.
         """
         if self.run is None or self._proof is None:
             return True
@@ -239,7 +242,7 @@ class LinesAgent:
             await process.close()
 
     async def _next_process(self) -> tuple[Process, bytes]:
-        """Return a standby process with its output so far, or else start a new one."""
+        """Return a standby process and its output so far. If there is no standby, start a new process."""
         context = self.context
         has_files = bool(context.pool.coding_agent) and self.run is not None and self.run.has_files
         standbys, image = None if context.setup.env else self._standbys, context.setup.image
@@ -260,9 +263,10 @@ class LinesAgent:
         return (self.run.reason if self.run else "") or (f"{ended}: {last}" if last else str(ended))
 
     async def _serve(self, dialogue: Dialogue, chosen: object | None) -> None:
-        """Give the process runs whose project settings match `chosen`.
+        """Give runs to the process until it exits or must be killed.
 
-        Return when it has exited or must be killed.
+        `chosen` is the project settings that the process was started with. A run with different settings needs a new
+        process.
         """
         context, space = self.context, self.context.workspace
         await (self._load_beside_files if context.pool.coding_agent and chosen is None else self._load)(dialogue)
@@ -306,14 +310,16 @@ class LinesAgent:
             await self._drain(dialogue)
 
     async def _serve_behind_services(self, dialogue: Dialogue, run: Run, value: bytes) -> None:
-        """Give the process its only run immediately, so that the run's limits apply while the services start."""
+        """Give the process its only run without waiting for `ready`, so that limits apply while the services
+        start.
+        """
         dialogue.say("start", resume=run.resumed, agent=self.context.name)
         await self._give(run, dialogue, value)
         if dialogue.ready is None and dialogue.ended and dialogue.ended.status == script.FAILED:
             run.fail(self.context.log.last.removeprefix("[zenmesh] "))
 
     async def _settle_paused(self, run: Run, dialogue: Dialogue) -> None:
-        """End the run but keep its paused process. If a failed check sends the task back, the run stays open."""
+        """Finish the run, but keep its paused process. If the agent must fix a failed check, the run stays open."""
         dialogue.take_back()
         await run.close()
         await run.check()
@@ -324,7 +330,10 @@ class LinesAgent:
                 self._standbys.ask(image)  # so that another task does not wait for a process to start
 
     async def _load_beside_files(self, dialogue: Dialogue) -> None:
-        """Like `_load`, but write a run's repository concurrently. A process that does not become ready is paused."""
+        """Like `_load`, but write the run's repository while the process is loading.
+
+        If the process does not become ready, it is paused.
+        """
         context = self.context
 
         async def load() -> None:
@@ -346,7 +355,7 @@ class LinesAgent:
         context = self.context
 
         def is_over() -> object:
-            run = self.run  # one may arrive meanwhile: an agent stays free while it replaces a warm process
+            run = self.run  # a run may arrive meanwhile: an agent stays available while it replaces a warm process
             moves = self._move is not Move.NONE and run is not None and (run.has_files or run.is_arriving)
             return dialogue.ready or dialogue.ended or (context.retired if run is None else run.reason or moves)
 
@@ -368,7 +377,7 @@ class LinesAgent:
             run.time_out()
 
     async def _next_run(self, dialogue: Dialogue) -> Run | None:
-        """Report the agent as free, and wait for a run. Return None if this process gets no more runs."""
+        """Report the agent as free, and wait for a run. Return None if this process will not receive another."""
 
         def is_over() -> object:
             return self.run or dialogue.ended or self.context.retired or (self._last and not self._last.is_warm)
@@ -394,7 +403,8 @@ class LinesAgent:
         await self._give(run, dialogue, value)
 
     async def _give(self, run: Run, dialogue: Dialogue, value: bytes) -> None:
-        dialogue.process.forget_activity()  # that was the end of the last run, which has been measured
+        # Any recorded activity belongs to the previous run, which has been measured.
+        dialogue.process.forget_activity()
         dialogue.give(run, value)
         began = trio.current_time()
         if run.socket is None and not self._is_slow:
@@ -413,7 +423,7 @@ class LinesAgent:
                     await self._drain_for_move(run, dialogue)
 
     async def _input(self, run: Run) -> bytes | None:
-        """Return the input as JSON text; or None, with the outcome set."""
+        """Return the task's input as JSON text. If the input is unusable, fail the run and return None."""
         order, value = run.order, run.order.input
         if order.input_files is None and not order.raw:
             return value
@@ -441,9 +451,10 @@ class LinesAgent:
         return bytes(value)
 
     async def _drain_for_move(self, run: Run, dialogue: Dialogue) -> None:
-        """Let the process read the answers to its effects, then end it.
+        """Wait until the agent's pending effect requests are answered, then drain its process for a move.
 
-        Without the answers the move fails: the borrower may have granted an effect that nobody would carry out.
+        If the answers do not arrive in time, the move fails. Moving anyway could leave an effect that the borrower
+        has granted but that no agent performs.
         """
         dialogue.hold_effects()
         if await self._within(ANSWER_S, lambda: not dialogue.asked or dialogue.ended or run.outcome):

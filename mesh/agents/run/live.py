@@ -21,7 +21,7 @@ from mesh.agents.log import LINE_BYTES, plain
 from mesh.protocol.agent_io import RunOutput
 from mesh.protocol.task_events import Awaited, Event, Talk, Wait, encode
 
-BATCH_S = 0.1  # between two full reports
+BATCH_S = 0.1  # the delay after a large report
 SMALL_BATCH_S = 0.02  # the delay after a report of a few lines, such as a model's streamed text
 SMALL_BATCH_CHARS = 2000
 BATCH_LINES = 2000
@@ -41,7 +41,7 @@ class LiveOutput:
         self._batching = False  # `send` is running
 
     def emit(self, event: Event) -> None:
-        """Queue a typed event. Dialogue events have a higher limit, since the agent may wait for an answer."""
+        """Queue a typed event. Dialogue events have a higher queue limit, since the agent may wait for a reply."""
         if self._is_full(2 if isinstance(event, Talk) else 1):
             self._left_out += 1
         else:
@@ -74,7 +74,10 @@ class LiveOutput:
                 self._add(kind, text[start : start + LINE_BYTES])
 
     async def send(self) -> None:
-        """Report lines as they come, until cancelled. Without this, they wait for the next `emit` or `flush`."""
+        """Report lines as they arrive, until cancelled.
+
+        While this is not running, lines are buffered until the next `emit` or `flush`.
+        """
         self._batching = True
         try:
             while True:

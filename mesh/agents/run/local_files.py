@@ -1,9 +1,10 @@
-"""The workspace files that are not returned to the borrower: ignored files, and tools and settings in the home.
+"""Tracks *local files*: workspace files that are not returned to the borrower.
 
-A fresh checkout has only those that the setup creates. The workspace therefore records fingerprints of what the setup
-and the last check created, and all other files count as the agent's. Paths in the home begin with `HOME`.
+These are git-ignored files, and the tools and settings in the agent's home. A fresh checkout would have only the
+local files that the setup creates. The workspace therefore records fingerprints of what the setup and the last check
+created, and attributes all other local files to the agent. Paths in the home begin with `HOME`.
 
-No agent may be running. All methods block, and raise OSError and ZenmeshError.
+The agent must not be running while this module is used. All methods block, and raise OSError and ZenmeshError.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ Fingerprints = dict[bytes, bytes]  # by the outermost path
 
 
 class LocalFiles:
-    """The local files of one run. The ignored paths are those found when `files` last packed the changes."""
+    """The local files of one run. It uses the ignored paths that `files` found when it last packed the changes."""
 
     def __init__(self, context: AgentContext, files: RunFiles) -> None:
         self._space, self._trash, self._files = context.workspace, context.host.trash, files
@@ -47,9 +48,10 @@ class LocalFiles:
         return fingerprints(space.task, self._files.ignored) | installed
 
     def _others_in_home(self) -> list[bytes]:
-        """Return the paths of the home that a check may use, and that hold no history of the agent.
+        """Return the paths in the home that a check may use, excluding any that may contain the agent's history.
 
-        A preset can declare that its history is in hidden directories. Other agents may use any name.
+        Non-hidden paths are included only if the preset declares that its history is in hidden directories, because
+        other agents may store their history under any name.
         """
         with opened(self._space.state) as top:
             names = [name for name in names_in(top) if name != b"attachments"]  # the user sent these
@@ -57,7 +59,7 @@ class LocalFiles:
         return [*chosen, *(b".config/" + name for name in _CONFIGURED)]
 
     def of_agent(self, found: Fingerprints) -> list[bytes]:
-        """Return the paths in `found` that differ from how the setup or the last check left them."""
+        """Return the paths in `found` that the agent created or changed since the setup or the last check."""
         about = self._files.about
         return [path for path, one in found.items() if one not in (about.result.get(path), about.of_check.get(path))]
 
@@ -77,9 +79,9 @@ class LocalFiles:
         return found
 
     def put_back(self, paths: Collection[bytes], *, replace: bool) -> list[bytes]:
-        """Move these paths back, and discard the rest of what was set aside.
+        """Restore `paths` from the files that were set aside, and discard the other set-aside files.
 
-        Return those that were recreated meanwhile.
+        Return the paths that were recreated in the meantime. These are overwritten only if `replace` is True.
         """
         space = self._space
         taken = {path for path in paths if os.path.lexists(self._place(path))}
@@ -95,7 +97,8 @@ class LocalFiles:
     def clear_for_check(self) -> tuple[Fingerprints, set[bytes], list[bytes]]:
         """Remove disposable files that a fresh checkout lacks: bytecode, the last check's files, empty directories.
 
-        Return the remaining local files, the other paths, and the agent's directories that were empty.
+        Return the fingerprints of the remaining local files, the remaining non-ignored paths, and the removed empty
+        directories that the agent had created.
         """
         space, about, found = self._space, self._files.about, self.now()
         stale = [path for path, one in about.of_check.items() if found.get(path) == one]
@@ -109,7 +112,7 @@ class LocalFiles:
         return remaining, paths.keys() - empty, sorted(path for path in new if os.path.dirname(path) not in new)
 
     def note_check(self, before: Fingerprints) -> None:
-        """Remember what a check has written, so that it does not count as the agent's."""
+        """Record the files that a check has written, so that they are not attributed to the agent."""
         about, agents = self._files.about, set(self.of_agent(before))
         for path, one in self.now().items():
             if path not in agents:
@@ -129,7 +132,7 @@ class LocalFiles:
         return removed
 
     def remove(self, paths: Iterable[bytes]) -> None:
-        """Delete paths by moving them to a directory that no agent can see, so that no symlink is followed."""
+        """Delete paths without following symlinks, by first moving them to a directory that agents cannot access."""
         space = self._space
         for directory, inner in zip((space.task, space.state), _by_directory(paths), strict=True):
             if inner:
@@ -144,7 +147,7 @@ class LocalFiles:
 
 
 def _by_directory(paths: Iterable[bytes]) -> tuple[list[bytes], list[bytes]]:
-    """Return the paths that lie in the repository, and those in the home."""
+    """Split `paths` into those in the repository and those in the agent's home."""
     in_task, in_home = list[bytes](), list[bytes]()
     for path in paths:
         (in_home if path.startswith(HOME) else in_task).append(path.removeprefix(HOME))

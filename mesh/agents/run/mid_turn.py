@@ -22,7 +22,7 @@ SAVE_TRIES = 4
 async def save_meanwhile(
     run: str, files: RunFiles, pack_changes: Callable[[Tell], Awaitable[bytes | None]], report: Report
 ) -> None:
-    """Report each checkpoint that differs from the one before, until cancelled."""
+    """Take periodic checkpoints until cancelled, and report each one that differs from the previous one."""
     took, last = 0.0, None
     while True:
         await trio.sleep(max(SAVE_S, SAVE_SHARE * took))
@@ -35,7 +35,7 @@ async def save_meanwhile(
 async def checkpoint(
     run: str, files: RunFiles, pack_changes: Callable[[Tell], Awaitable[bytes | None]]
 ) -> RunSaved | None:
-    """Pack the work so far. Return None if that is not possible now."""
+    """Pack the agent's history and changes so far. Return None if no consistent checkpoint can be taken now."""
     with suppress(ZenmeshError, OSError):
         if (state := await _still_history(files)) is not None:
             return RunSaved(run=run, files=await pack_changes(LOGGER.debug), state=state)
@@ -43,7 +43,10 @@ async def checkpoint(
 
 
 async def _still_history(files: RunFiles) -> bytes | None:
-    """Pack the agent's history until two copies in a row are equal, and so consistent. Return None if none are."""
+    """Pack the agent's history repeatedly until two consecutive copies match, which shows they are consistent.
+
+    Return None if the history is still changing after `SAVE_TRIES` copies.
+    """
     last = await in_thread(files.pack_state, LOGGER.debug)
     for _ in range(SAVE_TRIES - 1):
         if (state := await in_thread(files.pack_state, LOGGER.debug)) == last:

@@ -113,7 +113,11 @@ class OnceAgent:
                 run.live.write("stdout", part)
 
     async def _conclude(self, run: Run, ended: Ended, output: IO[bytes]) -> None:
-        """Set the run's outcome. Attach the exact output unless the borrower can derive it from the value."""
+        """Set the run's outcome.
+
+        If the borrower requested the exact output, it is attached unless it can be reconstructed from the result
+        value.
+        """
         output.seek(0)
         head = output.read(MAX_VALUE + 1)
         outcome = self._outcome_of(run, ended, head)
@@ -129,7 +133,7 @@ class OnceAgent:
         run.outcome = outcome
 
     def _outcome_of(self, run: Run, ended: Ended, head: bytes) -> RunEnded:
-        """Return the value or the error of a program whose output begins with `head`."""
+        """Return the outcome of a program that has exited, given the start of its output in `head`."""
         log, name = self.context.log, run.order.run
         if run.reason:
             return RunEnded(run=name, error=run.reason, lost=run.aborted)
@@ -168,5 +172,5 @@ def as_json(output: bytes) -> bytes:
 
 
 def _printed(value: bytes) -> bytes:
-    """Return the output that the borrower would derive from a value."""
+    """Return the program output that the borrower would reconstruct from a result value."""
     return (msgspec.json.decode(value, type=str).encode() if value.startswith(b'"') else value) + b"\n"

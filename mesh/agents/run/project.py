@@ -1,12 +1,13 @@
-"""Runs a project's setup before its agent, and its check afterwards. Both are borrower commands, run in the sandbox.
+"""Runs a project's setup before the agent and its check afterwards. Both are borrower commands, run in the sandbox.
 
-A setup's result is every file that it creates, in the repository and in the home. It is saved before an agent starts,
-and the same borrower's later tasks from the same directory get a copy. These files never count as changes. A result
-is looked up by its declared inputs (`setup_files.py`), and is valid as long as everything that the setup read is
-unchanged.
+A setup's *result* is every file that the setup creates, in the repository and in the home. The result is cached
+before the agent starts, and the same borrower's later tasks from the same directory receive a copy. These files never
+count as changes. A cached result is looked up by the setup's declared inputs (see `setup_files.py`), and is valid as
+long as every file that the setup read is unchanged.
 
-A check that passes must also pass on a fresh checkout of the returned files. The check therefore uses a setup of the
-current files, runs again if it edited them, and records what else the agent left there (`local_files.py`).
+A check that passes must also pass on a fresh checkout of the returned files. To ensure this, the setup is brought up
+to date before the check, the check is repeated if it edited any files, and the agent's other local files are recorded
+(see `local_files.py`).
 """
 
 from __future__ import annotations
@@ -53,7 +54,8 @@ from zenmesh.project.shell import strict
 
 Step = Callable[[tuple[str, ...], Show], Awaitable[Ended]]  # runs a command within the limits of its run
 
-# `git ls-files` and `git grep` list a new file in a fresh checkout, so the index has it while the check runs.
+# In a fresh checkout, `git ls-files` and `git grep` would include new files, so those are added to the index while
+# the check runs.
 _WITH_NEW_FILES = """
 if cp -p .git/index .git/index.kept; then git add --intent-to-add --ignore-errors .; fi >/dev/null 2>&1
 "$@"
@@ -67,14 +69,14 @@ class _Inputs(NamedTuple):
     """The inputs that a setup's result depends on."""
 
     key: str
-    files: dict[bytes, bytes]  # the hash of each
+    files: dict[bytes, bytes]  # maps each input file to its hash
     changes: bytes | None  # the changes to the sent files at that time
 
 
 class ProjectSteps:
-    """Runs the project's setup and check for one run. No agent may be running. `note` sends notes to the borrower.
+    """Runs the project's setup and check for one run. `note` sends notes to the borrower.
 
-    Its methods raise OSError and ZenmeshError.
+    The agent must not be running while the methods are called. They raise OSError and ZenmeshError.
     """
 
     def __init__(
@@ -125,7 +127,7 @@ class ProjectSteps:
             await in_thread(write_settings, space.sockets, space.task, space.baseline.stamps, pool)
 
     async def set_up(self) -> Check | None:
-        """Run the setup before the agent, unless its result is present or cached. Return its outcome if it fails."""
+        """Run the setup unless its result is already present or cached. Return its outcome if it fails, or None."""
         if self._files.about.is_doubtful:
             self._files.about.setup = ""
         failed = await self._provide_result()
@@ -164,7 +166,11 @@ class ProjectSteps:
         return None
 
     async def check(self) -> Check:
-        """Run the check on the files that would be returned. If the setup fails first, return that outcome."""
+        """Run the check on the files that would be returned to the borrower.
+
+        The setup is rerun first if it is out of date. If the setup fails, its outcome is returned in place of the
+        check's.
+        """
         self.told = []
         try:
             changes = await in_thread(self._files.changes)
@@ -186,7 +192,7 @@ class ProjectSteps:
         return (await in_thread(self._inputs, self._order.changes)).key if self.commands.setup else ""
 
     def name_hidden_changes(self, tell: Tell) -> None:
-        """Report agent changes to setup-created files, which are not returned.
+        """Warn about the agent's changes to files that the setup created, since those changes are not returned.
 
         Call this after packing. This blocks.
         """
@@ -208,7 +214,7 @@ class ProjectSteps:
         return _Inputs(self._files.key(*parts, *services, *self.commands.env).name, contents, changes)
 
     def _readable(self, changes: bytes | None) -> set[bytes]:
-        """Return the files that a fresh checkout has, and git's refs. This blocks."""
+        """Return the paths that a setup can read: the files of a fresh checkout, and git's refs. This blocks."""
         space, store = self._context.workspace, self._context.host.chunks
         new = () if changes is None else entries_of(changes, store)
         paths = {*space.baseline.stamps, *(entry.path for entry in new if entry.kind is not Kind.DIRECTORY)}
@@ -221,15 +227,15 @@ class ProjectSteps:
         return {path for path, _ in now.items() - about.reads.items()}
 
     def _source(self) -> list[object]:
-        """Describe where the files came from and which rules selected them.
+        """Return the part of the cache key that identifies the files' origin and the rules that selected them.
 
-        This is unknown for a run that moved here.
+        The result is empty for a run that moved to this node, whose origin is unknown.
         """
         if (sent := self._order.files) is None:
             return []
         root = read_root(self._context.host.chunks.get(sent))
-        # A setup may copy any file, so its result must not outlive a rule change or owner commit that withdraws a
-        # file.
+        # A setup may copy any file into its result. The result must therefore be invalidated when a file may have
+        # been withdrawn, by a rule change or by the project owner's commit.
         return [root.origin, sent if self._order.works_on else root.rules]
 
     def _system(self) -> list[object]:
@@ -265,7 +271,10 @@ class ProjectSteps:
         return None if inputs is None else await self._set_up_afresh(inputs)
 
     async def _reuse(self, key: Key) -> bool:
-        """Put a saved result in place, unless it is outdated or would hide the files of an earlier step."""
+        """Restore the cached setup result, and return True on success.
+
+        The result is not used if it is outdated, or if it would hide files that an earlier task added.
+        """
         space = self._context.workspace
         if (about := await self._context.host.workspaces.take_copy(key, space.kept)) is None:
             return False
@@ -278,7 +287,7 @@ class ProjectSteps:
         return True
 
     async def _set_up_afresh(self, inputs: _Inputs) -> Check | None:
-        """Run the setup without its last result or the agent's local files. Return its outcome if it fails."""
+        """Run the setup as on a fresh checkout, with all local files moved aside. Return its outcome if it fails."""
         files, local, space, about = self._files, self._local, self._context.workspace, self._files.about
         await in_thread(files.changes)
         aside = await in_thread(local.set_aside)
@@ -309,9 +318,9 @@ class ProjectSteps:
         return None
 
     async def _run_observed(self, inputs: _Inputs) -> tuple[Check, set[bytes]]:
-        """Run the setup and record its git settings.
+        """Run the setup, and record the git settings that it changes.
 
-        Also return the paths that it read and the refs that it wrote.
+        Return its outcome, and one set with the paths that it read and the refs that it changed.
         """
         task, about = self._context.workspace.task, self._files.about
         refs, settings = await in_thread(lambda: (setup_git.hashed_refs(task), setup_git.settings_in(task)))
@@ -347,7 +356,7 @@ class ProjectSteps:
         return "" if saved else "the lender has no space to cache the result, or cannot read it"
 
     def _ignore_new_files(self, before: set[bytes]) -> None:
-        """Make git ignore what the setup created, except empty directories, which the agent may add files to."""
+        """Make git ignore what the setup created, except empty directories, where the agent may later add files."""
         space, ignored = self._context.workspace, set[bytes]()
         found = paths_in(space.task, space.baseline, ignored.add)
         made = _made(found, before)
@@ -383,7 +392,10 @@ class ProjectSteps:
         return outcome
 
     def _remove_new_files(self, before: set[bytes], ignored: set[bytes]) -> None:
-        """Remove the files that the check created, unless an earlier file is gone: it may have been renamed."""
+        """Remove the files that the check created.
+
+        If a previously existing file is missing, nothing is removed, because a new file may be that file renamed.
+        """
         space = self._context.workspace
         found = paths_in(space.task, space.baseline)
         made = _made(found, before) if before <= found.keys() else {}
@@ -426,7 +438,10 @@ def _some(paths: Iterable[bytes]) -> str:
 
 
 def _kinds(paths: Collection[bytes]) -> str:
-    """List the paths, showing only the topmost for each file name: a repository may have 100 `package.json` files."""
+    """Format a list of paths, showing only the shallowest path for each file name.
+
+    This keeps the list short in a repository with, for example, 100 `package.json` files.
+    """
     topmost = {os.path.basename(path): path for path in sorted(paths, key=lambda path: -path.count(b"/"))}
     others = len(paths) - len(topmost)
     return _some(topmost.values()) + f" ({others:,} more with these names)" * bool(others)
@@ -441,7 +456,7 @@ def _named(paths: Sequence[bytes]) -> tuple[str, ...]:
 
 
 def _made(found: Mapping[bytes, bool], before: set[bytes]) -> dict[bytes, bool]:
-    """Return the outermost new paths, and for each whether it is or holds a file that git does not ignore."""
+    """Map each outermost new path to whether it is, or contains, a file that git does not ignore."""
     new = {path: is_file for path, is_file in found.items() if path not in before}
     with_files = {one for path, is_file in new.items() if is_file for one in (path, *parents(path))}
     return {path: path in with_files for path in new if path.rpartition(b"/")[0] not in new}

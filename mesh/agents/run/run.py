@@ -62,23 +62,23 @@ SLOW_MODEL = "the model is responding slowly"
 
 
 class Run:
-    """The state of one `RunTask`, from its arrival until `RunEnded`, or until it moves away."""
+    """The state of one `RunTask`, from its arrival until it ends or moves to another node."""
 
     def __init__(self, order: RunTask, place: AgentContext) -> None:
         self.order = order
         self.state = RunState.NEW
         self.start: Start | None = None  # None until it has files
-        self.outcome: RunEnded | None = None  # before the files are added
-        self.reason = ""  # why the node ends it
+        self.outcome: RunEnded | None = None  # the result, before any files are attached
+        self.reason = ""  # why the node is stopping the run
         self._commit = ""  # the commit of the copy of `knows`
         self.aborted = False  # this machine cannot continue the run, but another one may
         self.uses_state = False  # its agent can resume from its saved state
-        self.attempt = ""  # its name in `Interrupted`, if only `state` and `out` need to be kept
-        self.resumed = False  # another process or attempt began it; `open` sets this for each process
+        self.attempt = ""  # the run's name in `Interrupted`, if only `state` and `out` need to be kept
+        self.resumed = False  # another process or attempt began the run; `open` sets this for each process
         self.deadline = trio.current_time() + order.duration_s
-        self.notes: list[str] = []  # for a coding agent, before its prompt
-        self.feedback = ""  # for a coding agent, instead of its prompt
-        self.is_command = False  # its prompt is a command of a coding agent, which may need no model
+        self.notes: list[str] = []  # text that a coding agent receives before its prompt
+        self.feedback = ""  # text that a coding agent receives in place of its prompt
+        self.is_command = False  # the prompt is a coding agent's slash command, which may not need the model
         self.live = LiveOutput(order.run, place.report)
         self.talk = BorrowerInput(order, place)
         self.socket: TaskSocket | None = None
@@ -102,17 +102,17 @@ class Run:
 
     @property
     def has_files(self) -> bool:
-        """Whether its directories have been populated."""
+        """Whether the run's directories have been populated."""
         return self.start is not None
 
     @property
     def is_arriving(self) -> bool:
-        """Whether it has moved here and its files have not been restored yet."""
+        """Whether the run has moved to this node and its files have not been restored yet."""
         return self.order.checkpoint is not None and not self.has_files
 
     @property
     def working(self) -> bool:
-        """Whether a process is currently working on it."""
+        """Whether a process is currently working on the run."""
         return self.state is RunState.WORKING
 
     @property
@@ -132,19 +132,19 @@ class Run:
 
     @property
     def is_untouched(self) -> bool:
-        """Whether no agent has worked on its files yet, in this turn or an earlier one."""
+        """Whether the run's files are untouched by any agent, in this turn or an earlier one."""
         return not (self.resumed or self._files.continues_conversation)
 
     @property
     def may_stay_warm(self) -> bool:
-        """Whether a next turn can follow this outcome, in the same process."""
+        """Whether the agent's process can be kept for the conversation's next turn, given this run's outcome."""
         order, context = self.order, self._context
         has_next = order.saves and bool(order.conversation) and self.outcome is not None and not self.outcome.lost
         return has_next and context.setup.stays_warm and not (self.aborted or self._upstream_error or context.retired)
 
     @property
     def is_warm(self) -> bool:
-        """Whether the run has ended, and its files stay in the agent's directories for the next turn."""
+        """Whether the run has ended but its files remain in the agent's directories for the next turn."""
         return self._files.hold is not None and not self._files.hold.is_recalled
 
     # ending the run
@@ -169,13 +169,13 @@ class Run:
         self._context.changes.notify()
 
     def fail(self, error: str, *, lost: bool = False, retry_after_s: float = 0) -> None:
-        """Set an error as the outcome. If the node ended the run, its reason is the cause."""
+        """Fail the run with `error`. If the node had already stopped the run, the node's reason is reported."""
         if self.reason:
             error, lost = self.reason, self.aborted
         self.end(RunEnded(run=self.order.run, error=error[:MAX_ERROR], lost=lost, retry_after_s=retry_after_s))
 
     def cannot_begin(self, error: Exception) -> None:
-        """Set the outcome of a run that never reached the agent."""
+        """Fail a run that could not be started because of `error`."""
         why = self._context.workspace.without_paths(str(error))
         self.fail(f"failed to start the run: {why}", lost=not isinstance(error, UnusableChange | BadImage))
 
@@ -203,7 +203,7 @@ class Run:
 
     @staticmethod
     async def recover(context: AgentContext) -> None:
-        """Report the run that a node's exit interrupted, with its work.
+        """Report the run that was interrupted when the node last exited, together with its work so far.
 
         Call this before the agent's process starts.
         """
@@ -232,7 +232,10 @@ class Run:
             self.cannot_begin(error)
 
     async def enter_image(self) -> bool:
-        """Apply the project's requirements and image to the agent's later processes. On False, the outcome is set."""
+        """Apply the project's requirements and image to new processes.
+
+        Return False if the run has already ended or fails.
+        """
         context = self._context
         if self.outcome is None and context.setup is context.shared.setup:
             try:
@@ -269,7 +272,10 @@ class Run:
         self.live.flush()
 
     async def take_over(self, last: Run) -> bool:
-        """Reuse the files of the warm run `last`, if this is its next turn. On False, call `last.put_away`."""
+        """Reuse the files of the warm run `last`, if this run is the next turn of its conversation.
+
+        If this returns False, the caller must call `last.put_away`.
+        """
         try:
             await self._complete_order()
             if not await self._files.take_over(last._files, last._git):
@@ -282,7 +288,10 @@ class Run:
         return True
 
     async def put_away(self, next_run: Run | None = None) -> None:
-        """Store the files that a warm run left in the agent's directories. Its process must have ended."""
+        """Cache the files that this warm run left in the agent's directories.
+
+        The agent's process must have exited.
+        """
         if next_run is not None and await next_run._files.reuses_tree_of(self._files):
             await self._files.put_away(lambda: not (next_run.has_files or next_run.outcome))
         else:
@@ -293,7 +302,10 @@ class Run:
         self._files.release()
 
     async def fill_early(self) -> None:
-        """Populate the directories while the process loads, unless the run needs a new process or more steps."""
+        """Populate the directories while the agent's process is still loading.
+
+        This does nothing if the run needs a different process, or if its files need additional preparation.
+        """
         order = self.order
         project = self._project.commands
         needs_more = order.works_on or order.checkpoint or project.image or project.env
@@ -356,7 +368,7 @@ class Run:
 
     @asynccontextmanager
     async def attended(self, process: Process, ask_to_stop: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
-        """Serve the run and enforce its limits while its agent's `process` works on it."""
+        """Serve the run's socket, save checkpoints and enforce limits while the agent's `process` is working."""
         async with self._limited(process, ask_to_stop) as nursery:
             if self.socket is not None:
                 nursery.start_soon(self.socket.serve)
@@ -396,7 +408,10 @@ class Run:
         self.live.flush()
 
     async def finish(self, *, in_place: bool = False) -> None:
-        """Report the outcome with its files and state. With `in_place`, the files stay for the paused process."""
+        """Report the run's outcome with its files and state.
+
+        With `in_place`, the files remain in the agent's directories for its paused process.
+        """
         await self.close()
         assert self.outcome is not None, "the mode sets the outcome before finishing"
         ended = replace(self.outcome, commit=self._commit)
@@ -461,7 +476,7 @@ class Run:
         if order.repo and order.files and not await self._git.restore(order.files, order.changes):
             note = ASKED if order.read_only else REVIEWED if order.works_on else ONE_COMMIT
             self.notes += [] if self._files.continues_conversation else [note]
-        if order.repo:  # its progress came as `state` and `changes`
+        if order.repo:  # a repository task receives its saved progress as `state` and `changes`
             return Start.FRESH if order.progress is None else Start.INTERRUPTED
         return Start.INTERRUPTED if self.attempt and await self._resume_attempt() else Start.FRESH
 
@@ -487,7 +502,7 @@ class Run:
         left_out: list[str] = []
         packed, discards = False, self.talk.planning or order.read_only
         try:
-            if order.checkpoint is not None:  # it may have been stopped before it was opened
+            if order.checkpoint is not None:  # the run may have been stopped before it was opened
                 await in_thread(space.load_baseline)
             if ended.value is not None and len(ended.value) > MAX_VALUE:
                 root = await in_thread(files.pack_file, "output", ended.value, store)
@@ -525,7 +540,10 @@ class Run:
         return reported
 
     async def _save_meanwhile(self) -> None:
-        """Save checkpoints once the mode is known. An agent may write files at startup, even in plan mode."""
+        """Save periodic checkpoints, starting once the agent has reported whether it is in plan mode.
+
+        An agent may write files at startup even in plan mode, and those changes must not be saved.
+        """
         await self._context.changes.until(lambda: self.talk.knows_mode)
         await save_meanwhile(self.order.run, self._files, self._save_changes, self._context.report)
 
@@ -539,7 +557,10 @@ class Run:
         return RunSaved(run=run, files=await self._pack_changes(LOGGER.debug), state=state)
 
     async def _save_changes(self, tell: Callable[[str], None]) -> bytes | None:
-        """Pack the changes so far, but none in plan mode: not every agent enforces that mode."""
+        """Pack the changes so far.
+
+        In plan mode new changes are discarded, since not every agent enforces that mode.
+        """
         return self.order.changes if self.talk.planning else await self._pack_changes(tell)
 
     async def _pack_changes(self, tell: Callable[[str], None], untouched: Untouched | None = None) -> bytes:
@@ -550,9 +571,10 @@ class Run:
     # the project's commands
 
     async def _set_up(self) -> None:
-        """Run the setup.
+        """Run the project's setup.
 
-        A failure ends a new task, but not a later turn, where the agent may have caused it and can fix it.
+        A failed setup fails a new task. In a coding agent's later turns, the agent is only told about the failure,
+        because it may have caused the problem and can fix it.
         """
         commands, was_warm = self._project.commands, self._files.is_warm
         if self.order.repo and (news := self._files.workspace_note):
@@ -581,7 +603,10 @@ class Run:
             self.tell_agent(f"{when}, the project's check will run and must pass: `{commands.check}`.")
 
     async def check(self) -> None:
-        """Run the project's check on an answer. If the agent must fix a failed check, clear the outcome."""
+        """Run the project's check after the agent has answered.
+
+        If the check fails and the agent gets another round to fix it, the outcome is cleared.
+        """
         commands, ended = self._project.commands, self.outcome
         plans = (self.talk.planning or self.talk.rejected) and self.order.chat.checks != "only"
         if not commands.check or ended is None or ended.value is None or plans:
@@ -601,7 +626,7 @@ class Run:
         except (ZenmeshError, OSError) as error:
             self.fail(f"failed to start the check: {self._context.workspace.without_paths(str(error))}", lost=True)
         await self.close()
-        self._unanswered, self._check_yields = "", False  # no model has to answer a check
+        self._unanswered, self._check_yields = "", False  # a check does not require a model response
         what, command = ("check", commands.check) if self._project.is_set_up else ("setup", commands.setup)
         if check is None or self.reason:
             self.fail(self.reason)
@@ -623,9 +648,9 @@ class Run:
             self.outcome = replace(ended, check=check, error=why)
 
     async def _needs_check(self, ended: RunEnded) -> bool:
-        """Return True if a chat turn has changed files.
+        """Return True if a chat turn's changes still need to be checked.
 
-        They are sent now, so the user can read them during the check.
+        If so, the changes are first sent as a checkpoint, so that the user can read them while the check runs.
         """
         order, passed = self.order, self.order.chat.passed
         await self._git.collect()
@@ -679,13 +704,13 @@ class Run:
         except OSError as error:
             self._gateway_error = str(error)
             self.end(RunEnded(run=self.order.run, error=f"failed to start the run: {error}", lost=True, trouble=True))
-        if self._limits != granted:  # they changed meanwhile
+        if self._limits != granted:  # the limits changed while the gateway was opening
             self.limit(*self._limits)
 
     def _on_wait(self, wait: Wait) -> None:
-        """Emit the event.
+        """Emit a wait event.
 
-        A slow model is also shown in the task's note, for clients that do not follow its events.
+        A slow model is also shown in the task's progress note, for clients that do not follow the task's events.
         """
         self.live.emit(wait)
         is_slow = wait == SLOW and self._context.pool.mode is Mode.ACP  # other agents write their own notes
@@ -698,9 +723,10 @@ class Run:
         self._context.report(report)
 
     def _failed_upstream(self, ended: RunEnded, failure: UpstreamError) -> RunEnded:
-        """Return the outcome after an upstream error.
+        """Return the run's outcome after an upstream error.
 
-        The pool is not paused if the task may have chosen the model.
+        If the model is permanently unavailable but the task may have chosen it, only the task fails. The error does
+        not count against the lender, so the pool is not paused.
         """
         ended = replace(ended, value=None, error=failure.reason)
         if failure.never_passes and self._may_have_chosen_model():
@@ -742,7 +768,7 @@ class Run:
     async def _until_deadline(self, deadline: float) -> bool:
         """Wait until `deadline`, and return False.
 
-        Return True earlier if the run is stopped or its deadline changes.
+        Return True early if the run is stopped or its deadline changes.
         """
         left_s = deadline - trio.current_time()
         return await self._context.changes.within(left_s, lambda: self.reason or self.deadline != deadline)

@@ -65,23 +65,26 @@ class RunFiles:
 
     def __init__(self, order: RunTask, context: AgentContext) -> None:
         self.about = EntryInfo()
-        self.is_warm = False  # it has the workspace of an earlier turn or attempt
+        self.is_warm = False  # True if the run has the workspace of an earlier turn or attempt
         self.hold: Hold | None = None  # set if the run has ended, and its files are still in place
-        self.packed: list[bytes] = []  # the roots of the changes and histories that it has stored
-        self._ended: RunEnded | None = None  # the report of its end, with the roots of its changes and history
+        self.packed: list[bytes] = []  # the roots of the changes and histories stored so far
+        self._ended: RunEnded | None = None  # the run's final report, with the roots of its changes and history
         self._left: recovery.KeptPaths | None = None
         self._order, self._context, self._space = order, context, context.workspace
         self._store = context.host.chunks
         self._tree: tuple[TreeKey, int] | None = None  # the key and size of a repository that is kept afterwards
-        self.ignored: list[bytes] = []  # in `task`, at the last packing
-        self._installed: list[bytes] = []  # in `state`
+        self.ignored: list[bytes] = []  # the ignored paths in `task`, as of the last packing
+        self._installed: list[bytes] = []  # the installed packages in `state`
         self._has_other_commit = False  # the repository is at a different commit than its warm process last saw
         pool = context.pool
         self._has_workspace = bool(order.borrower) and wants_closed(pool) and not keeps_process(pool)
 
     @property
     def caps(self) -> files.Caps:
-        """Return the size limits for packing. A sparse file uses no space, but could take hours to read."""
+        """The size limits for packing.
+
+        They are needed because a sparse file uses no disk but may take hours to read.
+        """
         most = self._context.pool.disk_mib << 20
         return files.Caps(size=most) if most else files.Caps()
 
@@ -95,7 +98,7 @@ class RunFiles:
 
     @property
     def workspace_note(self) -> str:
-        """A note that tells the agent how the workspace differs from how it left it; empty if it does not."""
+        """A note that tells the agent how the workspace has changed since its last turn, or "" if it has not."""
         if self._has_other_commit:
             return OTHER_COMMIT
         if not self.is_warm:
@@ -109,7 +112,7 @@ class RunFiles:
     # before the agent
 
     def check_room(self, *roots: bytes | None) -> None:
-        """Refuse files that do not fit, before the first is written. This blocks."""
+        """Raise DirectoryError if the files would exceed the disk limit or the free space. This blocks."""
         most = self._context.pool.disk_mib
         size = sum(files.size_of(root, self._store) for root in roots if root is not None)
         if 0 < most << 20 < size:
@@ -137,9 +140,10 @@ class RunFiles:
             await in_thread(self.add_kept)
 
     async def take_over(self, last: RunFiles, git: GitSteps | None = None) -> bool:
-        """Reuse and update the files of `last`, and update its repository through `git`.
+        """Reuse the files of the warm run `last`, updating them in place and updating its repository through `git`.
 
-        Return False unless this run continues from exactly the checkpoint of `last`.
+        Return False if they cannot be reused, for example if this run does not continue from the exact checkpoint of
+        `last`.
         """
         order, ended, hold = self._order, last._ended, last.hold
         if ended is None or ended.files is None or hold is None or hold.is_recalled:
@@ -180,13 +184,14 @@ class RunFiles:
     async def _tree_key(self) -> TreeKey | None:
         """Return the key of the kept trees whose files this run may reuse."""
         order = self._order
-        # No reuse if the process stays: it could hold a file open, and write to it after the check.
+        # Never reuse files if the process outlives the task: it could keep a file open and modify it after
+        # verification.
         if order.files is None or not (order.repo and order.borrower) or keeps_process(self._context.pool):
             return None
         return order.borrower, read_root(await in_thread(self._store.get, order.files)).origin
 
     async def reuses_tree_of(self, last: RunFiles) -> bool:
-        """Return True if this run can reuse the unchanged files of `last`, and has enough space while they exist."""
+        """Return True if this run can reuse the unchanged files of `last`, with enough disk space to keep them."""
         with suppress(OSError, ZenmeshError, ManifestError):  # `receive` reports it
             if last._tree is not None and last._tree[0] == await self._tree_key():
                 await in_thread(self.check_room, self._order.files, self._order.state, self._order.changes)
@@ -196,7 +201,7 @@ class RunFiles:
     def _drop_installs(self) -> None:
         """Remove installed programs from the agent's state.
 
-        It may come from a hostile node, and the agent would run them.
+        The state may come from a malicious node, and the agent would run those programs.
         """
         with opened(self._space.state) as home:
             for found in walk(home):
@@ -224,12 +229,15 @@ class RunFiles:
         self._context.host.trash.take(space.kept)
 
     def _date_sources(self) -> None:
-        """Set each file's mtime to when its contents changed here. The original may be older than a stale build."""
+        """Set each changed file's mtime to the time when its new contents arrived on this node.
+
+        The borrower's original mtime may be older than stale build output, so build tools would miss the change.
+        """
         self._note_times()
         self._space.touch(self.about.times, self.about.times)
 
     def _note_times(self) -> None:
-        """Record the current time for the files that differ from those that the last turn left."""
+        """Record the current time for each file that has changed since the last turn."""
         if self._order.files is None:
             return
         about, pages = self.about, hashes_of(read_root(self._store.get(self._order.files)).pages)
@@ -278,7 +286,7 @@ class RunFiles:
         ]
 
     def with_changed_paths(self, ended: RunEnded) -> RunEnded:
-        """Add the paths that this run has changed, without those of earlier turns. This blocks."""
+        """Return `ended` with the paths that this run changed, excluding earlier turns' changes. This blocks."""
         before, after = self._versions(self._order.changes), self._versions(ended.files)
         paths = sorted({*before, *after})
         if paths and self._order.files is not None:
@@ -289,7 +297,7 @@ class RunFiles:
         return replace(ended, changed=tuple(map(shown, paths[:MAX_RECORDED])), changed_count=len(paths))
 
     def _versions(self, changes: bytes | None) -> dict[bytes, Blob | None]:
-        """Return the files in `changes`. A deleted one is None."""
+        """Map each path in `changes` to its blob, or to None if the file was deleted."""
         versions: dict[bytes, Blob | None] = {}
         if changes is not None:
             with suppress(ZenmeshError, ManifestError):
@@ -305,7 +313,10 @@ class RunFiles:
         return self.about
 
     def pack_state(self, tell: Tell) -> bytes | None:
-        """Return the root of `state` without its packages, or None if that leaves nothing. This blocks."""
+        """Pack `state` without its installed packages.
+
+        Return its root, or None if nothing else is there. This blocks.
+        """
         installed: list[bytes] = []
 
         def stays(path: bytes) -> bool:
@@ -324,7 +335,8 @@ class RunFiles:
     async def keep(self, ended: RunEnded, *, workspace: bool, in_place: bool = False) -> None:
         """Cache the workspace for the next turn, and the unchanged files for any task. Call this after packing.
 
-        With `in_place` the process still runs, and the files stay in place until `take_over` or `put_away`.
+        With `in_place`, the agent's process is still alive, so the files stay where they are until `take_over` or
+        `put_away` is called.
         """
         if (
             workspace
@@ -346,9 +358,10 @@ class RunFiles:
             )
 
     async def put_away(self, is_awaited: Callable[[], bool] | None = None) -> None:
-        """Move the files worth keeping out of the agent's directories. The agent's process must have ended.
+        """Move the reusable files from the agent's directories to the cache. The agent's process must have exited.
 
-        The unchanged files are kept at least as long as `is_awaited` reports that a run is about to use them.
+        The unchanged files are not evicted while `is_awaited` returns True, which means that a run is about to use
+        them.
         """
         left, tree, self._left, self._tree = self._left, self._tree, None, None
         if self.hold is not None:
@@ -366,7 +379,10 @@ class RunFiles:
             self.hold = None
 
     def _note_sources(self, changes: bytes | None) -> None:
-        """Record the files that this turn changed. If the next turn lacks these changes, ignored builds are stale."""
+        """Record the files that this turn changed.
+
+        If the next turn does not include these changes, any git-ignored build output that depends on them is stale.
+        """
         entries = () if changes is None else files.entries_of(changes, self._store)
         deleted = () if changes is None else map(os.fsencode, files.deleted(changes, self._store))
         about = self.describe()

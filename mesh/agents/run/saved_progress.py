@@ -33,17 +33,17 @@ Pack = Callable[[], Awaitable[RunSaved | None]]  # None: the agent has saved not
 
 
 def interval_s(age_s: float, took_s: float, size: int) -> float:
-    """Return the time until the next checkpoint, from the run's age and the duration and size of the last one."""
+    """Return the delay until the next checkpoint, given the run's age and the last checkpoint's duration and size."""
     return max(FIRST_S, min(SAVE_S, age_s / AGE_SHARE), SAVE_SHARE * took_s, size / BYTES_PER_S)
 
 
 async def save_progress(pack: Pack, context: AgentContext, process: Process) -> None:
-    """Report each checkpoint that differs from the one before, until cancelled."""
+    """Take periodic checkpoints until cancelled, and report each one that differs from the previous one."""
     started, took, size, last = trio.current_time(), 0.0, 0, None
     while True:
         await trio.sleep(interval_s(trio.current_time() - started, took, size))
         began = trio.current_time()
-        with suppress(ZenmeshError, OSError):  # the next one may succeed
+        with suppress(ZenmeshError, OSError):  # the next checkpoint may succeed
             if context.workspace.has_state and (saved := await _consistent(pack, process)) and saved != last:
                 last, size = saved, await in_thread(_size_of, saved, context)
                 context.report(saved)
@@ -51,7 +51,7 @@ async def save_progress(pack: Pack, context: AgentContext, process: Process) -> 
 
 
 def pack_progress(context: AgentContext, run_files: RunFiles) -> bytes:
-    """Return the root of `state` and `out`. This blocks."""
+    """Pack `state` and `out`, and return their root. This blocks."""
     directories = {path.name: path for path in (context.workspace.state, context.workspace.out)}
     root = files.snapshot(directories, context.host.chunks, LOGGER.debug, run_files.caps)
     run_files.packed.append(root)
@@ -59,9 +59,9 @@ def pack_progress(context: AgentContext, run_files: RunFiles) -> bytes:
 
 
 def restore_progress(root: bytes, context: AgentContext, run_files: RunFiles) -> bool:
-    """Restore `state` and `out` from a checkpoint.
+    """Restore `state` and `out` from a checkpoint. This blocks.
 
-    If it is unusable, change nothing and return False. This blocks.
+    If the checkpoint is unusable, change nothing and return False.
     """
     space, trash = context.workspace, context.host.trash
     trash.take(space.kept)
@@ -81,7 +81,11 @@ def _size_of(saved: RunSaved, context: AgentContext) -> int:
 
 
 async def _consistent(pack: Pack, process: Process) -> RunSaved | None:
-    """Pack a consistent snapshot. If two copies differ, the agent writes too often, so pause it for a third."""
+    """Pack a consistent snapshot of the agent's progress.
+
+    The files are packed twice. If the two copies differ, the agent is still writing, so it is paused for a third
+    copy.
+    """
     with suppress(ZenmeshError, OSError):  # a file has vanished meanwhile
         if (saved := await pack()) == await pack():
             return saved

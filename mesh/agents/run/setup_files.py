@@ -1,4 +1,4 @@
-"""Finds a setup's input files: those that match its patterns or appear in its command, and their includes."""
+"""Finds a setup's input files: files that match its patterns or appear in its command, and files they include."""
 
 from __future__ import annotations
 
@@ -31,13 +31,14 @@ _WORD = re.compile(r"""[^\s"'`=;&|<>()]+""")
 _START = re.compile(r"^.*(?:\$\{?\w+\}?|\.\.)/|^\.?/|^-[rc]")
 _INCLUDED = re.compile(r"""(?<!\S)(?:-[rc] ?|--requirement[ =]|--constraint[ =]|include )["']?([^\s"';&|]+)""")
 _SHELL_SCRIPT = re.compile(r"#!.*\b(?:ba|da|z)?sh\b")
-_MAX_TEXT = 64 * KIB  # how much of a file is searched for references to others
+_MAX_TEXT = 64 * KIB  # how much of a file is searched for references to other files
 
 
 def inputs(directory: Path, project: Project, paths: Collection[bytes]) -> dict[bytes, bytes]:
-    """Return the hash of each of `paths` that the setup depends on. This blocks.
+    """Return the hash of each file in `paths` that the setup depends on. This blocks.
 
-    These are the files selected by `chosen`, and those that they refer to in turn, for example with `-r base.txt`.
+    The setup depends on the files that `chosen` selects, and recursively on the files that those refer to, for
+    example with `-r base.txt`.
     """
     by_name, found = _by_name(paths), dict[bytes, bytes]()
     new = set(chosen(project, paths))
@@ -64,7 +65,7 @@ def chosen(project: Project, paths: Iterable[bytes]) -> list[bytes]:
 
 
 def unmatched(project: Project, paths: Iterable[bytes]) -> list[str]:
-    """Return the project's own patterns that match none of `paths`."""
+    """Return the patterns in the project's `setup_files` that match none of `paths`."""
     texts = [f"/{os.fsdecode(path)}" for path in paths]
     return [one for one in project.setup_files if not any(map(_compiled([one]).match, texts))]
 
@@ -89,7 +90,10 @@ def _by_name(paths: Iterable[bytes]) -> dict[bytes, list[bytes]]:
 
 
 def _named(words: Iterable[str], by_name: Mapping[bytes, list[bytes]]) -> set[bytes]:
-    """Return the paths that end with one of the words. A word may follow a `cd` to any directory."""
+    """Return the paths that end with one of `words`.
+
+    A suffix match is enough, because the command may have changed to any directory before it uses the word.
+    """
     names = {os.fsencode(name) for word in words for name in (word, _START.sub("", word), *_RECIPES.get(word, ()))}
     paths = (path for name in {os.path.basename(name) for name in names} for path in by_name.get(name, ()))
     return {path for path in paths if not names.isdisjoint(_endings(path))}
@@ -114,7 +118,10 @@ def _read(top: int, path: bytes) -> tuple[bytes, list[str]]:
 
 
 def _compiled(patterns: Iterable[str]) -> re.Pattern[str]:
-    """Compile glob patterns for paths that begin with a slash. Each matches at any depth, and all below it."""
+    """Compile glob patterns into a regular expression for paths that begin with a slash.
+
+    Each pattern matches at any depth, and also matches everything inside a matching directory.
+    """
     plain = (one.removeprefix("./").strip("/").replace("**/", "*") for one in patterns)
     return re.compile("|".join(translate(f"*/{one}{below}") for one in plain for below in ("", "/*")) or "(?!)")
 

@@ -1,8 +1,8 @@
 """Tracks how a setup uses `.git`, which is recreated for each turn.
 
 Git settings and hooks, such as those written by husky and pre-commit, are part of the setup's result. Refs and
-submodules are inputs: a setup that read or wrote them runs again when they differ. All functions block, and never
-follow symlinks.
+submodules are treated as inputs: if a setup read or wrote them, it runs again whenever they change. All functions
+block, and never follow symlinks.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Uses inotify to observe which repository files a setup opens. Its result depends on those files.
+"""Uses inotify to observe which repository files a setup opens, since the setup's result depends on those files.
 
-Access times would not work: most file systems do not keep them, and resetting them would make every file look
-changed.
+Access times cannot be used for this: most file systems do not maintain them, and resetting them would make every file
+look changed.
 """
 
 from __future__ import annotations
@@ -20,14 +20,17 @@ import trio
 
 from mesh.agents.run.setup_files import digests
 
-GATHER_S = 0.05  # between two reads of the kernel's queue, which holds 16,384 events
+GATHER_S = 0.05  # the interval between reads of the kernel's queue, which holds 16,384 events
 
 _OPEN, _OVERFLOW, _ONLY_DIRECTORY, _NO_LINK, _IS_DIRECTORY = 0x20, 0x4000, 0x1000000, 0x2000000, 0x40000000
 _EVENT = struct.Struct("iIII")  # watch, mask, cookie, and the length of the name that follows
 
 
 class Reads:
-    """Records which `paths` under `top` are opened until `end`. Unwatchable paths count as opened. This blocks."""
+    """Records which `paths` under `top` are opened until `end` is called. The constructor blocks.
+
+    A path that cannot be watched is assumed to have been opened.
+    """
 
     def __init__(self, top: Path, paths: Collection[bytes]) -> None:
         self._paths, self._opened = paths, set[bytes]()
@@ -49,7 +52,10 @@ class Reads:
             await trio.sleep(GATHER_S)
 
     def end(self) -> set[bytes]:
-        """Return the opened paths. A directory whose files were all opened is included, with a trailing slash."""
+        """Stop watching, and return the opened paths.
+
+        If all files in a directory were opened, the directory itself is included, with a trailing slash.
+        """
         if self._queue >= 0:
             self._read()
             os.close(self._queue)
@@ -71,7 +77,10 @@ class Reads:
 
 
 def state_of(top: Path, read: Collection[bytes], paths: Iterable[bytes]) -> dict[bytes, bytes]:
-    """Return a hash of each file in `read`, and of the names below each directory there. This blocks."""
+    """Return a hash for each path in `read`. This blocks.
+
+    A file's hash covers its contents. A directory's hash covers the names in `paths` that are inside the directory.
+    """
     below = {name: sha256() for name in read if name.endswith(b"/")}
     for path in sorted(paths) if below else ():
         directory = path

@@ -1,8 +1,10 @@
-"""Shims that wrap three programs during a setup, including in the scripts that it starts.
+"""Shims that wrap curl, wget and corepack during a setup, including in the scripts that the setup starts.
 
-- curl and wget record a failure, because `curl … | sh` and `sh -c "$(curl …)"` hide it and dash has no `pipefail`.
-  This does not fail the setup, which may have a fallback. A later success of the same command clears the record.
-- `corepack enable` writes to the home instead of next to the read-only Node.js.
+The curl and wget shims record a failed download, because `curl … | sh` and `sh -c "$(curl …)"` hide the failure and
+dash has no `pipefail`. A recorded failure does not fail the setup, which may have a fallback. The record is cleared
+if the same command later succeeds.
+
+The corepack shim makes `corepack enable` write to the agent's home, because the Node.js directory is read-only.
 """
 
 from __future__ import annotations

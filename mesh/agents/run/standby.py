@@ -1,13 +1,15 @@
-"""Preloaded processes, so that an agent can start immediately after its process ended or after a move to this node.
+"""Standbys: preloaded processes that let an agent start immediately after its process exits or a run moves here.
 
-A process reports that it is ready once it has loaded and before it touches anything, so it can still become any agent
-of its type. It waits in its own directories. The agent's files are moved into those, and then it receives "start".
+A process reports that it is ready once it has loaded and before it touches any files, so a standby can become any
+agent of its type. The standby waits in its own directories. When an agent takes it, the agent's files are moved into
+those directories, and the process receives "start".
 
-A pool of coding agents keeps a standby from the time that an agent stays warm until the standby is used, or for
-`warm_s`. That standby runs on the image of the agent's turn, and serves only a run on the same image. An image can
-run its own code in any process, so such a standby is paused while it waits, and is not restarted if it exits.
+A pool of coding agents starts a standby when one of its agents becomes warm, and keeps it until it is used or
+`warm_s` has passed. That standby runs in the same image as the warm agent's turn, and serves only runs with that
+image. An image can run its own code in any process, so a standby in an image is paused while it waits, and is not
+restarted if it exits.
 
-Opening a chat also requests a standby. That one has no borrower data, so any run without an image may use it.
+Opening a chat also requests a standby. Such a standby has no borrower data, so any run without an image may use it.
 """
 
 from __future__ import annotations
@@ -36,10 +38,10 @@ class Standby:
         self.process = process
         self.context = place
         self.heard = b""
-        self.is_dropped = False  # it was ended, because it has the wrong root
-        self.settled = trio.Event()  # on an image: it is paused, or is being ended
+        self.is_dropped = False  # the standby was killed, for example because it has the wrong image
+        self.settled = trio.Event()  # for a standby in an image: set once it is paused or is being killed
         self.watched = trio.CancelScope()
-        self.released = trio.Event()  # nobody else reads from it any more
+        self.released = trio.Event()  # set once nothing else is reading the standby's output
         self.moved_out = trio.Event()  # an agent has taken its directories, so the next standby can get new ones
 
     def drop(self) -> None:
@@ -56,7 +58,7 @@ class Standbys:
         self._shared = shared
         self._name = f"{shared.setup.pool.type}-standby"
         self._waiting: list[Standby] = []
-        self._is_asked = False  # one standby is wanted, although the pool's settings ask for none
+        self._is_asked = False  # a standby has been requested on demand, even if the pool configures none
         self._asked_until = -math.inf
         self._image: Root | None = None  # the image for that standby
         self._changes = Notifier()
@@ -69,14 +71,15 @@ class Standbys:
         self._changes.notify()
 
     def ask_early(self) -> None:
-        """Like `ask`, for a task that may never arrive. It does not displace a standby on an image."""
+        """Like `ask`, but for a task that may never arrive. A standby in an image is not replaced."""
         if self._image is None or trio.current_time() >= self._asked_until:
             self.ask()
 
     async def take(self, workspace: Workspace, image: Root | None = None, *, loaded: bool = False) -> Standby | None:
-        """Return a standby with the files of `workspace`: a loaded one, else one that is loading, else None.
+        """Take a standby for `image`, and move the files of `workspace` into it. Return None if there is none.
 
-        With `loaded`, one that is loading does not count.
+        A standby that has finished loading is preferred. If `loaded` is True, one that is still loading is never
+        used.
         """
         self._is_asked = False
         self._drop_others(image)
@@ -107,7 +110,10 @@ class Standbys:
                 standby.drop()
 
     async def _await_start(self, standby: Standby) -> None:
-        """Wait for the standby's first output or exit. Until then it may lack its mounts, so nothing may move."""
+        """Wait for the standby's first output or its exit.
+
+        Until then, its sandbox may not have mounted its directories yet, so they must not be moved.
+        """
         if not standby.heard:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(standby.context.log_errors, standby.process)
@@ -151,12 +157,12 @@ class Standbys:
             raise ZenmeshError(obstacle)
         context = AgentContext(self._name, self._shared, workspace)
         context.setup = replace(context.setup, image=image) if image else context.setup
-        # never abandoned: after a reload another standby uses this directory
+        # this thread is never abandoned, because another standby uses the directory after a reload
         await trio.to_thread.run_sync(workspace.reset)
         return Standby(await context.start_preloaded(), context)
 
     async def _offer(self, standby: Standby) -> Ended | None:
-        """Offer a standby to the agents. Return how it ended, or None once an agent has taken it."""
+        """Make a standby available to the agents. Return None once it is taken, or its exit status if it exits."""
         self._waiting.append(standby)
         ended = None
         try:

@@ -12,28 +12,28 @@ from enum import Enum, auto
 
 
 class Start(Enum):
-    """Where the files of a run came from. This is chosen once."""
+    """The source of a run's files. It is set once per run."""
 
     FRESH = auto()  # from the borrower, plus any tree and workspace cached for that borrower
     WARM = auto()  # from its conversation's last turn, left in place for the paused process
     INTERRUPTED = auto()  # as for FRESH, and from what an earlier attempt saved, on this node or in a checkpoint
     MOVED = auto()  # from another node, which began the run
-    RECOVERED = auto()  # from before a restart of this node. The run only saves them
+    RECOVERED = auto()  # from before a restart of this node; the run only saves these files
 
     @property
     def resumes(self) -> bool:
-        """Whether another process has begun the work in these files."""
+        """Whether an earlier process has already worked on the run's files."""
         return self not in (Start.FRESH, Start.WARM)
 
 
 class RunState(Enum):
     """The lifecycle state of a run on its agent."""
 
-    NEW = auto()  # it has no files yet
-    FILLED = auto()  # its directories are filled, and no process of this node has had the task
-    OPEN = auto()  # it is before, between or after its processes
+    NEW = auto()  # the run has no files yet
+    FILLED = auto()  # its directories are populated, but no process on this node has received the task
+    OPEN = auto()  # the run is open, but no process is working on it
     WORKING = auto()  # the agent, the setup or the check is running under its limits
-    ENDED = auto()  # its end is reported
+    ENDED = auto()  # the run's end has been reported
 
 
 NEXT: Mapping[RunState, tuple[RunState, ...]] = {

@@ -21,7 +21,10 @@ Show = Callable[[bytes], object]  # receives standard output and standard error,
 
 
 async def run_step(context: AgentContext, command: Sequence[str], show: Show, **variables: str) -> Ended:
-    """Run a command on the lender's system, because an image may lack git. Cancel to kill it. Raises OSError."""
+    """Run a command in the sandbox, and return how it ended. Cancelling kills it. Raises OSError.
+
+    The command uses the lender's system rather than the project's image, because an image may lack git.
+    """
     async with _started(context, context.shared.setup, command, context.workspace, variables) as process:
         return await follow(process, show)
 

@@ -1,6 +1,7 @@
 """The borrower's input to one run's coding agent: settings, messages, replies, attachments and personal files.
 
-A run may use several processes. Each receives all messages again, and the adapter skips those already in its history.
+A run may use several processes in turn. Each new process receives all messages again, and the adapter skips the
+messages that are already in the agent's history.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from zenmesh.personal.places import links_of
 from zenmesh.presets import PRESETS
 from zenmesh.presets.preset import Places
 
-MAX_ATTACHED = 256 << 20  # bytes, in one run
+MAX_ATTACHED = 256 << 20  # the maximum total size of a run's attachments, in bytes
 _DIRECTORY = "attached"  # beside the sockets, where the agent cannot write
 
 
@@ -52,11 +53,11 @@ class BorrowerInput:
         self._due: deque[SteeringMessage | Reply | bool] = (
             deque()
         )  # updates that the current process has not received yet
-        self._sizes: dict[bytes, int] = {}  # of the attachments
+        self._sizes: dict[bytes, int] = {}  # the size of each attachment, by root
 
     @property
     def refusal(self) -> str:
-        """Why this pool cannot do what the order asks for; empty if it can."""
+        """The reason why this pool cannot support the order's options, or "" if it can."""
         order, pool = self._order, self._context.pool
         asked = {Ability.PLAN: order.plan, Ability.MODEL: order.model, Ability.EFFORT: order.effort}
         for ability, given in asked.items():
@@ -110,7 +111,10 @@ class BorrowerInput:
         }
 
     async def forward(self, say: Callable[..., None], is_over: Callable[[], object]) -> None:
-        """Forward the borrower's updates since `prepare` in order, until `is_over`. Raises OSError, ZenmeshError."""
+        """Forward the borrower's updates that arrived after `prepare`, in order, until `is_over` returns True.
+
+        Raises OSError and ZenmeshError.
+        """
         while True:
             await self._context.changes.until(lambda: self._due or is_over())
             if is_over():
@@ -129,9 +133,9 @@ class BorrowerInput:
         return "This project has no check. Run `zenmesh project init` to get a suggested one."
 
     def _personal(self, tell: Callable[[str], None]) -> dict[str, object]:
-        """Write the personal files next to the sockets.
+        """Write the borrower's personal files to the socket directory.
 
-        Return their version, and the symlinks for the agent's home.
+        Return the files' version, and the symlinks to create in the agent's home.
         """
         context, root = self._context, self._order.personal
         places = PRESETS[context.pool.preset].personal if context.pool.preset else Places()
@@ -147,7 +151,7 @@ class BorrowerInput:
         return msgspec.structs.asdict(words) | {"attachments": await self._unpacked(words.attachments)}
 
     async def _unpacked(self, roots: Iterable[bytes]) -> list[str]:
-        """Unpack these attachments, and return their directories relative to the directory of the sockets."""
+        """Unpack the attachments in `roots`, and return their paths relative to the socket directory."""
         names = {root: f"{_DIRECTORY}/{root.hex()[:32]}" for root in roots}
         for root, name in names.items():
             await in_thread(self._unpack, root, self._context.workspace.sockets / name)

@@ -1,1 +1,1 @@
-"""How an agent's process starts and what it sees: its command, the sandbox with its tools, and the supervisor."""
+"""Starts an agent's process and controls what it can access: its command, sandbox, tools and supervisor."""

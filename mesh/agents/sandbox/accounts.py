@@ -1,7 +1,7 @@
-"""Provides the lender's account inside a closed sandbox, if it is not in /etc/passwd.
+"""Makes the lender's user account visible inside a closed sandbox, even if it is not in /etc/passwd.
 
-LDAP, Active Directory and systemd-homed accounts come from a service that the sandbox cannot reach. Programs that
-look up their own user, such as `id`, ssh and PostgreSQL, would fail there.
+LDAP, Active Directory and systemd-homed accounts come from a service that the sandbox cannot reach. Without an entry,
+programs that look up their own user, such as `id`, ssh and PostgreSQL, would fail in the sandbox.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def account_files(etc: Path = Path("/etc")) -> dict[str, bytes]:
 
 
 def with_own_account(name: str, content: bytes) -> bytes:
-    """Return the content of `passwd` or `group`, with a line for this process's user or group if it lacks one."""
+    """Return the `content` of the `passwd` or `group` file, adding the current user or group if it is missing."""
     uid, gid = os.getuid(), os.getgid()
     user, home, shell = os.environ.get("USER") or "agent", "/tmp", "/bin/sh"
     with suppress(KeyError):

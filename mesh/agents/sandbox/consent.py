@@ -1,8 +1,8 @@
 """Stores the user's consent to the hosts and tools that a repository needs for local checks.
 
 `project check --allow` finds the tools in the user's shell, and stores their paths along with the directories that
-they need. The node uses these paths, and never searches its own PATH. Consent covers the requirements as a whole, so
-a project cannot combine an approved tool with a new host.
+they need. The node uses these stored paths, and never searches its own PATH. Consent applies to the exact set of
+requirements, so a project cannot combine an approved tool with a new host.
 """
 
 from __future__ import annotations
@@ -32,15 +32,19 @@ prepare(Consent)
 
 
 def consent_file(agents: Path, origin: bytes, hosts: Sequence[str], tools: Sequence[str]) -> Path:
-    """Return the consent file, in a home's `agents`, for these requirements of the repository with this
-    `Root.origin`.
+    """Return the path of the file that stores consent to these hosts and tools for one repository.
+
+    `agents` is the home's `agents` directory, and `origin` is the repository's `Root.origin`.
     """
     needs = sha256(lend_options(sorted(hosts), sorted(tools)).encode()).hexdigest()[:32]
     return agents / ".allowed" / f"{origin.hex()}-{needs}"
 
 
 def proposed(tools: Sequence[str]) -> Consent:
-    """Return what these tools would expose, as this process finds them. Missing tools are skipped. This blocks."""
+    """Return the consent that `tools` would require, as found on this process's PATH. This blocks.
+
+    Tools that are not found are skipped.
+    """
     programs: list[str] = []
     for name in tools:
         with suppress(UsageError):
@@ -54,9 +58,9 @@ def save(file: Path, consent: Consent) -> None:
 
 
 def given(file: Path) -> Consent | None:
-    """Return the stored consent, unless its programs now resolve to other paths than the user approved.
+    """Return the consent stored in `file`, or None if there is none. This blocks.
 
-    This blocks.
+    The consent is ignored if its programs now resolve to different paths from those that the user approved.
     """
     try:
         consent = msgspec.json.decode(file.read_bytes(), type=Consent)

@@ -22,9 +22,9 @@ from mesh.protocol.agent_io import Mode, Pool
 from zenmesh.presets import PRESETS
 
 GATEWAY_DIR = "/run/gateway"
-GATEWAY_PORT = 14150  # of the sandbox's own loopback
+GATEWAY_PORT = 14150  # on the sandbox's own loopback interface
 GATEWAY_URL = f"http://127.0.0.1:{GATEWAY_PORT}"
-FIRST_FREE_PORT = 1024  # an agent may not listen below it
+FIRST_FREE_PORT = 1024  # an agent cannot listen on lower ports
 KNOWS_DIR = "/knows"
 
 _AGENTS = Path(__file__).resolve().parents[1]  # the package `mesh.agents`
@@ -40,7 +40,7 @@ _ADAPTER = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Launch:
-    """A command, the variables that it needs beyond the usual ones, and the paths that it must be able to read."""
+    """A command, its additional environment variables, and the paths that it must be able to read."""
 
     command: tuple[str, ...]
     environment: dict[str, str]
@@ -48,7 +48,11 @@ class Launch:
 
 
 def launch_of(pool: Pool, *, on_image: bool = False) -> Launch:
-    """Return the command that starts an agent of `pool`. On an image, only a coding agent is the lender's program."""
+    """Return the command that starts an agent of `pool`.
+
+    With `on_image`, a coding agent still runs from the lender's files, but any other program must come from the
+    image.
+    """
     command, environment = pool.command, _environment(pool)
     python, seen = ((*lender.python(), *_PYTHON[1:]), lender.inside) if on_image else (_PYTHON, str)
     readable: list[str] = []
@@ -68,13 +72,16 @@ def launch_of(pool: Pool, *, on_image: bool = False) -> Launch:
 
 
 def is_bridged(loopback: str) -> bool:
-    """Return True if the bridge can listen on this port of the lender's loopback inside the sandbox."""
+    """Return True if the bridge can listen inside the sandbox on the port of this loopback address."""
     port = urlsplit(f"//{loopback}").port or 0
     return port >= FIRST_FREE_PORT and port != GATEWAY_PORT
 
 
 def proxy_options(pool: Pool, environment: Mapping[str, str]) -> dict[str, str]:
-    """Return Maven's and Gradle's options from `environment` with the proxy added. They ignore proxy variables."""
+    """Return MAVEN_OPTS and GRADLE_OPTS from `environment`, with the gateway added as their proxy.
+
+    Maven and Gradle ignore the standard proxy environment variables.
+    """
     if not uses_gateway(pool):
         return {}
     options = [f"-D{scheme}.proxyHost=127.0.0.1 -D{scheme}.proxyPort={GATEWAY_PORT}" for scheme in ("http", "https")]
@@ -83,7 +90,7 @@ def proxy_options(pool: Pool, environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def _options(pool: Pool) -> list[str]:
-    """The adapter's options. A conversation moves only between agents of the same name."""
+    """Return the adapter's options. A conversation can move only between agents with the same `--name`."""
     mode = PRESETS[pool.preset].mode if pool.preset else ""
     knows = KNOWS_DIR if pool.knows else ""
     variables = variables_of(PRESETS[pool.preset], pool) if pool.preset else {}
@@ -99,7 +106,7 @@ def _options(pool: Pool) -> list[str]:
 
 
 def _python_files() -> list[str]:
-    """The interpreter and its library, but not all of its prefix: that may be ~/.local."""
+    """Return the paths of the Python interpreter and its libraries. Its whole prefix could be ~/.local."""
     base = os.path.realpath(sys.base_prefix)
     copied = [f"{sys.prefix}/pyvenv.cfg"] if Path(_PYTHON[0]).is_relative_to(sys.prefix) else []
     return [path for path in (_PYTHON[0], f"{base}/lib", f"{base}/{sys.platlibdir}", *copied) if os.path.exists(path)]
@@ -111,7 +118,7 @@ def _environment(pool: Pool) -> dict[str, str]:
         templates |= {"ZENMESH_MODEL_URL": "$url", "ZENMESH_MODEL": "$model", **APIS[pool.model_api].environment}
     if pool.preset:
         templates |= variables_of(PRESETS[pool.preset], pool)
-    if uses_gateway(pool):  # also without allowed hosts: then the gateway can say which one was wanted
+    if uses_gateway(pool):  # even with no allowed hosts, so that the gateway can report which host was requested
         proxy = {"http_proxy": "$url", "https_proxy": "$url", "no_proxy": "127.0.0.1,localhost,::1,0.0.0.0"}
         templates |= proxy | {name.upper(): value for name, value in proxy.items()}
         templates |= {"YARN_HTTP_PROXY": "$url", "YARN_HTTPS_PROXY": "$url"}  # Yarn 2 and later read only these

@@ -1,4 +1,4 @@
-"""Compares a project's requirements with what a pool provides. Local checks get them once the user consents."""
+"""Compares a project's requirements with what a pool provides, and grants them to local checks after consent."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ from zenmesh.project.needs import effect_of, lend_options
 
 
 def lack_in(setup: Setup, project: Project) -> Lack | None:
-    """Return what the sandbox lacks for `project`, if anything. An image brings its own tools. This blocks."""
+    """Return the hosts and tools that `project` requires and the sandbox lacks, or None. This blocks.
+
+    Tools are not checked if the project uses an image, because the image provides them.
+    """
     tools = () if project.image else tuple(tool for tool in project.tools if setup.missing([f"program:{tool}"]))
     hosts = _closed_hosts(setup.pool, project)
     return Lack(hosts, tools) if hosts or tools else None
@@ -35,12 +38,12 @@ def remedy_for(type_: str, lack: Lack) -> str:
 
 
 def request_text(type_: str, lack: Lack) -> str:
-    """Return the message for the lender."""
+    """Return the message that tells the lender about a project's unmet requirements."""
     return f"agents of type {type_}: a project needs {lack}. To allow it: {remedy_for(type_, lack)}"
 
 
 def explained(type_: str, lack: Lack, awaits_consent: bool = False) -> str:
-    """Return the error for the borrower."""
+    """Return the error that tells the borrower about a project's unmet requirements."""
     if awaits_consent:
         remedy = f"run `zenmesh project check --allow` in it. {effect_of(lack.hosts, lack.tools, 'its checks')}"
         return (
@@ -52,10 +55,11 @@ def explained(type_: str, lack: Lack, awaits_consent: bool = False) -> str:
 
 
 def equipped(pool: Pool, project: Project, programs: Sequence[str] = ()) -> Pool:
-    """Return the checker's pool with these programs, the project's hosts, and the user's own mirrors. This blocks.
+    """Return the checker's pool with `programs`, the project's hosts, and the user's mirrors added. This blocks.
 
-    A cloned project must not reach the user's machine or network. IP addresses are therefore dropped, and the gateway
-    rejects names that resolve there. The host of a mirror that the gateway intercepts also stays blocked.
+    A cloned project must not be able to reach the user's machine or local network. Hosts given as IP addresses are
+    therefore dropped, and the gateway rejects names that resolve to private addresses. If the gateway serves a mirror
+    transparently, direct access to the mirror's host stays blocked.
     """
     tools = [*pool.tools, *programs]
     wanted = set(_closed_hosts(pool, project))

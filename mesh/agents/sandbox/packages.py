@@ -1,7 +1,7 @@
 """Configures where package managers in a closed sandbox install, and which indexes they use.
 
-Everything that a task installs or caches is stored under two directories of its home, `KEPT`. It stays in the
-conversation's workspace, and is never transferred with the history.
+Everything that a task installs or caches is stored under the two `KEPT` directories in its home. These directories
+stay in the conversation's workspace on the lender, and are never transferred with the history.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _LOCATIONS = {
     "CONDA_ENVS_PATH": "$share/conda/envs",
     "MAMBA_ROOT_PREFIX": "$share/conda",
 }
-_PROGRAMS = ("$local/bin", "$local/bin/bin", "$share/go/bin", "$share/gem/bin")  # pnpm 11 has the second
+_PROGRAMS = ("$local/bin", "$local/bin/bin", "$share/go/bin", "$share/gem/bin")  # pnpm 11 uses the second
 _INSTALLS = (b"conda/envs", b"gem", b"go/bin", b"pipx/venvs", b"pnpm/global", b"uv/tools")  # the rest are downloads
 _SHARED = {"uv", "pipx", "pnpm", "mise", "rustup", "virtualenv", "man", "doc"} | {
     path.split("/")[1] for path in _LOCATIONS.values() if path.startswith("$share/")
@@ -59,9 +59,9 @@ _SHARED = {"uv", "pipx", "pnpm", "mise", "rustup", "virtualenv", "man", "doc"} |
 
 
 def is_installed(path: bytes) -> bool:
-    """Return True for the top-level paths in a home that contain packages and caches.
+    """Return True if `path`, relative to an agent's home, is a top-level location of packages or caches.
 
-    Agents also keep their sessions in `.local/share` and `.local/state`, so only known names there count.
+    Agents also keep their sessions in `.local/share` and `.local/state`, so only known names in `.local/share` count.
     """
     match os.fsdecode(path).split("/"):
         case [".cache"]:
@@ -74,7 +74,7 @@ def is_installed(path: bytes) -> bool:
 
 
 def installs_in(home: Path) -> list[bytes]:
-    """Return the paths of a home that may hold installed programs and libraries, as opposed to downloads."""
+    """Return the paths in `home` that may contain installed programs and libraries, excluding download caches."""
     local = []
     with suppress(OSError), opened(home) as top, parent_of(top, b".local/") as (inner, _):
         local = [b".local/" + name for name in names_in(inner)]
@@ -97,17 +97,17 @@ def _below(home: Path, template: str) -> str:
 
 
 def index_variables(indexes: Iterable[str]) -> dict[str, str]:
-    """Return the environment variables for a pool's `indexes` ("KIND=URL").
+    """Return the environment variables for a pool's `indexes`, which have the form "KIND=URL".
 
-    The gateway handles PyPI and npm itself.
+    PyPI and npm need no index URL, because the gateway redirects their requests to the mirror.
     """
     urls = dict(index.split("=", 1) for index in indexes)
     variables = {"GOPROXY": hidden(urls["go"])} if "go" in urls else {}  # go.sum has no addresses
-    if "npm" in urls:  # else Corepack fetches Yarn from a host that has no mirrors
+    if "npm" in urls:  # without this, Corepack fetches Yarn from a host that has no mirrors
         variables["COREPACK_NPM_REGISTRY"] = f"https://{NPM}"
     return variables
 
 
 def index_host(index: str) -> str:
-    """The entry of `allow_hosts` that "KIND=URL" needs."""
+    """Return the `allow_hosts` entry that an index of the form "KIND=URL" requires."""
     return urlsplit(index.partition("=")[2]).netloc

@@ -31,8 +31,9 @@ _INTERPRETER = re.compile(r"(python|pypy|node|nodejs|bun|ruby|perl|php|lua|Rscri
 _SCRIPT = re.compile(r"[^-].*\.(py|pyz|js|mjs|cjs|ts|rb|pl|php|lua|R|sh|bash)", re.DOTALL)
 _CODE = ("-c", "-m", "-e", "-r", "--eval")  # interpreter options after which no script file follows
 _PYTHON_OPTIONS = ("-I", "-S") if sys.platform == "linux" else ("-I",)  # elsewhere the fork server imports psutil
-_FORKS_IN_THREADS = "-Wignore::DeprecationWarning"  # its forks take no lock that another thread may hold
-_RUN_BYTE_CODE = (  # Python compiles a script at each start, and keeps 1.6 MB of that memory
+# safe, because its forks take no lock that another thread may hold.
+_FORKS_IN_THREADS = "-Wignore::DeprecationWarning"
+_RUN_BYTE_CODE = (  # run cached bytecode: Python would recompile a script at each start, and retain 1.6 MB of memory
     "import sys; from importlib.machinery import SourceFileLoader; "
     "exec(SourceFileLoader('__main__', sys.argv[1]).get_code('__main__'))"
 )
@@ -46,9 +47,9 @@ class Program:
     command: tuple[str, ...]
     directory: Path
     environment: Mapping[str, str] = field(default_factory=dict)
-    memory: int = 0  # bytes, of it and all that it starts; 0: no limit
-    processes: int = 0  # at one time; 0: no limit
-    disk: int = 0  # bytes of deleted files that it holds open; 0: no limit
+    memory: int = 0  # the limit in bytes for the process and its descendants; 0: no limit
+    processes: int = 0  # the limit on concurrent processes; 0: no limit
+    disk: int = 0  # the limit in bytes on deleted files that it holds open; 0: no limit
     limits: Mapping[str, int] = field(default_factory=dict)  # by name in `resource`: RLIMIT_…
     seccomp: bytes = b""  # a filter of system calls, if the command is bubblewrap
     sandboxed: bool = False  # the command is bubblewrap, with a PID namespace and --die-with-parent
@@ -56,16 +57,16 @@ class Program:
 
 @dataclass(frozen=True, slots=True)
 class Ended:
-    """The exit status of a process, and the cause of its end."""
+    """How a process ended: its exit status, and the reason if it was killed or failed to start."""
 
     status: int  # its exit status, negative for a signal
-    failure: str = ""  # why it was ended from outside, or never began
+    failure: str = ""  # why the process was killed or failed to start
 
     @property
     def killer(self) -> str:
-        """The signal that killed the process.
+        """The name of the signal that killed the process, or "".
 
-        An enclosing shell or sandbox reports a signal as a status above 128.
+        A status above 128 also counts as a signal, because that is how an enclosing shell or sandbox reports one.
         """
         with suppress(ValueError):
             return signal.Signals(-self.status if self.status < 0 else self.status - 128).name
@@ -102,7 +103,7 @@ def obstacle(program: str, *arguments: str) -> str:
         return f"program {program!r} not found"
     if script := _FIRST_LINE.match(_beginning(found)):
         interpreter, from_windows = os.fsdecode(script[1]), script[2]
-        if from_windows:  # its name would end in "\r"
+        if from_windows:  # the interpreter's name would end in "\r"
             return f"{program!r} cannot run because it has Windows line endings: save it with Unix line endings"
         if not interpreter.startswith("-") and "=" not in interpreter and shutil.which(interpreter) is None:
             return (
@@ -140,7 +141,7 @@ class Process:
         os.set_blocking(self._input, False)
 
     def write(self, data: bytes) -> None:
-        """Write to its standard input without waiting. `pump` sends what does not fit."""
+        """Write to the process's stdin without blocking. Data that does not fit is buffered for `pump`."""
         if self._input < 0 or self._closing:
             return
         if not self._unsent:
@@ -155,13 +156,13 @@ class Process:
         return len(self._unsent)
 
     async def send(self, data: bytes) -> None:
-        """Write, and wait until the process has read it or closed its input. Do not call this while `pump` runs."""
+        """Write `data`, and wait until the pipe has accepted it or is closed. Do not call this while `pump` runs."""
         self.write(data)
         while self._unsent and self._input >= 0:
             await self._send_some()
 
     def close_input(self) -> None:
-        """Close its standard input, after all pending data is written."""
+        """Close the process's stdin once all buffered data has been written."""
         self._closing = True
         self._more.set()
 
@@ -203,7 +204,10 @@ class Process:
         await self._order(supervisor.TERM)
 
     async def pause(self) -> bool:
-        """Pause the process and its descendants. Return False if it has ended. Only on Linux, while `wait` runs."""
+        """Pause the process and its descendants. Return False if it has exited.
+
+        This works only on Linux, and only while another task is running `wait`.
+        """
         if not self._stands.is_set():
             await self._order(supervisor.PAUSE)
             await self._stands.wait()
@@ -218,7 +222,7 @@ class Process:
     async def until_active(self) -> None:
         """Wait until the process has used CPU time since the last call.
 
-        Requires a limit, and `wait` to be running.
+        This works only if the process has a resource limit, and while another task is running `wait`.
         """
         if not self._has_run.is_set():
             await self._order(supervisor.WATCH)
@@ -243,7 +247,8 @@ class Process:
         with suppress(trio.BrokenResourceError):
             async for part in self._control:
                 self._told += part
-                while self._told[:1] in (supervisor.PAUSE, supervisor.WATCH):  # no marshalled answer starts so
+                # A marshalled result never starts with these bytes.
+                while self._told[:1] in (supervisor.PAUSE, supervisor.WATCH):
                     if self._told.startswith(supervisor.PAUSE):
                         self.is_paused = True
                         self._stands.set()
@@ -266,23 +271,23 @@ class Process:
 
 
 class Launcher:
-    """Starts agents. Its helper process runs from `open`, or the first start, until `close`."""
+    """Starts agent processes through a fork server, which runs from `open` or the first `start` until `close`."""
 
     def __init__(self) -> None:
         self._fork_server: _ForkServer | None = None
         self._lock = trio.Lock()
 
     async def open(self) -> None:
-        """Start the helper process early, since an upgrade may replace this node's code while it runs.
+        """Start the fork server early, because an upgrade may replace its source while the node is running.
 
-        If that fails, the first `start` tries again.
+        If starting it fails, the first `start` tries again.
         """
         async with self._lock:
             with suppress(OSError):
                 self._fork_server = self._fork_server or await trio.to_thread.run_sync(_start_fork_server)
 
     async def start(self, program: Program) -> Process:
-        """Start a program. A failure to start is reported as its end."""
+        """Start a program. If it fails to start, the error is reported by `Process.wait`."""
         mine, its = socket.socketpair()
         pipes = [os.pipe() for _ in range(3)]
         handles = [pipes[0][0], pipes[1][1], pipes[2][1], its.fileno()]
@@ -317,7 +322,7 @@ class Launcher:
         raise ConnectionError("the agent launcher process exited immediately")
 
     async def close(self) -> None:
-        """Stop starting programs, and wait until every closed process has exited."""
+        """Stop the fork server, and wait until all processes that have been closed have exited."""
         async with self._lock:
             await self._end_fork_server()
 

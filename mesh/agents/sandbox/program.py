@@ -103,17 +103,17 @@ class Setup:
 
     pool: Pool
     sandbox: Sandbox
-    directory: Path  # of all agents
+    directory: Path  # the parent directory of all agents
     shared: Path  # see `write_shared_files`
     knows: Path  # the copy of the lender's project
-    image: Root | None = None  # in place of the lender's system
+    image: Root | None = None  # the image that replaces the lender's system, if any
     env: tuple[str, ...] = ()  # the project's variables, as NAME=VALUE
 
     @property
     def of_project(self) -> object | None:
-        """The borrower's settings for the processes, if any.
+        """The project's image and environment variables, or None if it sets neither.
 
-        With them, the borrower's code may run at process startup.
+        If either is set, the borrower's code may run as soon as a process starts.
         """
         return (self.image, self.env) if self.image or self.env else None
 
@@ -127,16 +127,16 @@ class Setup:
 
     @property
     def keeps(self) -> Retention:
-        """Return which of an agent's directories stay after a task."""
+        """Which of an agent's directories are kept after a task."""
         if keeps_process(self.pool):
             return Retention.WORK
         return Retention.NOTHING if self.pool.runs_code and not self._has_fixed_paths else Retention.TOP
 
     @property
     def stays_warm(self) -> bool:
-        """True if a process may stay alive for the next turn.
+        """Whether a process may stay alive for the next turn.
 
-        Only a closed sandbox stops it replacing its directories.
+        This requires a closed sandbox, because nothing else prevents the process from replacing its directories.
         """
         return bool(self.pool.coding_agent and self.pool.warm_s) and self._closed
 
@@ -157,11 +157,14 @@ class Setup:
         return View(*(top / directory.name for directory in (space.work, space.task, space.out, space.state)))
 
     def launch(self, **changes: Any) -> Launch:
-        """Return the command that starts the pool's program, or that of the pool with these `changes`."""
+        """Return the command that starts the pool's program, with `changes` applied to the pool's settings."""
         return launch_of(replace(self.pool, **changes), on_image=self.image is not None)
 
     def program(self, space: Workspace, variables: Mapping[str, str], command: tuple[str, ...] = ()) -> Program:
-        """Return the program that runs `command`, or the pool's, in the sandbox on `space` with extra `variables`."""
+        """Return the `Program` that runs a command in the sandbox, on the workspace `space`.
+
+        `command` defaults to the pool's command. `variables` are added to the environment.
+        """
         pool, view, launch = self.pool, self.view(space), self.launch()
         real, seen = (space.task, view.task) if pool.mode is Mode.ONCE else (space.work, view.work)
         mounts, environment = self._mounts(space, view), {**self._environment(space, view), **variables}
@@ -211,9 +214,7 @@ class Setup:
 
     @cached_property
     def _links(self) -> dict[Path, Path]:
-        """Return the non-system symlinks through which tools and the pool's program are invoked, with their
-        targets.
-        """
+        """Map each symlink outside the system directories that starts a tool or the pool's program to its target."""
         program = Path(self.pool.command[0])
         is_link = program.is_absolute() and os.path.islink(program) and not is_below(program, SYSTEM)
         return self._tools.links | ({program: Path(os.path.realpath(program))} if is_link else {})
@@ -226,7 +227,7 @@ class Setup:
 
     @cached_property
     def _readable(self) -> list[str]:
-        """The paths to mount read-only beside the system's, without those that lie inside another one."""
+        """The paths to mount read-only in addition to the system directories, with nested paths removed."""
         pool = self.pool
         python = PYTHON if pool.closed or pool.command[0] == sys.executable else ()
         paths = list(dict.fromkeys((*python, *pool.readable, *self._tools.readable, *launch_of(pool).readable)))
@@ -289,14 +290,17 @@ class Setup:
         return environment | launch_of(self.pool).environment
 
     def _chosen(self, own: Mapping[str, str]) -> dict[str, str]:
-        """Return the project's environment variables, except those that point the agent at its model."""
+        """Return the project's environment variables. They cannot override the agent's model and proxy settings."""
         chosen = dict(entry.split("=", 1) for entry in self.env)
         if "PYTHONPATH" in chosen:
             chosen["PYTHONPATH"] += os.pathsep + own["PYTHONPATH"]
         return chosen and chosen | launch_of(self.pool).environment
 
     def _of_image(self, image: Root, own: Mapping[str, str], view: View) -> dict[str, str]:
-        """Return the variables that an image adds to the sandbox's `own`, or that differ from the lender's there."""
+        """Return the environment variables to add or override when running in `image`.
+
+        `own` is the environment that the sandbox would have without an image.
+        """
         of_lender = {name: "" for name in own if name in ("LANGUAGE", "TZ") or name.startswith("LC_")}
         of_lender |= {"LANG": "C.UTF-8", "SHELL": image.shell}  # the image may lack the lender's locale and shell
         added = {name: value for name, value in image.variables.items() if name not in own.keys() - of_lender}
@@ -309,6 +313,6 @@ class Setup:
 def _is_shown(path: str, others: list[str]) -> bool:
     """Return True if `path` is inside one of `others`.
 
-    It then needs no mount, and mounting on a symlink would fail.
+    Such a path needs no mount of its own, and mounting it would fail if it is a symlink.
     """
     return path != "/" and is_below(Path(path).parent, others)

@@ -33,7 +33,7 @@ _APPARMOR = "kernel.apparmor_restrict_unprivileged_userns"
 
 
 def how_to_install(package: str) -> str:
-    """Return "install PACKAGE", with this system's command for that if it is known."""
+    """Return the advice "install PACKAGE", including this system's install command if it is known."""
     try:
         release = platform.freedesktop_os_release()
     except OSError:

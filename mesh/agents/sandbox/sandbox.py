@@ -1,8 +1,8 @@
-"""Builds the options for bubblewrap that limit an agent's view of the machine.
+"""Builds the bubblewrap options that limit an agent's view of the machine.
 
-An open sandbox shows the whole machine, except the node's home, its socket and the key files of its pools. A closed
-one shows the system's programs and what is mounted for the agent. It has no network, and only the agent's own
-directories can be written. Neither shows other processes.
+An *open* sandbox exposes the whole machine, except the node's home, its socket and its pools' key files. A *closed*
+sandbox exposes only the system's programs and the agent's own mounts. It has no network access, and only the agent's
+own directories are writable. Both kinds hide other processes.
 """
 
 from __future__ import annotations
@@ -46,15 +46,16 @@ def wants_closed(pool: Pool) -> bool:
 
 
 def read_only(paths: Iterable[str | Path]) -> list[Mount]:
-    """Mount each of `paths` at its own path."""
+    """Return read-only mounts that expose each of `paths` at the same path inside the sandbox."""
     return [Mount(Path(path), Path(path)) for path in paths]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sandbox:
-    """Starts an agent so that it does not see the files and directories `hidden`.
+    """Isolates agents, and hides the files and directories in `hidden` from them.
 
-    `program` is bubblewrap. Where it is None, agents see all that the node's user may see, and `problem` says why.
+    `program` is the path of bubblewrap. If it is None, agents can access everything that the node's user can, and
+    `problem` explains why there is no sandbox.
     """
 
     program: str | None = None
@@ -69,7 +70,7 @@ class Sandbox:
         return sandbox_remedy(self.problem, is_installed=self.is_installed)
 
     def isolation(self, pool: Pool) -> Isolation:
-        """Return the isolation that the agents of `pool` really get on this machine."""
+        """Return the isolation that the agents of `pool` actually get on this machine."""
         if self.program is None:
             return Isolation.NONE
         return Isolation.CLOSED if wants_closed(pool) else Isolation.OPEN
@@ -82,10 +83,11 @@ class Sandbox:
         root: Sequence[Mount] = (),
         variables: Mapping[str, str] | None = None,
     ) -> tuple[str, ...]:
-        """Return the command prefix that starts a command in `directory` of the pool's sandbox.
+        """Return the command prefix that runs a command in the pool's sandbox, starting in `directory`.
 
-        In a closed one, `root` takes the place of this machine's system. `variables` are set only inside: as its own
-        environment, one such as LD_PRELOAD would act on bubblewrap, outside of the sandbox.
+        In a closed sandbox, the mounts in `root` replace this machine's system directories. `variables` are set only
+        inside the sandbox. They must not be in bubblewrap's own environment, where a variable such as LD_PRELOAD
+        would take effect outside the sandbox.
         """
         if self.program is None:
             return ()
@@ -115,7 +117,7 @@ class Sandbox:
         if closed or pool.memory_mib:  # make each tmpfs read-only: its files would escape the memory limit
             in_memory = [str(path) for path, is_dir in covers.items() if is_dir] + (["/dev", "/"] if closed else [])
             words += [word for path in in_memory for word in ("--remount-ro", path)]
-        if closed and pool.memory_mib and self.limits_namespaces:  # else it could mount a tmpfs of its own
+        if closed and pool.memory_mib and self.limits_namespaces:  # without this, the agent could mount its own tmpfs
             words += _NO_NAMESPACES
         words += [word for name, value in (variables or {}).items() for word in ("--setenv", name, value)]
         return (*words, "--chdir", str(directory), "--")
@@ -145,7 +147,7 @@ def _covers(mounts: Iterable[Mount], hidden: Sequence[Path]) -> Iterator[tuple[P
 
 
 def _open() -> list[str]:
-    """Return the options that show the whole machine. The agent cannot remove the mounts that hide parts of it."""
+    """Return the options for an open sandbox. They prevent the agent from unmounting what hides secret paths."""
     drops = ["--cap-drop", "CAP_SYS_ADMIN", "--cap-drop", "CAP_SYS_PTRACE"]
     return ["--dev-bind", "/", "/", "--unshare-pid", "--proc", "/proc", *drops]
 
@@ -158,7 +160,7 @@ def _closed() -> list[str]:
 
 
 def _gpus() -> list[str]:
-    """The devices of NVIDIA's and AMD's GPUs, and /sys, in which their libraries look for them."""
+    """Return the options that expose NVIDIA and AMD GPU devices, and /sys, where GPU libraries discover them."""
     devices = (*map(str, Path("/dev").glob("nvidia*")), "/dev/kfd", "/dev/dri")
     return ["--ro-bind-try", "/sys", "/sys", *(word for path in devices for word in ("--dev-bind-try", path, path))]
 

@@ -1,13 +1,16 @@
-"""The system calls that are blocked in a closed sandbox, as a filter for bubblewrap's --seccomp.
+"""The seccomp filter for a closed sandbox, in the format of bubblewrap's --seccomp. It blocks these system calls:
 
-- Keyrings: no namespace hides the keys of the lender's session, such as Kerberos tickets.
-- Preallocation: one call could fill the node's disk between two measurements. The C library then writes instead.
-- Exchanging the blocks of two files: it changes their contents and no ctime, by which a kept tree is checked.
-- io_uring: it can preallocate, and its operations bypass this filter.
-- Sockets, except the families that programs need and a network namespace confines. It does not confine AF_VSOCK, for
-  one, which leads from a virtual machine to its host.
+- Keyrings, because no namespace hides the keys of the lender's session, such as Kerberos tickets.
+- Preallocation, because one call could fill the node's disk between two measurements. The C library falls back to
+  ordinary writes.
+- Exchanging the blocks of two files, because this changes their contents without updating the ctime, which is used to
+  detect modifications in a cached tree.
+- io_uring, because it can preallocate, and its operations bypass this filter.
+- Sockets, except in the address families that programs need and that a network namespace isolates. For example, a
+  namespace does not isolate AF_VSOCK, which connects a virtual machine to its host.
 
-The errors are those of a system without these features. On other processors nothing is filtered.
+A blocked call fails with the same error as on a system without that feature. On unsupported CPU architectures,
+nothing is filtered.
 """
 
 from __future__ import annotations
@@ -26,10 +29,10 @@ _CALLS = {  # by AUDIT_ARCH: the numbers of socket, socketpair, ioctl, fallocate
     0x40000028: (281, 288, 54, 352, 309, 310, 311),  # arm
 }
 _FAMILIES = (1, 2, 10, 16)  # AF_UNIX, AF_INET, AF_INET6 and AF_NETLINK
-_SOCKETCALL = 102  # i386's older way to all calls on sockets. A filter cannot read the family there
+_SOCKETCALL = 102  # i386's legacy multiplexer for socket calls; a filter cannot read its address family argument
 _MAKING_SOCKETS = (1, 8)  # its SYS_SOCKET and SYS_SOCKETPAIR
 _IO_URING_SETUP = 425
-_X32 = 0x40000000  # from here on, x86-64 has second numbers for its calls
+_X32 = 0x40000000  # x32 ABI system call numbers start here
 _PREALLOCATING = (0x5828, 0x582A, 0x5839)  # FS_IOC_RESVSP, RESVSP64 and ZERO_RANGE, without size and direction
 _EXCHANGING = (0x660F, 0x586D, 0xF509)  # EXT4_IOC_MOVE_EXT, XFS_IOC_SWAPEXT and F2FS_IOC_MOVE_RANGE, likewise
 
@@ -74,7 +77,7 @@ def _step(code: int, value: int) -> bytes:
 
 
 def _when(value: int, *steps: bytes, test: int = _IF_EQUAL) -> bytes:
-    """Skip `steps` unless the loaded word passes the test against `value`."""
+    """Return BPF instructions that run `steps` only if the loaded word passes `test` against `value`."""
     body = b"".join(steps)
     return _STEP.pack(test, 0, len(body) // _STEP.size, value) + body
 

@@ -1,11 +1,12 @@
 """Writes the package manager and git settings that normally live in a user's home, as the sandbox's system settings.
 
-The project's own files therefore take precedence, except for a `.yarnrc`. The settings come from three sources:
+Because they are system settings, the project's own files take precedence, except for a `.yarnrc`. There are three
+kinds:
 
-- A lock file reveals the settings that it was created with. Teams keep those in each member's home. Without them,
-  one `uv add` would move every package to the public index.
-- The lender's extra indexes are included if their hosts are allowed, without passwords or tokens.
-- The sandbox has no SSH key, so git fetches from allowed hosts over HTTPS.
+- Settings inferred from the project's lock files. Teams usually keep these in each developer's home. Without them,
+  a single `uv add` would move every package to the public index.
+- The lender's extra indexes, if their hosts are allowed. Passwords and tokens are removed.
+- URL rewrites that make git fetch from allowed hosts over HTTPS, because the sandbox has no SSH key.
 """
 
 from __future__ import annotations
@@ -27,17 +28,18 @@ from mesh.protocol.agent_io import Pool
 from zenmesh.files.trees.disk import READ, opened, parent_of
 
 DIRECTORY = "settings"  # beside the sockets, where the agent cannot write
-YARNRC = Path("/etc/yarnrc")  # a link to the file of that name: each variable of Yarn 1 is an error for Yarn 2
+# A symlink to the generated file; environment variables would not work, since Yarn 2 rejects Yarn 1's.
+YARNRC = Path("/etc/yarnrc")
 MAX_BYTES = 32 << 20  # the most that is read from one file
-MAX_LOCKS = 16  # of one kind
-MAX_PROJECTS = 100  # in one workspace of uv
+MAX_LOCKS = 16  # per kind of lock file
+MAX_PROJECTS = 100  # per uv workspace
 
-_ENDINGS = b".lock", b".toml", b".json"  # of all files that are read
+_ENDINGS = b".lock", b".toml", b".json"  # the suffixes of all files that are read
 _URL = r"https?://[\w.:/%~+@\[\]-]+"
 _REGISTRY = re.compile(rf'^source = {{ registry = "({_URL})" }}', re.MULTILINE | re.ASCII)
 _OPTIONS = re.compile(r"^\[options]\r?\n((?:[a-z].*\n)+)", re.MULTILINE)
 _OPTION = re.compile(r'^([a-z-]+) = ("[\w:.+ -]+")', re.MULTILINE | re.ASCII)
-_UV_NAMES = {  # of an option in a lock file, and in uv.toml. A later one replaces an earlier one
+_UV_NAMES = {  # maps lock file options to their uv.toml names; later entries take precedence
     "resolution-mode": "resolution",
     "prerelease-mode": "prerelease",
     "fork-strategy": "fork-strategy",
@@ -58,7 +60,10 @@ def settings_variables(beside: str) -> dict[str, str]:
 
 
 def write_settings(sockets: Path, task: Path, paths: Collection[bytes], pool: Pool) -> None:
-    """Write the files for a task of `pool` with these `paths`. This blocks. Raises OSError."""
+    """Write the settings files for a task of `pool`, whose repository contains `paths`.
+
+    This blocks, and raises OSError.
+    """
     paths = [path for path in paths if path.endswith(_ENDINGS)]  # one pass over a large repository
     texts = {
         "uv/uv.toml": _uv(task, paths),
@@ -71,14 +76,15 @@ def write_settings(sockets: Path, task: Path, paths: Collection[bytes], pool: Po
         file = sockets / DIRECTORY / name
         file.parent.mkdir(parents=True, exist_ok=True)
         file.unlink(missing_ok=True)
-        if text := "".join(f"{line}\n" for line in lines):  # an empty file would hide that of an image
+        if text := "".join(f"{line}\n" for line in lines):  # an empty file would hide an image's own file
             file.write_text(text, "utf-8")
 
 
 def _uv(task: Path, paths: Collection[bytes]) -> Iterator[str]:
     locks = _texts(task, paths, (b"uv.lock",), MAX_LOCKS)
     nearest = next(locks, "")
-    lock = next(filter(_REGISTRY.search, chain([nearest], locks)), nearest)  # one without packages shows no index
+    # A lock file without packages names no index.
+    lock = next(filter(_REGISTRY.search, chain([nearest], locks)), nearest)
     options = dict(_OPTION.findall("".join(_OPTIONS.findall(lock))))
     settings = {name: options[locked] for locked, name in _UV_NAMES.items() if locked in options}
     yield from (f"{name} = {value}" for name, value in settings.items())
@@ -103,7 +109,11 @@ def _npm(task: Path, paths: Collection[bytes], pool: Pool) -> Iterator[str]:
 
 
 def _yarn(task: Path, paths: Collection[bytes], pool: Pool) -> Iterator[str]:
-    """Yield Yarn 1's settings. It reads only options from the system file, so one option points back at that file."""
+    """Yield the lines of Yarn 1's system settings file.
+
+    Yarn 1 reads only command-line options from that file, so the first line is an option that loads the same file
+    again as a regular yarnrc.
+    """
     if settings := _registries(_texts(task, paths, (b"yarn.lock",), MAX_LOCKS), pool):
         yield f'--use-yarnrc "{YARNRC}"'
         yield from (f'"{name}" "{url}"' for name, url in settings.items())
@@ -116,13 +126,13 @@ def _registries(locks: Iterable[str], pool: Pool) -> dict[str, str]:
         for (url, scope), _ in Counter(_TARBALL.findall(lock)).most_common():
             locked.setdefault(f"{scope}:registry" if scope else "registry", url)
     mirror = mirrors_in(pool.indexes).get("npm", "").rstrip("/") + "/"
-    if mirror in locked.values():  # the project may have had only packages with a scope so far
+    if mirror in locked.values():  # so far, the project may have used only scoped packages
         locked.setdefault("registry", mirror)
     return {name: url for name, url in locked.items() if not _is_public("npm", url)}
 
 
 def _git(hosts: Collection[str]) -> Iterator[str]:
-    yield "[include]\npath = /etc/gitconfig"  # of an image
+    yield "[include]\npath = /etc/gitconfig"  # an image's own git configuration
     for host in sorted(filter(None, names_for(443, hosts))):
         yield f'[url "https://{host}/"]'
         yield from (
@@ -133,7 +143,7 @@ def _git(hosts: Collection[str]) -> Iterator[str]:
 def _is_public(kind: str, url: str) -> bool:
     with suppress(ValueError):
         return is_public(kind, url)
-    return True  # no program could use it
+    return True  # treat a malformed URL as public, so that it is omitted
 
 
 def _texts(task: Path, paths: Collection[bytes], names: tuple[bytes, ...], most: int) -> Iterator[str]:

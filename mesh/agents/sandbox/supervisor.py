@@ -55,10 +55,10 @@ _SUBREAPER = 36  # PR_SET_CHILD_SUBREAPER
 _SUBREAPS = sys.platform == "linux"
 _MANY = 1 << 16  # the assumed number of descriptors if there is no limit
 _NICE = 5  # the node has priority, or its peers would consider it dead
-_IDLE_LOOK_S = 15.0  # between checks of an agent that waits: a process outside may write to its files, or delete one
+_IDLE_LOOK_S = 15.0  # the interval between checks of an idle agent, whose files another process may still change
 _PAUSED_LOOK_S = 1.0
 _EXIT_LOOK_S = 0.01  # no signal tells the fork server that its last thread has ended
-_PAUSE_S = 8.0  # for all processes to stop. One that syncs a file to a busy disk stops only afterwards
+_PAUSE_S = 8.0  # the time allowed for all processes to stop; one that is syncing to a busy disk stops only afterwards
 _STILL = (b"T", b"t", b"Z", b"X")  # states in /proc
 
 
@@ -106,7 +106,7 @@ def main() -> None:
 
 
 def _receive(node: socket.socket) -> tuple[bytes, list[int]]:
-    """Receive the byte and the file descriptors for the next agent. There are none when the node has gone."""
+    """Receive the start byte and file descriptors for the next agent. Both are empty if the node has exited."""
     private = getattr(socket, "MSG_CMSG_CLOEXEC", 0)  # another thread may be starting another agent
     size = array.array("i").itemsize
     with contextlib.suppress(ConnectionError):
@@ -124,7 +124,7 @@ def _receive(node: socket.socket) -> tuple[bytes, list[int]]:
 
 
 class _Tree:
-    """The processes of one agent: all that are below this process."""
+    """The process tree of one agent, which consists of all descendants of this supervisor process."""
 
     def __init__(self, wake: int) -> None:
         self.agent = 0
@@ -132,7 +132,7 @@ class _Tree:
         self._look_at = _next_look()
 
     def start(self, order: dict[str, object], streams: list[int]) -> str:
-        """Fork the agent. Return why it could not be started, if so."""
+        """Fork and exec the agent. Return the reason if it could not be started, or ""."""
         reading, writing = os.pipe()  # closed by a successful exec
         with FileIO(reading) as failure:
             with FileIO(writing, "w"):
@@ -151,7 +151,7 @@ class _Tree:
     def wait(self, control: int, activity: _Activity) -> tuple[list[int], bool]:
         """Wait for `wake`, `control` or the next resource check.
 
-        Return what is readable, and whether a check is due.
+        Return the readable file descriptors, and whether a resource check is due.
         """
         ready = _wait([self.wake, control], max(0, self._look_at - time.monotonic()))
         if is_due := time.monotonic() >= self._look_at:
@@ -164,7 +164,10 @@ class _Tree:
         return _reap()[0].get(self.agent)
 
     def end(self) -> int:
-        """Kill all processes, and wait until they have exited. Return the agent's status, unless `status` did."""
+        """Kill all of the agent's processes, and wait for them to exit.
+
+        Return the agent's exit status, which is accurate only if `status` has not already reaped the agent.
+        """
         return _end_all(self.agent).get(self.agent, -signal.SIGKILL)
 
     def _fork(self) -> int:
@@ -176,7 +179,7 @@ class _Tree:
 
 
 class _Sandbox(_Tree):
-    """The processes of one agent in bubblewrap. The main thread reaps bubblewrap, and kills what it leaves."""
+    """The processes of one agent in bubblewrap. The main thread reaps bubblewrap, and kills any orphans."""
 
     lock = threading.Lock()  # without it, the main thread could take a new child for an orphan
     running: dict[int, _Sandbox] = {}  # noqa: RUF012  # `typing` would take a megabyte
@@ -253,7 +256,7 @@ class _Activity:
         return self._is_unchanged(self._read_clocks())
 
     def may_have_run(self) -> bool:
-        """Return False if no process has run since the last call. Else bring `processes` up to date."""
+        """Return True, and refresh `processes`, if any process may have run since the last call."""
         if self._is_unchanged(clocks := self._read_clocks()):
             return False
         known, self.processes = self.processes, self._tree.processes()  # after the clocks, so that no fork is missed
@@ -271,9 +274,10 @@ class _Activity:
 
 
 class _Alarms:
-    """One thread that wakes the supervisors of the sandboxes that have run.
+    """A thread that wakes a sandbox's supervisor when the sandbox has used CPU time.
 
-    It reads only clocks. Each supervisor reads /proc itself, so an agent that is slow to measure delays no other.
+    This thread reads only CPU clocks. Each supervisor reads /proc itself, so an agent that is slow to measure does
+    not delay the checks of other agents.
     """
 
     def __init__(self) -> None:
@@ -310,12 +314,15 @@ _ALARMS = _Alarms()
 
 
 def _next_look() -> float:
-    """Return the time of the next resource check. All supervisors share it, so the CPU wakes only once."""
+    """Return the time of the next resource check. It is the same for all supervisors, to minimize CPU wakeups."""
     return (time.monotonic() // LOOK_S + 1) * LOOK_S
 
 
 def _supervise_in_fork(handles: list[int]) -> int:
-    """Fork a supervisor and return its process ID, or 0 on failure. Close `handles`, except the socket on success."""
+    """Fork a supervisor, and return its process ID, or 0 on failure.
+
+    This closes `handles` in the current process, except that the control socket stays open on success.
+    """
     try:
         child = os.fork()
     except OSError as error:
@@ -338,7 +345,7 @@ def _supervise_in_fork(handles: list[int]) -> int:
 
 
 def _supervise_in_thread(handles: list[int]) -> list[threading.Thread]:
-    """Start a supervisor thread that owns `handles`. Return the thread, if one could be created."""
+    """Start a supervisor thread that owns `handles`. Return it in a list, which is empty on failure."""
     own: list[int] = []
 
     def supervise() -> None:
@@ -358,16 +365,17 @@ def _supervise_in_thread(handles: list[int]) -> list[threading.Thread]:
 
 
 def _refuse(handles: list[int], error: Exception) -> None:
-    """Fail one start. The fork server must keep running, since the other sandboxes would die with it."""
+    """Report that one agent failed to start. The fork server must not crash, or all sandboxes would die with it."""
     with contextlib.suppress(OSError):
         os.write(handles[-1], marshal.dumps({"status": 127, "failure": _cannot_start(error)}))
     _close(handles)
 
 
 def _supervise(tree: _Tree, handles: list[int]) -> None:
-    """Start the agent, wait until all its processes have exited, and answer. This closes `handles`.
+    """Start the agent, wait for all its processes to exit, and report the result to the node. Closes `handles`.
 
-    `status` is its exit status, negative for a signal. `failure` says why it was ended or never began.
+    In the report, `status` is the agent's exit status, which is negative for a signal. `failure` explains why the
+    agent was killed or failed to start.
     """
     with socket.socket(fileno=handles.pop()) as control:
         try:
@@ -389,7 +397,10 @@ def _supervise(tree: _Tree, handles: list[int]) -> None:
 
 
 def _watch(tree: _Tree, control: socket.socket, quota: dict[str, int]) -> tuple[int | None, str]:
-    """Follow the node's orders and enforce the limits. Return the agent's exit status, or why it must end."""
+    """Execute the node's orders and enforce the limits until the agent exits or must be killed.
+
+    Return the agent's exit status if it exited, and the reason if it must be killed.
+    """
     activity, is_limited = _Activity(tree), any(quota.values())
     status, failure, is_asked, has_run = None, "", False, False
     while status is None and not failure:
@@ -467,7 +478,7 @@ def _word(control: socket.socket) -> bytes:
 
 
 def _pause(tree: _Tree, control: socket.socket) -> str:
-    """Keep the agent stopped until the node sends RESUME. Return "" then, or else why the agent must end."""
+    """Keep the agent stopped until the node sends RESUME. Return "", or the reason why it must be killed."""
     deadline, before = time.monotonic() + _PAUSE_S, None
     while (still := _stand_still(tree)) is None or still != before:  # one scan may miss a process being forked
         if time.monotonic() > deadline:
@@ -490,7 +501,7 @@ def _pause(tree: _Tree, control: socket.socket) -> str:
 
 
 def _stand_still(tree: _Tree) -> dict[int, list[bytes]] | None:
-    """Return the CPU times and the state of each process, or None if a thread is not stopped."""
+    """Return the state and CPU times of each process, or None if any thread is still running."""
     found = {}
     for process in tree.processes():
         threads = (_stat(f"/proc/{process}/task/{thread}") for thread in _listed(f"/proc/{process}/task"))
@@ -502,12 +513,12 @@ def _stand_still(tree: _Tree) -> dict[int, list[bytes]] | None:
 
 
 def _stat(directory: str) -> list[bytes]:
-    """Return a process's fields of proc_pid_stat(5) from the state on, or [] if the process has ended."""
+    """Return a process's /proc stat fields, starting with its state, or [] if the process has exited."""
     return _read(f"{directory}/stat").rpartition(b")")[2].split()
 
 
 def _read(path: str) -> bytes:
-    """Return a file of /proc, or nothing if its process has ended."""
+    """Return the contents of a /proc file, or b"" if its process has exited."""
     try:
         handle = os.open(path, os.O_RDONLY)  # a file object would nearly double the system calls
         try:
@@ -544,7 +555,10 @@ def _end_all(agent: int) -> dict[int, int]:
 
 
 def _ask_to_end(agent: int) -> None:
-    """Send SIGTERM to the agent and its descendants. Skip bubblewrap, whose exit would kill them all immediately."""
+    """Send SIGTERM to the agent and its descendants.
+
+    Bubblewrap is skipped, because its exit would immediately kill all processes in the sandbox.
+    """
     for process in [agent, *_descendants(agent)]:
         if not _is_sandbox(process):
             with contextlib.suppress(OSError):
@@ -585,7 +599,10 @@ def _descendants(process: int) -> list[int]:
 
 
 def _children(process: int) -> list[int]:
-    """Return the children of a process. Some may be missing while others exit, so repeat until there are none."""
+    """Return a process's children.
+
+    The list may be incomplete while children are exiting, so callers must repeat the call until it is empty.
+    """
     children: list[int] = []
     if not _SUBREAPS:
         import psutil
@@ -610,7 +627,8 @@ def _listed(directory: str) -> list[str]:
 
 def _excess(tree: list[int], memory: int, processes: int, disk: int) -> str:
     """Describe the limit that the agent has exceeded, if any. A limit of 0 means no limit."""
-    if 0 < processes < len(tree) and len(tree) - sum(map(_is_sandbox, tree[:2])) > processes:  # bubblewrap takes two
+    # Two of the processes are bubblewrap's.
+    if 0 < processes < len(tree) and len(tree) - sum(map(_is_sandbox, tree[:2])) > processes:
         return f"it ran more than {processes} processes"
     tree = [_living_thread(process) for process in tree]
     in_memory, on_disk = _unnamed_files(tree) if memory or disk else (0, 0)
@@ -625,14 +643,17 @@ def _excess(tree: list[int], memory: int, processes: int, disk: int) -> str:
 
 
 def _living_thread(process: int) -> int:
-    """Return a live thread's ID. After the main thread ends, /proc shows memory and files only under the others."""
+    """Return the ID of one of the process's live threads.
+
+    After the main thread exits, /proc shows the process's memory and files only under its other threads.
+    """
     if os.path.exists(f"/proc/{process}/root"):
         return process
     return next((int(thread) for thread in _listed(f"/proc/{process}/task") if int(thread) != process), process)
 
 
 def _memory_of(process: int) -> tuple[int, int]:
-    """Return the bytes of a process's private memory, and of its share of shared memory."""
+    """Return a process's private memory and its proportional share of shared memory, in bytes."""
     if not _SUBREAPS:
         import psutil
 
@@ -646,13 +667,13 @@ def _memory_of(process: int) -> tuple[int, int]:
 
 
 def _size(text: bytes, name: bytes, default: int = 0) -> int:
-    """Return the bytes in the line `name: N kB` of a file of /proc."""
+    """Parse the line `name: N kB` in the text of a /proc file, and return the size in bytes."""
     rest = text.partition(b"\n%s:" % name)[2]
     return int(rest.split(None, 1)[0]) << 10 if rest else default
 
 
 def _unnamed_files(processes: list[int]) -> tuple[int, int]:
-    """Return the bytes of open files that no directory lists: those in memory (memfd), and deleted ones on disk."""
+    """Return the total sizes of the processes' open memfd files, and of their open but deleted disk files."""
     in_memory: dict[int, int] = {}  # by inode
     on_disk: dict[int, int] = {}
     for process in processes:
@@ -669,7 +690,7 @@ def _unnamed_files(processes: list[int]) -> tuple[int, int]:
 
 
 def _wake_on_child() -> int:
-    """A descriptor that can be read once a child has ended."""
+    """Return a file descriptor that becomes readable when a child process exits."""
     reading, writing = os.pipe()
     os.set_blocking(reading, False)
     os.set_blocking(writing, False)

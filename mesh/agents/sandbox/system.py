@@ -1,8 +1,8 @@
-"""The parts of the system that a closed sandbox shows: its programs, and the settings that they need.
+"""The parts of the system that a closed sandbox exposes: its programs, and the settings that they need.
 
-Settings are named one by one, because files that all local users may read still hold tokens: pip.conf, npmrc,
-gitconfig, environment, Maven's settings.xml. Among those that are named, a file that not every user may read is
-hidden. /etc/profile is left out too: it would replace the PATH in each login shell.
+Settings files are listed individually, because even world-readable files may contain tokens: for example pip.conf,
+npmrc, gitconfig, environment and Maven's settings.xml. A listed file is still hidden if it is not world-readable.
+/etc/profile is omitted too, because it would replace the PATH in each login shell.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ _KEYS = ("/etc/ssl/private", "/etc/pki/tls/private")
 
 
 def closed_path() -> list[str]:
-    """Return the directories of the node's PATH as a closed sandbox finds them, and then the system's default ones.
+    """Return the PATH for a closed sandbox: the node's PATH, followed by the system's default directories.
 
-    A link into the system's programs, such as ~/.nix-profile/bin, is replaced by its target.
+    A symlink into the system directories, such as ~/.nix-profile/bin, is replaced by its target.
     """
     shown = tuple(f"{top}/" for top in SYSTEM)
 
@@ -75,7 +75,10 @@ def settings(root: str = "") -> list[str]:
 
 
 def secrets(shown: Iterable[str], root: str = "") -> Iterator[Path]:
-    """Yield what must be hidden among the paths of /etc that are `shown`."""
+    """Yield the paths to hide: private key directories, and anything in `shown` under /etc that is private.
+
+    A path is private if it is not world-readable.
+    """
     yield from (Path(root + path) for path in _KEYS if os.path.exists(root + path))
     for path in shown:
         if path.startswith(f"{root}/etc/") and path != f"{root}/etc/alternatives":  # only links, and slow to scan

@@ -1,7 +1,7 @@
 """Resolves a command name to the program that the user's shell would run.
 
-A version manager's shim needs the manager's settings and writes to its directory. The manager is therefore queried
-once, and the pool uses the program that it selects.
+A version manager's shim does not work in the sandbox, because it reads the manager's settings and writes to its
+directory. The manager is therefore queried once, and the pool uses the program that the manager selects.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def _find(name: str) -> str:
 
 
 def _manager(program: Path) -> str:
-    """Return the version manager if `program` is its shim, else "". All these managers support `which NAME`."""
+    """Return the version manager's path if `program` is a shim, or "". Each such manager supports `which NAME`."""
     real, rustup = program.resolve(), program.with_name("rustup")
     if program != rustup and rustup.exists() and real.samefile(rustup):
         return str(rustup)

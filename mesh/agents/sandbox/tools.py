@@ -1,13 +1,14 @@
-"""Finds the files that a closed sandbox must show, so that a program outside of the system runs in it.
+"""Finds the files that a closed sandbox must expose to run a program that is not in the system directories.
 
-A pool names each tool by its path. The rest follows from the files around it, and no program is asked:
+A pool specifies each tool by its path. The other required files are inferred from the surrounding directories,
+without running any program:
 
-- A program in the `bin` of an installation of its own, such as a Rust toolchain, one Python of pyenv or one Node.js
-  of nvm, comes with the parts of that installation that hold code. Its `etc`, its rc files and all above it stay
-  hidden: that is where package managers keep tokens.
-- A venv's `activate` scripts stay hidden too: people add their keys to them.
-- A program in a directory that many share, such as ~/.local/bin or ~/.cargo/bin, comes alone.
-- The target of a link, the interpreter of a script and the Python of a venv are found by the same rules.
+- If a program is in the `bin` directory of a dedicated installation, such as a Rust toolchain, a pyenv Python or an
+  nvm Node.js, the installation's code directories are exposed too. Its `etc`, its rc files and its parent directories
+  stay hidden, because package managers store tokens there.
+- A venv's `activate` scripts also stay hidden, because people add API keys to them.
+- If a program is in a shared directory, such as ~/.local/bin or ~/.cargo/bin, only the program itself is exposed.
+- The same rules apply to a symlink's target, a script's interpreter and a venv's Python.
 """
 
 from __future__ import annotations
@@ -50,11 +51,12 @@ class ToolMounts:
     links: dict[Path, Path] = field(default_factory=dict)
     path: list[str] = field(default_factory=list)
     variables: dict[str, str] = field(default_factory=dict)
-    places: list[str] = field(default_factory=list)  # for people: the installations and single files of `readable`
+    # The installations and individual files in `readable`, for display to the user.
+    places: list[str] = field(default_factory=list)
 
 
 def needs_of(tools: Iterable[str], readable: Iterable[str] = ()) -> ToolMounts:
-    """Return what the sandbox needs to run `tools`. If two provide a program of the same name, the first wins."""
+    """Return the mounts that the sandbox needs to run `tools`. If program names clash, the earlier tool wins."""
     needs = ToolMounts()
     seen: set[Path] = set()
     of_system: list[Path] = []  # their directories come last, or all of the system would shadow later tools
@@ -75,12 +77,12 @@ def needs_of(tools: Iterable[str], readable: Iterable[str] = ()) -> ToolMounts:
 
 
 def is_environment(directory: str | Path) -> bool:
-    """Return True for a venv or a conda environment. It has the packages of some project, which may be private."""
+    """Return True for a venv or conda environment, which may contain a project's private packages."""
     return any(os.path.exists(Path(directory, mark)) for mark in ("pyvenv.cfg", "conda-meta"))
 
 
 def activation_scripts(readable: Iterable[str]) -> Iterator[Path]:
-    """Yield the scripts in the bin/ of each venv among these paths."""
+    """Yield the activation scripts and `.env` files in each venv `bin` directory in `readable`."""
     for directory in map(Path, readable):
         if directory.name == "bin" and os.path.exists(directory.with_name("pyvenv.cfg")):
             with suppress(OSError):
@@ -88,7 +90,7 @@ def activation_scripts(readable: Iterable[str]) -> Iterator[Path]:
 
 
 def rustup_home(paths: Iterable[str]) -> str:
-    """The first of `paths` that holds the toolchains of rustup, if any does."""
+    """Return the first of `paths` that is a rustup home directory, or ""."""
     marks = ("toolchains", "settings.toml")
     return next((path for path in paths if all(os.path.exists(f"{path}/{mark}") for mark in marks)), "")
 
@@ -128,7 +130,8 @@ def _leads_to(program: Path) -> Iterator[Path]:
     with suppress(OSError, UnicodeDecodeError):
         if home := _VENV_HOME.search((program.parent.parent / "pyvenv.cfg").read_text()):
             yield Path(home[1].strip(), "python3")
-        yield program.parent / "python"  # uv and pip start it from a script of sh if its path is long
+        # If the interpreter's path is long, uv and pip start it through an `sh` script.
+        yield program.parent / "python"
 
 
 def _installation(program: Path) -> Iterator[Path]:

@@ -110,10 +110,10 @@ finish $?
 def around(
     services: Sequence[Service], directory: Path, home: Path, files: Path, *, is_setup: bool, shares_ports: bool
 ) -> tuple[str, ...]:
-    """Return the prefix that runs a command with `services`, which start in this order. Empty if none is needed.
+    """Return the command prefix that starts `services` in order around a command, or () if none is needed.
 
-    They run in `files`, and their data and logs go to `directory`. All paths are as the sandbox sees them.
-    With `shares_ports`, they have the network of the machine.
+    The services run in the directory `files`, and store their data and logs in `directory`. All paths are sandbox
+    paths. `shares_ports` means that the services use the machine's network rather than an isolated one.
     """
     chosen = [one for one in services if not (is_setup and one.after_setup)]
     words = [

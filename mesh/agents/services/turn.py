@@ -10,21 +10,21 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import NamedTuple
 
-STOP_S = 3.0  # less than the node gives a turn to end
+STOP_S = 3.0  # shorter than the time that the node gives a turn to stop
 MAX_OUTPUT = 8000  # bytes
 _UNTIL_CLOSED = ("sh", "-c", "echo ready; read -r _")
 
 
 class Started(NamedTuple):
-    """The services of a turn."""
+    """The result of starting a turn's services."""
 
-    pid: int  # all their processes descend from it
+    pid: int  # the ancestor of all service processes
     failure: str  # the log of the service that did not become ready; empty if all are ready
 
 
 @asynccontextmanager
 async def running(prefix: Sequence[str], directory: str) -> AsyncIterator[Started]:
-    """Start the services of a `prefix` from `script.py`, wait until they are ready, and stop them after the block."""
+    """Run the services during this block, which starts once they are ready. `prefix` comes from `script.around`."""
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
         *prefix, *_UNTIL_CLOSED, stdin=pipe, stdout=pipe, stderr=pipe, cwd=directory, start_new_session=True
@@ -44,7 +44,7 @@ async def running(prefix: Sequence[str], directory: str) -> AsyncIterator[Starte
 
 
 async def _pass_on(reports: asyncio.StreamReader) -> str:
-    """Copy the script's reports to standard error, which the borrower sees. Return the last part."""
+    """Copy the script's reports to standard error, which the borrower sees. Return the end of that output."""
     tail = b""
     while part := await reports.read(MAX_OUTPUT):
         sys.stderr.buffer.write(part)

@@ -1,7 +1,8 @@
 """Distinguishes a change that only adds tests from one that may weaken existing tests.
 
-The new tests are removed from a file based on their indentation, and the remainder must equal the original. When in
-doubt, the file counts as changed. This is a hint for the reviewer, not a proof, since a new test can run any code.
+The new tests are located by indentation and removed from the file. What remains must equal the original file. When in
+doubt, the file counts as changed. The result is a hint for the reviewer, not a proof, since a new test can run any
+code.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def _split(text: str) -> tuple[set[tuple[str, ...]], list[str]]:
 
 
 def _imported(statement: str) -> Iterator[tuple[str, ...]]:
-    """Yield the words of each item of an import: first its source, and last the name that it gets."""
+    """Yield a tuple for each item in an import statement, starting with its source and ending with its bound name."""
     source = " ".join(_SOURCE.findall(statement))
     for item in re.split(r"[,\n]", _SOURCE.sub("", statement)):
         if words := [word for word in re.findall(r"\w+|\*", item) if word != "import"]:
@@ -67,7 +68,10 @@ def _imported(statement: str) -> Iterator[tuple[str, ...]]:
 
 
 def _without_new_tests(lines: list[str], known: set[str]) -> list[str]:
-    """Remove each test with its annotations, unless its name already exists: it would then replace the old test."""
+    """Return `lines` without the new tests and their annotations.
+
+    A test whose name is in `known` is kept, because it would replace the existing test of that name.
+    """
     kept: list[str] = []
     annotated: dict[int, int] = {}  # by indentation: where in `kept` the annotations of the next statement begin
     cutting = None  # the indentation of the test that is cut out
@@ -89,5 +93,5 @@ def _without_new_tests(lines: list[str], known: set[str]) -> list[str]:
 
 
 def _name(line: str) -> str:
-    """Return the name of the test that a line begins, or ""."""
+    """Return the name of the test that starts on this line, or ""."""
     return "".join(found.groups("")) if (found := _TEST.match(line)) else ""

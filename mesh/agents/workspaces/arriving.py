@@ -16,7 +16,10 @@ _LOOK_S = 0.01
 
 @dataclass(frozen=True)
 class ArrivingChunks:
-    """A store whose `get` waits for a missing chunk, until the file `flag` is removed. Another process can use it."""
+    """A chunk store whose `get` waits for missing chunks to arrive, as long as the file `flag` exists.
+
+    Because the signal is a file, this also works in another process.
+    """
 
     store: ChunkStore
     flag: Path

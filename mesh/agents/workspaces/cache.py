@@ -46,7 +46,7 @@ class Limit(NamedTuple):
     of: Hashable
     entries: float = math.inf
     size: float = math.inf  # bytes
-    free_share: int = 0  # if set, they also take at most 1/`free_share` of the free disk
+    free_share: int = 0  # if set, the entries may also use at most 1/`free_share` of the free disk space
 
     def allows(self, entries: int, size: int, free: int) -> bool:
         return entries <= self.entries and size <= self.size and size * self.free_share <= free
@@ -59,7 +59,7 @@ class Entry(ABC):
     rank: ClassVar[int] = 0  # a lower rank has higher priority
 
     path: Path
-    type: str  # of its pool
+    type: str  # the agent type of the entry's pool
     borrower: str
     size: int | None = None  # None until it is measured
     used: float = field(default_factory=time.time)
@@ -67,14 +67,14 @@ class Entry(ABC):
 
     @abstractmethod
     def owner(self) -> str:
-        """Return the `RunTask.owner` of the run that left it, or "" if only its borrower is known."""
+        """Return the `RunTask.owner` of the run that created the entry, or "" if only its borrower is known."""
 
     @abstractmethod
     def kept_s(self) -> float:
         """Return how long the entry is kept after its last use."""
 
     def limit(self) -> Limit:
-        """Return the limit of its kind."""
+        """Return the space limit that applies to this kind of entry."""
         return Limit(None)
 
     def is_in_use(self) -> bool:
@@ -89,7 +89,10 @@ Kind = TypeVar("Kind", bound=Entry)
 
 
 class Cache:
-    """Owns the entries of a node, which are on the disk of `directory`. Any thread may call the plain methods."""
+    """Manages a node's cache entries, which are on the same disk as `directory`.
+
+    The synchronous methods may be called from any thread, except for `later`.
+    """
 
     def __init__(self, directory: Path, trash: Trash, pools: Iterable[Pool] = ()) -> None:
         self._directory = directory
@@ -102,7 +105,7 @@ class Cache:
         self.configure(pools)
 
     def configure(self, pools: Iterable[Pool]) -> None:
-        """Set the quotas from `pools`. The entries of a pool that is gone are removed."""
+        """Set the quotas from `pools`. Entries of pools that no longer exist are evicted."""
         self._quotas = {pool.type: (pool.keep_mib - pool.keep_mib // HISTORY_SHARE) << 20 for pool in pools}
         self._notify()
 
@@ -111,7 +114,7 @@ class Cache:
         return self._quotas.get(type_, 0)
 
     def free(self) -> int:
-        """Return the free bytes of the disk."""
+        """Return the free disk space, in bytes."""
         with suppress(OSError):  # the lender may have removed the directory
             return shutil.disk_usage(self._directory).free
         return 0
@@ -130,7 +133,7 @@ class Cache:
         with self._moving:
             return list(self._entries.values())
 
-    # adding and using them
+    # adding and using entries
 
     def add(self, entry: Entry) -> None:
         """Register an entry whose directory is already in place."""
@@ -139,7 +142,7 @@ class Cache:
         self._notify()
 
     def put(self, entry: Entry, directory: Path) -> None:
-        """Move `directory` in, and replace any entry at its new path. Raises OSError and ZenmeshError."""
+        """Move `directory` to `entry.path`, replacing any existing entry there. Raises OSError and ZenmeshError."""
         with self._moving:
             self._entries.pop(entry.path, None)
             self._trash.take(entry.path)
@@ -169,7 +172,7 @@ class Cache:
 
     @asynccontextmanager
     async def using(self, entry: Entry) -> AsyncIterator[bool]:
-        """Lock an entry for in-place use, and yield whether it still exists. Its removal is deferred meanwhile."""
+        """Lock an entry for in-place use, and yield whether it still exists. It is not evicted while locked."""
         try:
             async with entry.lock:
                 yield self.get(entry.path) is entry
@@ -183,10 +186,10 @@ class Cache:
         return entry.size
 
     def later(self, work: Work) -> None:
-        """Queue work on an entry for `serve`, so that no task waits for it. Only trio's thread may call this."""
+        """Queue `work` to run in the background under `serve`. Call this only from the trio thread."""
         self._later.send_nowait(work)
 
-    # removing them
+    # removing entries
 
     def drop(self, entry: Entry) -> None:
         """Move `entry` to the trash, unless it was already removed."""
@@ -202,14 +205,14 @@ class Cache:
                 self.drop(entry)
 
     async def remove(self, is_meant: Callable[[Entry], bool]) -> None:
-        """Remove all entries that match `is_meant`, including copies made of them in the meantime."""
+        """Remove all entries for which `is_meant` returns True, including matching entries added meanwhile."""
         while found := list(filter(is_meant, self._all())):
             for entry in found:
                 async with self.using(entry):
                     self.drop(entry)
 
     async def delete(self, covers: Callable[[str], bool]) -> None:
-        """Remove the entries of the owners that `covers` accepts."""
+        """Remove the entries whose owner matches the predicate `covers`."""
         await self.remove(lambda entry: covers(entry.borrower) and covers(entry.owner() or entry.borrower))
 
     def evict(self) -> None:
@@ -231,7 +234,7 @@ class Cache:
     # in the background
 
     async def serve(self) -> None:
-        """Measure new entries, evict, and do the work that was left for `later`, until cancelled."""
+        """Measure new entries, enforce the limits, and run the work queued with `later`, until cancelled."""
         self._loop = trio.lowlevel.current_trio_token()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_limits)
@@ -254,7 +257,10 @@ class Cache:
 
 
 def size_of(directory: Path) -> int:
-    """Return a directory's size, or a huge number if it cannot be measured. That is harmless if a task took it."""
+    """Return a directory's size, or a huge number if it cannot be measured, so that its entry is evicted.
+
+    The huge number is harmless if the measurement failed because a task has just taken the directory.
+    """
     try:
         return files.disk_usage(directory)
     except (OSError, ZenmeshError):

@@ -18,13 +18,13 @@ from zenmesh.files.project.own_repository import OwnRepository
 
 
 class FollowedFiles:
-    """Keeps the followed commit in `directory`, excluding any file in or below `hidden`."""
+    """Keeps a checkout of the followed commit in `directory`, excluding the paths in `hidden`."""
 
     def __init__(self, pool: Pool, store: ChunkStore, hidden: tuple[Path, ...], directory: Path) -> None:
         self._pool, self._store, self._directory = pool, store, directory
         self._top = Path(os.path.expanduser(pool.knows))
         self._packer = CommitPacker(self._top, store, hidden)
-        self._commit = ""  # the one in `directory`
+        self._commit = ""  # the commit that is checked out in `directory`
 
     def update_copy(self, copy: Path) -> str:
         """Update `copy` with the files that the owner's rules allow sharing, and return their commit. This blocks."""

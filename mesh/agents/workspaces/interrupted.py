@@ -25,7 +25,7 @@ _DIGITS = 32  # an attempt's name begins with a digest of this length, and ends 
 
 
 def attempt_name(order: RunTask, type_: str, version: str) -> str:
-    """Return a name that is equal only for attempts at the same work of the same borrower."""
+    """Return an attempt's cache name. Attempts share a name only if they have the same borrower and work."""
     work = order.key, order.input, order.raw, order.input_files, order.files, order.state
     digest = sha256(msgspec.msgpack.encode((order.borrower, type_, version, work))).hexdigest()[:_DIGITS]
     return f"{digest}{order.borrower}"
@@ -42,7 +42,10 @@ class _Attempt(Entry):
 
 
 class Interrupted:
-    """The interrupted attempts below `directory`. Methods are thread-safe, and raise OSError and ZenmeshError."""
+    """The saved state of interrupted attempts, stored under `directory`.
+
+    The methods are thread-safe, and raise OSError and ZenmeshError.
+    """
 
     def __init__(self, directory: Path, trash: Trash, cache: Cache | None = None) -> None:
         self._directory = directory
@@ -59,7 +62,7 @@ class Interrupted:
                 self._cache.drop(entry)
 
     def keep(self, agent: str, attempt: str, directories: Iterable[Path], owner: str = "") -> None:
-        """Move the contents of an agent's directories into the cache. `take` later returns all of them or nothing."""
+        """Move the contents of an agent's directories into the cache, so that `take` restores all or nothing."""
         for entry in self._cache.all(_Attempt):
             if entry.path.stem == agent or entry.path.suffix == f".{attempt}":
                 self._cache.drop(entry)
@@ -74,13 +77,13 @@ class Interrupted:
             self._trash.take(partial)
 
     def find(self, attempt: str) -> Path | None:
-        """Return where an earlier attempt is kept. This is quick."""
+        """Return the directory of a saved attempt, or None. This is fast."""
         with suppress(FileNotFoundError):
             return next((path for path in self._directory.iterdir() if path.suffix == f".{attempt}"), None)
         return None
 
     def take(self, attempt: str, target: Path) -> bool:
-        """Move what an earlier attempt left to `target`, and return True if there was something. This is quick."""
+        """Move a saved attempt's files to `target`. Return False if there are none. This is fast."""
         return (path := self.find(attempt)) is not None and self._cache.take(path, target)
 
 
@@ -89,7 +92,10 @@ def _new_entry(path: Path) -> _Attempt:
 
 
 def move_contents(source: Path, target: Path) -> None:
-    """Move the contents of `source`. A running agent may control either directory, so symlinks are not followed."""
+    """Move the contents of `source` into `target`.
+
+    Symlinks are not followed, because a running agent may control either directory.
+    """
     with opened(source) as old, opened(target) as new:
         for name in os.listdir(old):
             os.rename(name, name, src_dir_fd=old, dst_dir_fd=new)

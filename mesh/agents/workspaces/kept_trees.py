@@ -1,16 +1,18 @@
-"""The repositories of ended tasks, as entries of the cache. The same borrower's next task reuses unchanged files.
+"""Caches the repositories of finished tasks, so that the same borrower's next task can reuse the unchanged files.
 
     NAME/tree/       the task's directory
-    NAME/unchecked   its inventory from before the task
-    NAME/inventory   the same after the check, which marks what is untouched
-    NAME/trash/      what the check has removed, if the task that takes the tree has done it
-    arriving         its removal stops the writing of a tree that arrives
+    NAME/unchecked   the tree's inventory from before the task
+    NAME/inventory   the inventory after the check for modifications, with the untouched files marked
+    NAME/trash/      the files that the check removed, if the next task ran the check itself
+    arriving         a flag file; removing it stops writing a tree that is still downloading
 
-A large repository that is new here becomes such a tree while its chunks arrive, so its task only moves the files.
+A large repository that is new to this node is written as a cached tree while its chunks are downloading, so its task
+only has to move the files into place.
 
-A tree that is too large to keep still goes to a task that waits for it, unless the disk is too full for that task.
+A tree that is too large for the cache is still given to a task that is waiting for it, unless the disk is too full
+for that task.
 
-Only the cache's memory knows which directories count. So none is used after a crash, and the next start removes them.
+The list of valid trees is kept only in memory. No tree is reused after a crash, and the next start removes them all.
 """
 
 from __future__ import annotations
@@ -39,11 +41,11 @@ from wire.errors import ZenmeshError
 _LOGGER = logging.getLogger("zenmesh.agents")
 
 KEPT_S = 3600.0
-PATIENCE_S = 10.0  # the timeout for one chunk; with a slower transfer, writing ahead gains nothing
-AWAITED_S = 0.5  # the check leaves a tree alone for this long, if a task is about to take it and check it itself
-MAX_TREES = 8  # of one pool
-MAX_SIZE = 8 << 30  # bytes of all its trees
-FREE_SHARE = 10  # they take at most 1/10 of the free disk
+PATIENCE_S = 10.0  # the timeout for one chunk; with a slower transfer, writing the tree early gains nothing
+AWAITED_S = 0.5  # how long the background check waits if a task is about to take the tree and check it itself
+MAX_TREES = 8  # per pool
+MAX_SIZE = 8 << 30  # the maximum total size of a pool's trees, in bytes
+FREE_SHARE = 10  # a pool's trees may use at most 1/10 of the free disk space
 
 Key = tuple[str, bytes]  # the borrower's swarm, and `Root.origin`
 
@@ -55,7 +57,7 @@ class _Tree(Entry):
     key: Key | None  # None once a task has taken it
     left_by: str
     of_pool: Limit
-    arriving: bytes | None = None  # the root, while it is written ahead
+    arriving: bytes | None = None  # the tree's root, while the tree is being written during its download
     is_awaited: Callable[[], bool] | None = None  # whether a task is about to take it
 
     def is_in_use(self) -> bool:
@@ -72,7 +74,10 @@ class _Tree(Entry):
 
 
 class KeptTrees:
-    """The trees of one pool, below `directory`. It ignores disk errors. `is_filtered`: see `trees.check`."""
+    """One pool's cached repository trees, stored under `directory`. Disk errors are ignored.
+
+    `is_filtered` means that the pool's agents run under the seccomp filter (see `trees.check`).
+    """
 
     def __init__(
         self, directory: Path, trash: Trash, pool: Pool, cache: Cache | None = None, is_filtered: bool = False
@@ -84,10 +89,10 @@ class KeptTrees:
         self._limit = Limit(directory, MAX_TREES, min(MAX_SIZE, pool.disk_mib << 20 or MAX_SIZE), FREE_SHARE)
         self._in_background = trio.Lock()
         self._flag = directory / "arriving"
-        self._expected: str | None = None  # the run whose repository is written ahead
+        self._expected: str | None = None  # the run whose repository is being written during its download
 
     async def keep(self, space: Workspace, key: Key, size: int, is_awaited: Callable[[], bool] | None = None) -> None:
-        """Move a task's directory into the cache. All processes that could reach it must have ended."""
+        """Move a task's directory into the cache. All processes with access to it must have exited."""
         path = self._directory / os.urandom(8).hex()
         if not await in_thread(self._move_in, space, path):
             return
@@ -95,9 +100,9 @@ class KeptTrees:
         self._cache.later(partial(self._check_ahead, tree))
 
     def expect(self, order: ExpectRun, store: ChunkStore) -> None:
-        """Write a run's repository while its chunks arrive, or stop if the run is no longer expected.
+        """Start writing an expected run's repository while its chunks arrive, or stop if the run is withdrawn.
 
-        One run at a time.
+        Only one run's repository is written this way at a time.
         """
         with suppress(OSError):
             if not order.comes and self._expected == order.run:
@@ -110,9 +115,10 @@ class KeptTrees:
 
     @asynccontextmanager
     async def take(self, key: Key, root: bytes | None = None) -> AsyncIterator[Path | None]:
-        """Yield the latest tree of `key`, for the files of `root`, or None. Remove what is left after the block.
+        """Yield the most recent tree for `key`, or None. Whatever remains of the tree is removed after the block.
 
-        It may be unchecked, so only `trees.write` may take files from it.
+        A tree that is still being downloaded is used only if it is for `root`. The tree may not have been checked for
+        modifications yet, so only `trees.write` may take files from it.
         """
         own = (tree for tree in reversed(self._cache.all(_Tree)) if tree.path.parent == self._directory)
         if (tree := next((tree for tree in own if tree.key == key and tree.arriving in (None, root)), None)) is None:
@@ -137,7 +143,7 @@ class KeptTrees:
         )
         tree.is_awaited = is_awaited
         self._cache.add(tree)
-        self._cache.evict()  # now, or its use would delay that
+        self._cache.evict()  # evict now, because using the tree would defer its eviction
         return tree
 
     async def _write_ahead(self, order: ExpectRun, root: bytes, store: ChunkStore) -> None:
@@ -175,7 +181,7 @@ class KeptTrees:
         return False
 
     async def _check_ahead(self, tree: _Tree) -> None:
-        """Leave only untouched files in a tree, or else drop it."""
+        """Remove the modified files from a tree in the background. If that fails, drop the whole tree."""
         if tree.is_awaited is not None:
             await trio.sleep(AWAITED_S)
         async with self._in_background, self._cache.using(tree) as is_here:

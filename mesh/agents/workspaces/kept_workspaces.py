@@ -33,7 +33,7 @@ from zenmesh.common.structs import prepare
 
 _LOGGER = logging.getLogger("zenmesh.agents")
 
-MAX_ENTRIES = 200  # of one owner
+MAX_ENTRIES = 200  # per owner
 _SPARE = ".spare"
 
 
@@ -45,7 +45,7 @@ class Key(NamedTuple):
 
     @staticmethod
     def of(borrower: str, type_: str, *name: object) -> Key:
-        """The key for this borrower and pool. `name` tells its entries apart."""
+        """Return the key for an entry of this borrower and pool. `name` distinguishes their entries."""
         return Key(f"{type_}.{borrower}", sha256(msgspec.msgpack.encode(name)).hexdigest()[:32])
 
     @property
@@ -54,25 +54,25 @@ class Key(NamedTuple):
 
 
 class EntryInfo(msgspec.Struct):
-    """The metadata of an entry, for the next task."""
+    """The metadata that is stored with a cache entry, for the next task that uses it."""
 
     setup: str = ""  # identifies the setup that has run in this workspace
-    made: list[bytes] = []  # the paths that it created, and that git does not ignore
+    made: list[bytes] = []  # the paths that the setup created and git does not ignore
     pages: list[bytes] = []  # the manifest pages of the last turn's files
     newest_ns: int = 0  # only earlier versions use this
     changed: list[bytes] = []  # the files that the last turn changed
     state: bytes | None = None  # the root of the agent's history after the last turn
-    setup_after: str = ""  # the setup's key when it finished: it may edit its own lock file
-    inputs: dict[bytes, bytes] = {}  # the hashes of the files that it depends on, at that time
-    directories: list[bytes] = []  # those that it created, and left without a file that git would see
-    result: dict[bytes, bytes] = {}  # the fingerprints of its other files (`run/local_files.py`)
-    of_check: dict[bytes, bytes] = {}  # and of the ignored files that the last check created
-    owner: str = ""  # of the run that left it (`RunTask.owner`). Earlier versions noted none
+    setup_after: str = ""  # the setup's key after it finished, which differs if it edited its own lock file
+    inputs: dict[bytes, bytes] = {}  # the hashes of the setup's input files after it finished
+    directories: list[bytes] = []  # the directories that the setup created and that contain no files visible to git
+    result: dict[bytes, bytes] = {}  # the fingerprints of the setup's other files (`run/local_files.py`)
+    of_check: dict[bytes, bytes] = {}  # the fingerprints of the ignored files that the last check created
+    owner: str = ""  # the `RunTask.owner` of the run that created the entry; earlier versions did not record it
     times: dict[bytes, int] = {}  # when each file's content last changed here, in ns
     changes: bytes | None = None  # the root of the last turn's changes
     reads: dict[bytes, bytes] = {}  # the hashes of the files that the setup opened besides its `inputs`
-    git: dict[bytes, tuple[int, bytes]] = {}  # the settings and hooks that it has written (`run/setup_git.py`)
-    is_doubtful: bool = False  # one of its downloads has failed, so the next turn runs it again
+    git: dict[bytes, tuple[int, bytes]] = {}  # the git settings and hooks that the setup wrote (`run/setup_git.py`)
+    is_doubtful: bool = False  # a download failed during the setup, so the next turn reruns the setup
 
 
 class _Workspace(Entry):
@@ -109,17 +109,17 @@ class KeptWorkspaces:
                 self._cache.add(entry)
 
     def keep(self, key: Key, directory: Path, about: EntryInfo, size: int | None = None) -> None:
-        """Move a directory with `task` and `home` into the cache. This is quick."""
+        """Move `directory`, which contains `task` and `home`, into the cache. This is fast."""
         with suppress(OSError, ZenmeshError):
             (directory / "about").write_bytes(msgspec.msgpack.encode(about))
             self._cache.put(self._new_entry(key, size), directory)
 
     def take(self, key: Key, target: Path) -> EntryInfo | None:
-        """Move an entry to `target`. Return None if there is none. This is quick."""
+        """Move an entry to `target`, and return its metadata, or None if it does not exist. This is fast."""
         return _read_about(target) if self._cache.take(self._path(key), target) else None
 
     async def keep_copy(self, key: Key, directory: Path, about: EntryInfo) -> bool:
-        """Copy a directory into the cache, and return True if it fits. No process may change it meanwhile."""
+        """Copy a directory into the cache, and return True if it fits. It must not be modified during the copy."""
         size = await in_thread(size_of, directory)
         if (copy := await self._copy(key, directory, size)) is not None:
             if (outdated := self._cache.get(self._path(key.spare))) is not None:
@@ -129,7 +129,7 @@ class KeptWorkspaces:
         return copy is not None
 
     async def take_copy(self, key: Key, target: Path) -> EntryInfo | None:
-        """Put a copy of an entry at `target`, and keep the entry for the next task. Return None if there is none."""
+        """Copy an entry to `target`, and return its metadata, or None if it does not exist."""
         if self._cache.get(self._path(key)) is None:
             return None
         await self._make_spare(key)
@@ -158,9 +158,9 @@ class KeptWorkspaces:
                     self._trash.take(copy)
 
     async def _copy(self, key: Key, source: Path, size: int) -> Path | None:
-        """Copy with `cp`, if the owner of `key` has room for it.
+        """Copy `source` to a temporary directory and return its path, or None if the copy fails or does not fit.
 
-        It keeps modes, times, hard links and holes, follows no link, and shares blocks if it can.
+        `cp -a` preserves modes, times, hard links and holes, does not follow symlinks, and shares blocks if it can.
         """
         copy = self._directory / ".partial" / os.urandom(8).hex()
         try:

@@ -1,4 +1,4 @@
-"""Copies a lender's project (`lend --knows`) for agents to read. The copy has what `--repo` would send."""
+"""Copies a lender's project (`lend --knows`) for agents to read. It includes the files that `--repo` would send."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _UPDATING = threading.Lock()  # the agents of a pool share its copy
 
 
 def known_files(source: Path, hidden: Iterable[Path] = ()) -> dict[str, os.stat_result]:
-    """Return the files and links of `source` that borrowers may read, by relative path, except those in `hidden`."""
+    """Return the files and symlinks in `source` that borrowers may read, by relative path, excluding `hidden`."""
     top = os.path.realpath(source)
     secrets = tuple(os.path.realpath(path) + "/" for path in hidden)
     is_real = cache(lambda directory: os.path.realpath(directory) == directory)
@@ -32,14 +32,15 @@ def known_files(source: Path, hidden: Iterable[Path] = ()) -> dict[str, os.stat_
 
 
 def update_copy(source: Path, copy: Path, hidden: Iterable[Path] = ()) -> None:
-    """Make `copy` equal to the known files of `source`."""
+    """Sync `copy` with the files in `source` that borrowers may read."""
     copy_files(source, known_files(source, hidden), copy)
 
 
 def copy_files(source: Path, found: Mapping[str, os.stat_result], copy: Path) -> None:
-    """Sync `copy` to exactly the files and symlinks in `found`, in place, because sandboxes have it mounted.
+    """Sync `copy` so that it contains exactly the files and symlinks of `source` that are listed in `found`.
 
-    A changed file is replaced atomically, since another agent may be reading it.
+    The directory is updated in place, because sandboxes have it mounted. Each changed file is replaced atomically,
+    since another agent may be reading it.
     """
     with _UPDATING:
         missing = {name: seen for name, seen in found.items() if not stat.S_ISDIR(seen.st_mode)}
@@ -63,7 +64,7 @@ def copy_files(source: Path, found: Mapping[str, os.stat_result], copy: Path) ->
                 shutil.copy(source / name, new, follow_symlinks=False)
                 os.utime(new, ns=(seen.st_atime_ns, seen.st_mtime_ns), follow_symlinks=False)
                 new.replace(copy / name)
-            except (FileNotFoundError, PermissionError):  # the lender is working on it
+            except (FileNotFoundError, PermissionError):  # the lender is editing the file
                 (copy / name).unlink(missing_ok=True)
 
 

@@ -41,7 +41,7 @@ class ProjectWatch:
             await self.look()
 
     async def look(self) -> None:
-        """Report the project's commit, if it has changed. A repository that cannot be read has none."""
+        """Report the project's commit if it has changed. An unreadable repository is reported as having no commit."""
         try:
             commit = await in_thread(self._commit)
         except (OSError, ZenmeshError):  # a task meets the same error, and reports it

@@ -1,11 +1,12 @@
-"""The notes that let the node save the work of a coding agent after the node was killed.
+"""Recovery notes, which let a node save a coding agent's work after the node was killed.
 
-    side/running   the order of the run, and what its directory held at the start
-    side/ended     the report of its end, which may not have reached the journal
-    side/planning  exists while that run has no approved plan
-    side/left      the workspace that is still in place, under a warm process
+    side/running   the run's order, and what its directory contained at the start
+    side/ended     the run's final report, which may not have reached the journal
+    side/planning  exists while the run has no approved plan
+    side/left      the workspace that a warm process is still using in place
 
-The files of the run are still in its directories. The agent packs them before it takes the next task.
+After a restart, the run's files are still in the agent's directories. They are packed before the agent accepts its
+next task.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ RUNNING, ENDED, LEFT, PLANNING = "running", "ended", "left", "planning"
 
 
 class Running(msgspec.Struct):
-    """A run that an agent works on."""
+    """The recovery note for a run that an agent is working on."""
 
     order: RunTask
     baseline: Baseline
@@ -34,7 +35,7 @@ class Running(msgspec.Struct):
 
 
 class KeptPaths(msgspec.Struct):
-    """The workspace of an ended turn: these paths of `task` and of `state`."""
+    """The recovery note for a finished turn's workspace: the paths in `task` and `state` to cache."""
 
     key: Key
     about: EntryInfo
@@ -50,7 +51,10 @@ _NOTES = {  # the file of each note, then the files that it replaces
 
 
 def note(side: Path, fact: Running | RunEnded | KeptPaths) -> None:
-    """Write a note that replaces earlier ones. If that fails, the borrower uses its last checkpoint. This blocks."""
+    """Write a recovery note, replacing the notes that it supersedes. This blocks.
+
+    Errors are ignored: without a note, the borrower falls back to its last checkpoint.
+    """
     name, *others = _NOTES[type(fact)]
     with suppress(OSError, UnicodeError):
         (side / "note").write_bytes(msgspec.msgpack.encode(fact, enc_hook=plain))
@@ -75,7 +79,10 @@ def was_planning(side: Path) -> bool:
 
 
 def take_left(side: Path) -> KeptPaths | None:
-    """Return the noted workspace and delete the note, so a half-moved workspace is never reused. This blocks."""
+    """Return the note about a warm workspace, if any, and delete the note. This blocks.
+
+    Deleting the note first ensures that a half-moved workspace is never reused after a crash.
+    """
     with suppress(OSError, msgspec.DecodeError):
         text = (side / LEFT).read_bytes()
         (side / LEFT).unlink()
@@ -93,14 +100,14 @@ def noted(side: Path) -> Running | RunEnded | None:
 
 
 def forget_ended(side: Path, unless: Container[str]) -> None:
-    """Delete the report of an ended run, unless it is one of these. This blocks."""
+    """Delete the note about an ended run, unless the run's ID is in `unless`. This blocks."""
     with suppress(FileNotFoundError, msgspec.DecodeError):
         if msgspec.msgpack.decode((side / ENDED).read_bytes(), type=RunEnded).run not in unless:
             (side / ENDED).unlink()
 
 
 def has_note(side: Path) -> bool:
-    """Return True if `noted` may find something."""
+    """Return True if there is a recovery note about a running or ended run."""
     return (side / RUNNING).exists() or (side / ENDED).exists()
 
 

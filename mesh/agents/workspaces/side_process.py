@@ -19,7 +19,10 @@ Result = TypeVar("Result")
 
 
 def in_process(work: Callable[[], Result]) -> Result:
-    """Return what `work` returns, or raise what it raises. This blocks. Raises OSError if the process fails."""
+    """Call `work` in a separate process, and return its result or re-raise its exception. This blocks.
+
+    Raises OSError if the process itself fails.
+    """
     import pickle  # only nodes that get large repositories need it
 
     command, pipe = launch.command(__name__), subprocess.PIPE
@@ -40,7 +43,7 @@ def in_process(work: Callable[[], Result]) -> Result:
 def _serve() -> None:
     import pickle
 
-    gc.disable()  # it ends soon
+    gc.disable()  # the process is short-lived
     try:
         work = pickle.load(sys.stdin.buffer)
     except (EOFError, pickle.UnpicklingError):  # its caller was killed

@@ -15,25 +15,26 @@ _LOGGER = logging.getLogger("zenmesh.agents")
 
 
 class Trash:
-    """A directory that no agent sees. All methods block, and any thread may call them."""
+    """A directory for files awaiting deletion, hidden from agents. All methods block, and are thread-safe."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self.filled = True  # a node that was killed may have left something
 
     def take(self, path: Path) -> None:
-        """Move whatever is at `path` into the trash. A link is moved, not followed."""
+        """Move the file or directory at `path` into the trash. A symlink is moved, not followed."""
         if os.path.lexists(path):
             try:
                 os.rename(path, self._free_name())
-            except OSError:  # a directory without the right to write, or a full disk
+            except OSError:  # a read-only directory, or a full disk
                 files.remove(path)
             self.filled = True
 
     def take_contents(self, directory: Path, spare: Set[str] = frozenset()) -> None:
-        """Empty a directory but keep it, because a running agent uses it. Raises OSError if it is a link.
+        """Move a directory's contents to the trash, keeping the directory itself, which a running agent may use.
 
-        The names in `spare` stay, unless the rest cannot be renamed.
+        Entries named in `spare` are kept. However, if any other entry cannot be renamed, the whole directory is
+        emptied in place. Raises OSError if `directory` is a symlink.
         """
         handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
         try:

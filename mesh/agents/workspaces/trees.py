@@ -1,9 +1,9 @@
-"""Writes the repository of a task, and checks it afterwards so that the next task can reuse it (`kept_trees.py`).
+"""Writes a task's repository, and checks it afterwards so that the next task can reuse it (see `kept_trees.py`).
 
-Both steps need about 1.3 KB of memory for each file, and Python returns little of it to the system. So a separate
-process handles a large tree. That process takes a tenth of a second to start. For a new tree it starts a second
-one, which writes git's packs meanwhile. If a task comes before the check, one process does both steps. All functions
-block.
+Both steps need about 1.3 KB of memory per file, and Python returns little of that memory to the system. A large tree
+is therefore handled in a separate process, which takes a tenth of a second to start. For a new tree, that process
+starts a second one to write git's packs in parallel. If the next task arrives before the check, one process does both
+steps. All functions block.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from zenmesh.files.trees.errors import as_directory_error
 from zenmesh.files.trees.store import Chunks
 
 LARGE = 8_000  # entries
-_ITEM_BYTES = 180  # in an inventory's file, about
+_ITEM_BYTES = 180  # the approximate size of one entry in an inventory file
 
 
 def write(
@@ -38,10 +38,10 @@ def write(
     inventory: Path | None = None,
     was_filtered: bool = False,
 ) -> tuple[Baseline, int | None]:
-    """Write a repository to `directory`, reusing files of a `kept` tree. Raises OSError and ZenmeshError.
+    """Write a repository to `directory`, reusing files from the `kept` tree. Raises OSError and ZenmeshError.
 
-    Return its baseline and its size. The size is None unless `inventory` was written and the tree can be kept.
-    A `kept` tree that has had no `check` gets it first.
+    Return the repository's baseline and size. The size is None unless `inventory` was written and the tree can be
+    cached. If `kept` has not been through `check` yet, it is checked first.
     """
     with as_directory_error(directory):
         entries = sum(listing.entries for listing in read_root(store.get(root)).listings)
@@ -56,7 +56,7 @@ def write(
 
 
 def still_to_come(root: bytes, chunks: ArrivingChunks) -> tuple[bytes, int] | None:
-    """Return the origin and size of a large repository, unless most of it has already arrived.
+    """Return the origin and size of a large repository that is mostly still to be downloaded, or None.
 
     Raises ZenmeshError.
     """
@@ -71,14 +71,15 @@ def still_to_come(root: bytes, chunks: ArrivingChunks) -> tuple[bytes, int] | No
 
 
 def write_ahead(root: bytes, chunks: ArrivingChunks, kept: Path) -> None:
-    """Write a repository as a kept tree that needs no check. Raises OSError and ZenmeshError."""
+    """Write a repository to `kept` while it downloads. The tree needs no `check`. Raises OSError and ZenmeshError."""
     in_process(partial(_write_ahead, root, chunks, kept))
 
 
 def check(kept: Path, trash: Trash, was_filtered: bool = False) -> None:
-    """Leave only untouched files in a kept tree. Raises OSError, ZenmeshError and msgspec.DecodeError.
+    """Remove every file that the agent may have modified from a kept tree.
 
-    If its agent `was_filtered`, it could not exchange the blocks of files (`sandbox/seccomp.py`).
+    `was_filtered` means that the agent ran under the seccomp filter, so it could not change a file's contents without
+    changing its ctime (see `sandbox/seccomp.py`). Raises OSError, ZenmeshError and msgspec.DecodeError.
     """
     work = partial(_check, kept, trash, was_filtered)
     if _is_large(kept):
@@ -125,7 +126,7 @@ def _write_ahead(root: bytes, chunks: ArrivingChunks, kept: Path) -> None:
 
 
 def _used(kept: Path, was_filtered: bool) -> UsedTree | None:
-    """Return a kept tree with only untouched files, or None if that fails."""
+    """Return a kept tree with its modified files removed, or None if it cannot be used."""
     with suppress(OSError, ZenmeshError, msgspec.DecodeError):
         if (kept / "inventory").exists():
             return UsedTree(kept / "tree", Inventory.load(kept / "inventory"))

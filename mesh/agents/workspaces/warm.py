@@ -36,7 +36,7 @@ class WarmWorkspaces:
         self._holds: list[Hold] = []
 
     def hold(self, key: Key, wake: Callable[[], None], owner: str = "") -> Hold:
-        """Note that this workspace stays in place for now."""
+        """Record that an agent is keeping the workspace `key` in its directories."""
         self._holds.append(hold := Hold(key, wake, is_recalled=not self.allowed, owner=owner))
         return hold
 
@@ -46,13 +46,16 @@ class WarmWorkspaces:
         hold.released.set()
 
     async def recall(self, key: Key) -> None:
-        """Make the agent that holds this workspace release it, and wait, because another agent has the next turn."""
+        """Make the agent that holds the workspace `key` release it, and wait until it has.
+
+        This is needed when a different agent receives the conversation's next turn.
+        """
         for hold in [hold for hold in self._holds if hold.key == key]:
             _recall(hold)
             await hold.released.wait()
 
     def recall_of(self, covers: Callable[[str], bool]) -> None:
-        """End the warm processes of the owners that `covers` accepts."""
+        """Stop the warm processes whose owner matches the predicate `covers`."""
         for hold in self._holds:
             if covers(hold.owner):
                 _recall(hold)

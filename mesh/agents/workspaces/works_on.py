@@ -1,4 +1,4 @@
-"""Prepares the files and commands for a run on the lender's own project, and describes the change it proposes."""
+"""Prepares a run on the lender's own project, and describes the change that the run proposes."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ MAX_MISSING = 8  # the most files listed in the borrower's warning about a trunc
 
 
 class OwnProject:
-    """The lender's repository that one pool works on. No file in or below `hidden` reaches an agent."""
+    """The lender's repository that one pool works on. Files under the `hidden` paths never reach an agent."""
 
     def __init__(self, pool: Pool, store: ChunkStore, hidden: tuple[Path, ...]) -> None:
         self.problem = ""  # why the last copy of the project failed, for the owner
@@ -63,7 +63,10 @@ class OwnProject:
     async def completed(
         self, order: RunTask, on_packed: Callable[[BasePacked], None] = lambda packed: None
     ) -> RunTask:
-        """Return the order with the project's files and commands added. Raises ZenmeshError, without local paths."""
+        """Return the order with the project's files and commands added.
+
+        Raises ZenmeshError, with a message that does not reveal the lender's local paths.
+        """
         try:
             if (base := order.files) is None:
                 async with self._packing:
@@ -86,7 +89,7 @@ class OwnProject:
         return replace(order, files=base, repo=True, project=replace(project, image=image))
 
     def _pack(self, order: RunTask) -> BasePacked:
-        """Pack the base as it is now, with the accepted changes that it lacks. This blocks."""
+        """Pack the base branch's current tip, merged with any accepted changes that it still lacks. This blocks."""
         repository = OwnRepository(self._top)
         tip = repository.tip(self._pool.start_ref(branch := self._pool.base or repository.default_branch()))
         changes = lacking(repository, tip, [AcceptedChange(*astuple(one)) for one in order.builds_on])
@@ -97,7 +100,7 @@ class OwnProject:
         return BasePacked(run=order.run, root=root, start=start)
 
     def _image_of(self, base: bytes) -> str:
-        """Return the image of the project at `base`, with the digest that it has now. This blocks."""
+        """Return the project's image as configured in `base`, pinned to its current digest. This blocks."""
         read, pool = partial(packed_file, base, self._store), self._pool
         setting = settings_in(read(FILE), FILE, LOGGER.debug).get("image")
         if setting is None and not pool.images:
@@ -112,7 +115,7 @@ class OwnProject:
 
 
 def project_in(text: bytes, warn: Tell) -> Project:
-    """Return the commands in the contents of a `.zenmesh.toml`, without its image. Raises UsageError."""
+    """Parse the contents of a `.zenmesh.toml`, ignoring its image. Raises UsageError."""
     settings = settings_in(text, FILE, warn) | {"image": ""}
     defaults = msgspec.structs.asdict(Project())
     try:
@@ -131,9 +134,10 @@ def change_of(
     ran: Check | None = None,
     unpacked: Sequence[str] = (),
 ) -> Change | None:
-    """Describe what `result` changes in the base of `order`, if anything. This blocks. Raises ZenmeshError.
+    """Describe the change that `result` makes to the order's files, or return None if it changes nothing.
 
-    `ran` is its check, and the sentences of `unpacked` name the agent's files that `result` lacks.
+    `ran` is the outcome of the project's check. `unpacked` contains notes about the agent's files that were left out
+    of `result`. This blocks, and raises ZenmeshError.
     """
     assert order.files is not None, "the order must include its files"
     notes, check = list(unpacked), (order.project or Project()).check

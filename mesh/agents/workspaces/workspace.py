@@ -1,20 +1,21 @@
 """The directories of one agent.
 
-    top/work/        where a process in JSON lines runs. It stays, unless the agent executes what borrowers send
-    top/task/        what came with the task; a plain program runs in it
-    top/out/         what the borrower gets back from an agent in JSON lines
-    top/state/       what the task keeps for a move, and for the next turn of its conversation
-    side/scratch-…/  for one process: its /tmp and /dev/shm in a closed sandbox, and the sockets that it may use.
-                     The setup and the check have a /tmp of their own there
+    top/work/        the working directory of a `lines` agent; kept, unless the agent runs borrowers' code
+    top/task/        the task's files; the working directory of a plain program
+    top/out/         the files that a `lines` agent returns to the borrower
+    top/state/       the task's state, kept for a move and for the next turn of its conversation
+    side/scratch-…/  one process's /tmp and /dev/shm in a closed sandbox, and the sockets that it may use.
+                     The setup and the check have a separate /tmp there
     side/attempt     names the running task, if its next attempt should get `state` and `out` (`interrupted.py`)
-    side/inventory   what was written to `task`, if that is kept afterwards (`kept_trees.py`)
-    side/kept/       a workspace or an attempt, on its way into or out of the cache (`cache.py`)
-    side/running     what is needed to save the run after a crash, as is `side/left` (`recovery.py`)
-    side/host/       the agent's own `work`, while an agent that moved here uses that path
+    side/inventory   the files written to `task`, if that directory will be cached (`kept_trees.py`)
+    side/kept/       a workspace or an attempt that is being moved into or out of the cache (`cache.py`)
+    side/running     with `side/left`, the notes needed to save the run after a crash (`recovery.py`)
+    side/host/       the agent's own `work`, set aside while a run that moved to this node uses that path
 
-All below `top`, `tmp` and `shm` is hostile input, and so is a checkpoint. While a process lives, only `zenmesh.files`
-and the trash touch it: they follow no link. No agent holds `side`. Most methods may take long, and run in a thread.
-They raise OSError and ZenmeshError.
+Everything under `top`, `tmp` and `shm` is untrusted, and so is a checkpoint. While an agent's process is running,
+these files are accessed only through `zenmesh.files` and the trash, which never follow symlinks. The `side` directory
+itself is never given to an agent. Most methods can be slow, and should run in a thread. They raise OSError and
+ZenmeshError.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ class Retention(Enum):
 
     WORK = auto()  # `work`, and whatever else is in `top`
     TOP = auto()  # the rest of `top` without `work`, because `top` may be a directory of the lender
-    NOTHING = auto()  # nothing stays, because borrowers' code can write to all of `top`
+    NOTHING = auto()  # nothing is kept, because borrowers' code can write to all of `top`
 
 
 class Workspace:
@@ -88,7 +89,7 @@ class Workspace:
     # while no process runs
 
     def reset(self) -> None:
-        """Clean the directories for the next task, whatever an agent or a killed node left."""
+        """Clean the directories for the next task, removing anything that an agent or a killed node left behind."""
         for directory in (self.top, self.side):
             directory.mkdir(mode=_PRIVATE, parents=True, exist_ok=True)
         self.top.chmod(_PRIVATE)
@@ -112,7 +113,7 @@ class Workspace:
             _make(directory)
 
     def adopt(self, standby: Workspace) -> None:
-        """Take over the directories that a standby holds, with this agent's files in them."""
+        """Take over a standby's directories, and move this agent's files into them."""
         self._trash.take(self._scratch)
         self._use(standby._scratch)
         standby._use(standby.side / "scratch")
@@ -120,7 +121,7 @@ class Workspace:
         self._move_in()
 
     def _move_in(self) -> None:
-        """Finish `adopt`. It can be repeated after a crash."""
+        """Finish `adopt`. This is idempotent, so it can be repeated after a crash."""
         for directory in (self.work, *self._of_task, self.top):
             _make(directory)
             _make(there := self._next / directory.relative_to(self.top))
@@ -151,7 +152,7 @@ class Workspace:
         self.repair()
 
     def set_aside(self, ignored: list[bytes], installed: list[bytes]) -> None:
-        """Move these paths of `task` and of `state` to `kept`."""
+        """Move the `ignored` paths in `task` and the `installed` paths in `state` to `kept`."""
         self._trash.take(self.kept)
         move_out(self.task, ignored, self.kept / "task")
         move_out(self.state, installed, self.kept / "home")
@@ -165,9 +166,9 @@ class Workspace:
 
     @contextmanager
     def with_empty_tmp(self) -> Iterator[Workspace]:
-        """Yield this workspace with a fresh `tmp` that is removed after the block.
+        """Yield a copy of this workspace with a fresh `tmp` directory, which is removed after the block.
 
-        Only one block may be open at a time.
+        Only one such block may be open at a time.
         """
         other = copy(self)
         other.tmp = self._other_tmp
@@ -178,18 +179,18 @@ class Workspace:
             self._trash.take(other.tmp)
 
     def load_baseline(self) -> None:
-        """Read what `save_baseline` wrote, here or on another node."""
+        """Load the baseline that `save_baseline` wrote, on this node or on the one that the run moved from."""
         if self._baseline_file.exists():
             self.baseline = files.Baseline.load(self._baseline_file.read_bytes(), self.task)
             self._baseline_file.unlink()
 
     def begin_attempt(self, attempt: str) -> None:
-        """Record which attempt owns the files, so that they are kept even if the node is killed. This is quick."""
+        """Record which attempt owns the files, so that they are kept even if the node is killed. This is fast."""
         with suppress(FileExistsError):  # the link exists already after a failed move
             os.symlink(attempt, self._attempt)
 
     def end_attempt(self) -> None:
-        """Mark the attempt as over: no later attempt needs its files. This is quick."""
+        """Mark the attempt as finished, so that its files are not kept for a later attempt. This is fast."""
         self._attempt.unlink(missing_ok=True)
 
     def keep_attempt(self, interrupted: Interrupted) -> None:
@@ -216,26 +217,26 @@ class Workspace:
 
     @property
     def is_clean(self) -> bool:
-        """Whether the directories of a task are usable and empty. This is quick."""
+        """Whether the task directories are usable and empty. This is fast."""
         return all(map(_is_untouched, self._of_task))
 
     @property
     def is_small(self) -> bool:
-        """Whether the agent received no files, and created too few to exceed any `disk_usage` limit.
-
-        This is quick.
-        """
+        """Whether the agent received no files, and created too few to exceed any disk limit. This is fast."""
         if self.baseline.stamps or os.path.lexists(self._other_tmp):
             return False
         return is_small((self.top, self.tmp, self.shm))
 
     @property
     def has_state(self) -> bool:
-        """Whether the task may have left something in `state`. This is quick."""
+        """Whether the task may have left something in `state`. This is fast."""
         return not _is_untouched(self.state) and _is(stat.S_ISDIR, self.state)
 
     def clear(self) -> None:
-        """Empty the task's directories while the process keeps running. Call `reset` unless `is_clean` afterwards."""
+        """Empty the task's directories while the process keeps running.
+
+        If `is_clean` is False afterwards, the caller must call `reset`.
+        """
         self.baseline = files.Baseline()
         with suppress(OSError, files.DirectoryError):
             for directory in self._of_task:
@@ -244,7 +245,7 @@ class Workspace:
                 self._trash.take_contents(directory)
 
     def receive(self, sent: bytes | None, state: bytes | None, *, repo: bool) -> None:
-        """Fill `task` with what the borrower sent, and `state` with what the last turn left."""
+        """Populate `task` with the borrower's files, and `state` with the state saved by the last turn."""
         if sent is not None and repo:
             self.baseline, _ = trees.write(sent, self._store, self.task)
         elif sent is not None:
@@ -259,7 +260,10 @@ class Workspace:
         return size
 
     def touch(self, paths: Iterable[bytes], times: Mapping[bytes, int] | None = None) -> None:
-        """Set the mtimes of the unchanged files in `paths` to `times`, or to now. They still count as unchanged."""
+        """Set the mtimes of the unmodified files in `paths` to `times`, or to the current time.
+
+        The baseline is updated, so that the files still count as unmodified.
+        """
         stamps = self.baseline.stamps
         for path in paths:
             file = self.task / os.fsdecode(path)
@@ -269,9 +273,9 @@ class Workspace:
                 stamps[path] = stamp(file.lstat())
 
     def apply(self, changes: bytes, as_new: bool = False) -> None:
-        """Apply the changes of an earlier attempt to `task`. They count as changes of this attempt too.
+        """Apply an earlier attempt's changes to `task`. They also count as changes of this attempt.
 
-        With `as_new`, the files get the present time.
+        With `as_new`, the changed files' mtimes are set to the current time.
         """
         self._trash.take(self._arriving)
         files.restore(changes, self._store, self._arriving)
@@ -279,7 +283,7 @@ class Workspace:
             for name in names:
                 os.utime(os.path.join(folder, name), follow_symlinks=False)
         for path in files.deleted(changes, self._store):
-            if os.fsencode(path) in self.baseline.stamps:  # so it was sent, and no link leads to it
+            if os.fsencode(path) in self.baseline.stamps:  # a sent path cannot lead through a symlink
                 self._trash.take(self.task / path)
         move_into(self._arriving, self.task, replace=True)
         self._trash.take(self._arriving)
@@ -295,13 +299,13 @@ class Workspace:
                 write_pieces(handle, [b"\n", *map(rule_for, paths)])
 
     def checkpoint(self, tell: Tell, caps: files.Caps, *, with_work: bool) -> tuple[bytes, int]:
-        """Return the root and size of everything that the run needs to resume elsewhere."""
+        """Pack everything that the run needs to resume on another node, and return its root and size."""
         paths = [*self._of_task, self._baseline_file, *([self.work] if with_work else [])]
         root = files.snapshot({path.name: path for path in paths if os.path.lexists(path)}, self._store, tell, caps)
         return root, files.size_of(root, self._store)
 
     def pack(self, directory: Path, tell: Tell, caps: files.Caps) -> bytes:
-        """Return the root of `out` or `state`, or of the changes in `task`."""
+        """Pack `directory`, and return its root. For `task`, only the changes are packed."""
         if directory == self.task:
             return files.pack_changes(directory, self._store, self.baseline, tell, caps)
         return files.snapshot(directory, self._store, tell, caps)
@@ -339,7 +343,7 @@ def _is_untouched(directory: Path) -> bool:
 
 
 def _make(directory: Path) -> None:
-    """Make sure that a usable directory is at this path, replacing any link or file."""
+    """Ensure that `directory` exists and is accessible, replacing any symlink or file at its path."""
     if _is(stat.S_ISDIR, directory):
         directory.chmod(_PRIVATE)
     else:
@@ -348,7 +352,10 @@ def _make(directory: Path) -> None:
 
 
 def _move(path: Path, target: Path) -> None:
-    """Rename `path`. A read-only directory is made writable meanwhile, since the system must update its `..`."""
+    """Rename `path` to `target`.
+
+    A read-only directory is temporarily made writable, because renaming it updates its `..` entry.
+    """
     mode = path.lstat().st_mode
     if locked := stat.S_ISDIR(mode) and not mode & stat.S_IWUSR:
         path.chmod(_PRIVATE)

@@ -14,7 +14,7 @@ from mesh.agents.gateway.private.routes import KINDS, NPM_NAME, NPM_TARBALL
 _PAGE = re.compile(rf"(?P<name>{NPM_NAME})(?:/(?P<version>[^/]+))?", re.ASCII)  # a version may be a tag
 _TAGS = re.compile(rf"-/package/(?P<name>{NPM_NAME})/dist-tags", re.ASCII)
 
-_Table = dict[str, msgspec.Raw]  # a page may have 100 MB, so only what changes is decoded
+_Table = dict[str, msgspec.Raw]  # a page can be 100 MB, so only the parts that change are decoded
 
 
 async def answers(source: Source, url: httpx.URL, accept: str) -> Answers:

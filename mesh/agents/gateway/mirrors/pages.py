@@ -27,4 +27,4 @@ class Source(Protocol):
 
 # The candidate responses for a public URL, most likely first: a page, or a URL where the mirror may have the file.
 Answers = AsyncGenerator[Page | httpx.URL, None]
-Mirror = Callable[[Source, httpx.URL, str], Answers]  # it also gets the client's Accept
+Mirror = Callable[[Source, httpx.URL, str], Answers]  # the last argument is the client's Accept header

@@ -25,7 +25,7 @@ _JSON = "application/vnd.pypi.simple.v1+json"
 _LISTING = re.compile(rf"/simple/({NAME})/?", re.ASCII)
 _RELEASE = re.compile(rf"/pypi/({NAME})/(\d[\w.!+-]*)/json", re.ASCII)
 _BY_HASH = re.compile(r"/[0-9a-f]{2}/[0-9a-f]{2}/[0-9a-f]{60}/(?=[^/]+\Z)")
-_ENDING = re.compile(r"(-.*\.whl|\.zip|\.tar\.\w+|\.tgz)\Z")  # of a file's name, after its version
+_ENDING = re.compile(r"(-.*\.whl|\.zip|\.tar\.\w+|\.tgz)\Z")  # the part of a file name after the version
 
 
 class _File(msgspec.Struct, rename="kebab", omit_defaults=True):
@@ -95,7 +95,7 @@ async def answers(source: Source, url: httpx.URL, accept: str) -> Answers:
 
 
 async def _files(source: Source, name: str, only: str = "") -> list[_File]:
-    """Return the files of a package, or `only` those of that name, with their addresses at the mirror."""
+    """Return a package's files with their mirror URLs. If `only` is set, return just the files with that name."""
     if (page := await source.page(source.url.join(f"{name}/"), f"{_JSON}, text/html;q=0.1")) is None:
         return []
     base = str(page.url)
@@ -108,9 +108,9 @@ async def _files(source: Source, name: str, only: str = "") -> list[_File]:
 
 
 def _public(name: str, file: _File) -> _File:
-    """Rewrite a file's URL to its PyPI URL.
+    """Rewrite a file's mirror URL to its PyPI URL.
 
-    If the mirror's path lacks PyPI's hash, use the URL that redirects there.
+    PyPI's paths contain a hash. If the mirror's path lacks that hash, use the PyPI URL that redirects to the file.
     """
     wheel = re.search(r"-([^-]+)-[^-]+-[^-]+\.whl\Z", file.filename)
     by_hash = _BY_HASH.search(file.url.partition("?")[0])
@@ -137,7 +137,7 @@ def _is_of(file: _File, name: str, version: str) -> bool:
 
 
 async def _release(source: Source, name: str, version: str, files: list[_File]) -> bytes:
-    """Return the page of a release. Without `requires_dist`, Poetry reads the dependencies from a file."""
+    """Return a release's JSON page. If it lacks `requires_dist`, Poetry reads the dependencies from a file."""
     info: dict[str, Any] = {"name": name, "version": version, "summary": "", "requires_dist": None}
     info["requires_python"] = files[0].requires_python
     with suppress(Refused, msgspec.DecodeError):

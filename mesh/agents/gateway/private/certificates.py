@@ -38,10 +38,10 @@ class Identity(NamedTuple):
 def identity_for(hosts: frozenset[str]) -> Identity:
     """Create a CA and use it to issue one certificate for `hosts`. The CA's key is discarded before this returns.
 
-    The extensions are those that the strict checks of Python 3.13 and rustls require.
+    The certificates include the X.509 extensions that the strict checks of Python 3.13 and rustls require.
     """
     signer, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
-    issuer = f"zenmesh gateway CA {os.urandom(4).hex()}"  # a sandbox may trust two of them
+    issuer = f"zenmesh gateway CA {os.urandom(4).hex()}"  # unique, because a sandbox may trust two gateway CAs
     authority = (
         _draft(issuer, issuer, signer)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
@@ -56,7 +56,8 @@ def identity_for(hosts: frozenset[str]) -> Identity:
         .sign(signer, hashes.SHA256())
     )
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    with open(os.memfd_create("identity"), "wb", buffering=0) as file:  # the module ssl reads only files
+    # The `ssl` module can load keys only from files.
+    with open(os.memfd_create("identity"), "wb", buffering=0) as file:
         file.write(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
         file.write(leaf.public_bytes(Encoding.PEM))
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

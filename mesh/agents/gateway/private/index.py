@@ -33,8 +33,8 @@ Headers = list[tuple[bytes, bytes]]
 class Index:
     """One package index, and the files that its pages have linked to during this run.
 
-    Without a token, its pages may redirect to any host that `proxy` allows. With a token they may not, because those
-    hosts could then control where the token is sent.
+    If the index has no token, its pages may redirect to any host that `proxy` allows. If it has a token, redirects to
+    other hosts are not followed, because those hosts could then control where the token is sent.
     """
 
     def __init__(self, index: PrivateIndex, blank: Callable[[bytes], bytes], proxy: Proxy) -> None:
@@ -47,11 +47,12 @@ class Index:
         if index.secret:
             self._log_in(index)
         self._kind, self._blank, self._proxy = KINDS[index.kind], blank, proxy
-        self._files: dict[str, str] = {}  # each target, by what a client sees of it. Clients quote in different ways
+        # Request targets, keyed by their masked and unquoted form, since clients differ in how they quote URLs.
+        self._files: dict[str, str] = {}
         self._reading = trio.CapacityLimiter(PAGES_AT_ONCE)
 
     def renew(self) -> None:
-        """Reload the token from its file. The previous token is kept while the file is being rewritten."""
+        """Reload the token from its file. If the file is unreadable, as during a rewrite, keep the previous token."""
         if self._token.file:
             with suppress(ValueError):
                 self._log_in(self._token.read())
@@ -64,15 +65,15 @@ class Index:
         self.secrets |= {basic, index.secret.encode(), quote(index.secret, safe="").encode()}
 
     def closeness(self, url: httpx.URL) -> int:
-        """Return the length of this index's path if `url` of this host lies below it, or else 0."""
+        """Return the length of this index's path if it is a prefix of the path of `url`, or 0 if not."""
         return len(self.url.raw_path) * url.raw_path.startswith(self.url.raw_path)
 
     def is_page(self, url: httpx.URL) -> bool:
-        """Return True if `url` of this host is the page of a package."""
+        """Return True if `url`, which must be on this index's host, is a package page."""
         return self._matches(self._kind.page, url)
 
     def is_here(self, url: httpx.URL) -> bool:
-        """Return True if `url` is at this index's server."""
+        """Return True if `url` has the same scheme, host and port as this index."""
         return address_of(url) == self.address and url.scheme == self.url.scheme
 
     def _matches(self, pattern: re.Pattern[str] | None, url: httpx.URL) -> bool:
@@ -81,7 +82,8 @@ class Index:
     async def allowed(self, url: httpx.URL, indexes: Sequence[Index]) -> httpx.URL | None:
         """Return the URL to request with the token, or None if `url` is not a package page or file.
 
-        Another of the lender's `indexes` may store its files under this one's address.
+        The pages of the lender's other `indexes` are also searched, because they may link to files stored under this
+        index's URL.
         """
         if self.is_page(url) or self._matches(self._kind.file, url):
             return url
@@ -98,7 +100,7 @@ class Index:
             except IndexRefusal as refusal:  # a public file elsewhere on its host may only look like a package
                 if self.closeness(url) or refusal.is_of_login:
                     failure = failure or refusal
-            except Refused as refused:  # a host that has only files may answer so
+            except Refused as refused:  # a host that serves only files may fail a page request
                 failure = failure or refused
         if name not in self._files:
             if failure:
@@ -140,7 +142,7 @@ class Index:
         return Page(url, answer.headers.get("content-type", ""), bytes(body)) if answer.is_success else None
 
     def _moved(self, page: httpx.URL, location: str) -> httpx.URL | None:
-        """Return where a page's redirect leads, if it is followed. Raises Refused."""
+        """Return the target of a page's redirect, or None if it must not be followed. Raises Refused."""
         if self.login or self.is_here(url := page.join(location)):
             return self.note(page, location)
         self._proxy.demand(url.host, port_of(url))
@@ -158,9 +160,9 @@ def port_of(url: httpx.URL) -> int:
 
 
 async def send(method: str, url: httpx.URL, headers: Headers) -> httpx.Response:
-    """Send one request. It is built here, because the client would add the cookies of earlier answers.
+    """Send one request. Raises Refused and httpx.HTTPError.
 
-    Raises Refused and httpx.HTTPError.
+    The request is built without the HTTP client, which would add cookies from earlier responses.
     """
     request = httpx.Request(method, url, headers={b"accept-encoding": b"identity", **dict(headers)})
     answer = await way_out.package_client(url).send(request, stream=True)

@@ -1,7 +1,8 @@
 """Hides tokens that are embedded in an index URL's path, as Cloudsmith, Gemfury and MyGet do.
 
-The sandbox receives the URL with each token masked, and the gateway restores it. No syntax marks such a token, so a
-path segment is treated as one if it looks random, or if the preceding segment introduces one.
+The sandbox receives the URL with each token masked, and the gateway restores the tokens. URLs have no syntax that
+marks a token, so a path segment is treated as one if it looks random, or if it follows a segment such as `token` or
+`auth`.
 """
 
 from __future__ import annotations
@@ -14,11 +15,11 @@ from mesh.agents.gateway.own_settings import extra_indexes, scoped_indexes
 
 _ANNOUNCING = ("auth", "key", "priv", "t", "token")
 _PART = re.compile(r"[\w.~=%+-]{8,}", re.ASCII)
-_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)  # Azure names feeds so
+_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)  # Azure uses UUIDs as feed names
 _WORD = re.compile(r"[A-Z]?[a-z]{3,}|[A-Z]{4,}(?![a-z])")
 _SHORTEST_RANDOM = 16  # characters
 _LONGEST_SHORT_NAME = 5  # such as "b2b2c"
-_FEWEST_RUNS = 4  # of digits or letters that are no word
+_FEWEST_RUNS = 4  # runs of digits or letters that do not form a word
 
 
 def tokens_in(url: str) -> list[str]:
@@ -38,14 +39,18 @@ def restored(url: str, indexes: Iterable[str]) -> str:
     """Restore the tokens in a URL that a sandbox requested, using the index that it belongs to."""
     for index in sorted(indexes, key=lambda one: not url.startswith(hidden(one))):
         last = tokens_in(index)[-1]
-        front = index[: index.rindex(last) + len(last)] + "/"  # its files may lie beside its pages
+        # The index's files may be in a sibling directory of its pages.
+        front = index[: index.rindex(last) + len(last)] + "/"
         if url.startswith(hidden(front)):
             return front + url[len(front) :]
     return url
 
 
 def with_tokens(indexes: Iterable[str], hosts: Collection[str]) -> tuple[str, ...]:
-    """Return the URLs that contain a token, among a pool's `indexes` and the lender's own indexes on `hosts`."""
+    """Return the index URLs that contain a token.
+
+    This checks a pool's `indexes`, and the lender's extra and scoped indexes whose host is allowed by `hosts`.
+    """
     own = [url for url in (*extra_indexes(), *scoped_indexes().values()) if allows_url(url, hosts)] if hosts else []
     return tuple(dict.fromkeys(filter(tokens_in, (*(index.partition("=")[2] for index in indexes), *own))))
 

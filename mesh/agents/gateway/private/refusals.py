@@ -14,7 +14,7 @@ _NO_REFUSALS = (404, 410, 416, 429)  # a missing package, a range beyond a file'
 
 
 class IndexRefusal(Refused):
-    """The index has refused a request. Agents get status 403, because pip asks for a password after a 401."""
+    """Raised when the index denies a request. Agents receive 403, since pip prompts for a password on 401."""
 
     def __init__(self, answer: httpx.Response) -> None:
         url = answer.request.url

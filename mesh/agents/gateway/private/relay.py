@@ -38,7 +38,7 @@ _MIRRORS: dict[str, Mirror] = {"pypi": pypi.answers, "npm": npm.answers}
 
 
 class Relay:
-    """The indexes of one run. Raises OSError, ValueError and ZenmeshError."""
+    """Relays one run's requests to package indexes. May raise OSError, ValueError and ZenmeshError."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class Relay:
         return server is not None and (request.method == b"CONNECT" or server.scheme == "http")
 
     async def serve(self, request: h11.Request, outer: Connection) -> None:
-        """Answer a request of plain HTTP, or the one request that comes through a tunnel. Raises Refused."""
+        """Answer a plain HTTP request, or the single request inside a CONNECT tunnel. Raises Refused."""
         server = self._servers[_address_in(request)]
         if request.method == b"CONNECT":
             async with outer.tunnel(self._tls if server.scheme == "https" else None) as inner:
@@ -84,7 +84,8 @@ class Relay:
             await self._serve(direct, server, outer)
 
     async def _serve(self, request: h11.Request, server: httpx.URL, connection: Connection) -> None:
-        self._in_paths.difference_update(request.target.split(b"/"))  # the project names that token itself
+        # A token that the project itself sends is not masked.
+        self._in_paths.difference_update(request.target.split(b"/"))
         self._renew_tokens()
         try:
             await self._answer(request, server, connection)
@@ -157,7 +158,7 @@ class Relay:
 
     async def _refer(self, request: h11.Request, url: httpx.URL, connection: Connection) -> None:
         """Handle a file that a mirror stores on another host. The lender must allow that host too."""
-        if address_of(url) in self._mirrors:  # a redirect would lead the client here again
+        if address_of(url) in self._mirrors:  # a redirect would loop back to this mirror
             self._proxy.demand(url.host, 443)
             await self._from_index(request, url, connection)
         else:
@@ -177,13 +178,14 @@ class Relay:
         async with aclosing(await send(request.method.decode(), url, headers)) as answer:
             if owner:
                 raise_refusal(answer)
-            if owner and answer.has_redirect_location:  # the client follows it, to another host without the token
+            # The client follows the redirect; other hosts never receive the token.
+            if owner and answer.has_redirect_location:
                 owner.note(url, answer.headers["location"])
             await self._pass_on(answer, connection, _NO_TOKEN if indexes and not owner else "")
 
     async def _pass_on(self, answer: httpx.Response, connection: Connection, hint: str = "") -> None:
         if answer.is_error:  # its text may quote the request, in any form
-            status = {401: 403}.get(answer.status_code, answer.status_code)  # else pip asks for a password
+            status = {401: 403}.get(answer.status_code, answer.status_code)  # pip would prompt for a password on 401
             raise Refused(f"the index returned HTTP {answer.status_code}{hint}", status)
         await connection.begin(answer.status_code, self._headers_of(answer))
         async for part in self._blanked(answer.aiter_bytes()):
@@ -191,7 +193,8 @@ class Relay:
         await connection.end()
 
     def _headers_of(self, answer: httpx.Response) -> Headers:
-        stale = [b"content-length"] if "content-encoding" in answer.headers else []  # the body is passed on unpacked
+        # The body is forwarded decompressed.
+        stale = [b"content-length"] if "content-encoding" in answer.headers else []
         lower = ((name.lower(), value) for name, value in answer.headers.raw)
         return [(name, self._blank(value)) for name, value in lower if name in _ANSWERED and name not in stale]
 
@@ -202,7 +205,7 @@ class Relay:
         return data
 
     async def _blanked(self, parts: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-        held = b""  # it may be the beginning of a token
+        held = b""  # withheld because it may be the start of a token
         async for part in parts:
             data = self._blank(held + part)
             cut = max(0, len(data) - max(map(len, self._secrets), default=0))
@@ -214,11 +217,18 @@ class Relay:
 
 
 def _address_in(tunnel: h11.Request) -> str:
-    """Return HOST:PORT as the proxy reads it, so that no other spelling gets a real tunnel. Raises Refused."""
+    """Return a request's HOST:PORT, parsed exactly as the proxy parses it. Raises Refused.
+
+    Any difference in parsing would let an alternative spelling of the host bypass interception.
+    """
     _, host, port = target_of(tunnel)
     return joined(host, port)
 
 
 def _passed(request: h11.Request, *, in_parts: bool) -> Headers:
-    """Return the headers to forward to the index. A page read `in_parts` could leak a token piece by piece."""
+    """Return the headers to forward to the index.
+
+    The Range header is forwarded only if `in_parts` is set. Reading a page in ranges could evade masking and leak a
+    token piece by piece.
+    """
     return [(name, value) for name, value in request.headers if name in _ASKED or (in_parts and name == b"range")]

@@ -1,10 +1,11 @@
 """Decides which index URLs get the token: package pages, and the files that those pages link to.
 
-A forge serves its source archives, its API and its tokens from the same host, and an index may store its files at any
-path. A file's name alone therefore proves nothing: it only identifies the page that must link to the file. The
-exception is the tarball path that npm's protocol defines under the index's own address.
+A forge serves source archives, its API and its tokens from the same host as its packages, and an index may store its
+files at any path. A file name therefore does not prove that a URL is a package file. The name is only used to find
+the package page, which must link to the file. The exception is npm's standard tarball path under the index URL, which
+needs no link.
 
-A *target* is a path with its query, as it is sent.
+A *target* is a URL's path and query, as sent in the request.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ NAME = r"[A-Za-z0-9][\w.~-]{0,213}"  # npm's own routes begin with "-" or "_"
 _SCOPE = rf"(?:(?:@|%40){NAME}(?:/|%2[fF]))?"
 _VERSION = r"\d+\.\d+\.\d[\w.+-]*"
 NPM_NAME = _SCOPE + NAME
-NPM_PAGE = re.compile(rf"{NPM_NAME}(?:/(?:{_VERSION}|latest))?", re.ASCII)  # with any tag, OWNER/REPO would match
+# Allowing arbitrary tags would also match OWNER/REPO.
+NPM_PAGE = re.compile(rf"{NPM_NAME}(?:/(?:{_VERSION}|latest))?", re.ASCII)
 NPM_TARBALL = re.compile(  # Artifactory may repeat the scope
     rf"(?P<name>{_SCOPE}(?P<short>{NAME}))/-/{_SCOPE}(?P=short)-(?P<version>{_VERSION})\.tgz", re.ASCII
 )
@@ -45,7 +47,7 @@ class _Packument(msgspec.Struct):
 
 
 class Kind(NamedTuple):
-    """How one kind of index is laid out."""
+    """The URL layout of one kind of index."""
 
     page: re.Pattern[str]  # the targets of pages, after the index's own path
     accept: str  # the form of a page that `links` reads
@@ -92,5 +94,5 @@ KINDS = {
 
 
 def file_of(target: str) -> str:
-    """Return the target that a page would link to for this one. A wheel's metadata is next to the wheel (PEP 658)."""
+    """Return `target` without its `.metadata` suffix, since pages link only to the wheel itself (PEP 658)."""
     return re.sub(r"\.metadata(?=\?|\Z)", "", target, count=1)

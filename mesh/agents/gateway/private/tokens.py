@@ -1,4 +1,4 @@
-"""A pool's `index_tokens`, and the variables that its sandbox needs for them. No error quotes a token."""
+"""Parses a pool's `index_tokens`, and builds the sandbox's TLS trust variables. Errors never quote a token."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from mesh.agents.gateway.private.paths import with_tokens
 from wire.text import saved_text
 
 BUNDLE = "certificates.pem"  # beside the socket of a run
-JAVA_BUNDLE = "certificates.p12"  # the same, if the lender has a proxy
+JAVA_BUNDLE = "certificates.p12"  # the same bundle as a Java trust store; written if the lender has a proxy
 JAVA_PASSWORD = "changeit"  # Java's default trust store password; the store contains no secrets
 MIN_SECRET = 8  # characters. The gateway blanks the secret in all answers, and a shorter one may occur in a package
 
@@ -29,7 +29,7 @@ TRUST = (
     "PIP_CERT",
     "REQUESTS_CA_BUNDLE",  # Poetry
     "NODE_EXTRA_CA_CERTS",  # npm, pnpm, Yarn
-    "npm_config_cafile",  # the same, if an npmrc of the system names other certificates
+    "npm_config_cafile",  # overrides a CA file that is set in a system npmrc
     "CURL_CA_BUNDLE",
     "GIT_SSL_CAINFO",
     "CARGO_HTTP_CAINFO",
@@ -56,7 +56,7 @@ class IndexToken(NamedTuple):
 
     @property
     def host(self) -> str:
-        """The entry of `allow_hosts` that it needs."""
+        """The `allow_hosts` entry that this index requires."""
         return urlsplit(self.url).netloc
 
     def read(self) -> PrivateIndex:
@@ -79,7 +79,7 @@ class IndexToken(NamedTuple):
 
 
 def token_problem(entries: Iterable[str]) -> str:
-    """Return why a token cannot be read, for the lender. Return "" if all can."""
+    """Return a message for the lender if a token cannot be read, or "" if all are readable."""
     try:
         for entry in entries:
             IndexToken.parse(entry).read()
@@ -95,9 +95,11 @@ def trust_variables(
     hosts: Collection[str] = (),
     is_remote: bool = False,
 ) -> dict[str, str]:
-    """Return the variables that make programs trust the lender's certificates, and the gateway's in `directory`.
+    """Return the environment variables that point programs at the CA bundle in `directory`, if it is needed.
 
-    If the gateway `is_remote`, this machine's settings do not tell whether they are needed.
+    The bundle contains the lender's and the gateway's CA certificates. If the gateway `is_remote`, this machine's
+    settings do not show whether the lender has custom certificates, so the bundle is used whenever `hosts` is not
+    empty.
     """
     private = *(IndexToken.parse(entry).url for entry in entries), *with_tokens(indexes, hosts)
     has_tls = mirrors_in(indexes) or any(url.startswith("https:") for url in private)

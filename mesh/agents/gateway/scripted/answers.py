@@ -55,13 +55,13 @@ class Request:
     path: str
     headers: Mapping[str, str]
     body: Json
-    account: str = ""  # whose key it has; encrypted reasoning is valid only for that account
+    account: str = ""  # the account that owns the API key; encrypted reasoning is valid only for that account
 
     @property
     def is_work(self) -> bool:
         """Whether the agent can handle a tool call in response.
 
-        Some agents also offer tools when asking for a title.
+        Offering tools is not enough, because some agents also offer them when they ask for a title in a fixed format.
         """
         return bool(self.tools) and "format" not in self.body.get("text", {})
 
@@ -72,7 +72,7 @@ class Request:
 
     @property
     def tools(self) -> list[str]:
-        """The names of the tools on offer."""
+        """The names of the tools that the request offers."""
         offers = [part["tools"] for part in _objects(self.body) if "tools" in part]
         return [part["name"] for part in _objects(offers) if isinstance(part.get("name"), str)]
 
@@ -101,14 +101,14 @@ def _objects(value: object) -> Iterator[Json]:
 
 
 def token_count(request: Request) -> Raw | None:
-    """Return the response if the request only asks for the size of a prompt."""
+    """Return the response to a token-counting request, or None for any other request."""
     if not re.search("count_tokens|countTokens|input_tokens", request.path):
         return None
     return Raw(200, [json.dumps({"input_tokens": INPUT_TOKENS, "totalTokens": INPUT_TOKENS}).encode()])
 
 
 def shell_call(request: Request, command: str) -> Call | None:
-    """Return a call of the agent's shell tool, whatever its name. None if it offers none."""
+    """Return a call that runs `command` with the agent's shell tool, or None if the agent offers no such tool."""
     for preset in PRESETS.values():
         for tool, arguments in preset.shell_tools.items():
             if tool in request.tools:
@@ -130,7 +130,7 @@ def stream_of(events: Iterable[Json | str]) -> Raw:
 
 
 def encoded(request: Request, step: Say | Call) -> Raw:
-    """Return the response with this answer, in the API of the request."""
+    """Encode `step` as a response in the format of the API that `request` uses."""
     forms = {"/messages": _anthropic, "/chat/completions": _chat, "/responses": _responses, "Content": _gemini}
     [form] = [form for end, form in forms.items() if request.path.partition("?")[0].endswith(end)]
     whole, events = form(request, step, uuid.uuid4().hex)

@@ -18,7 +18,10 @@ Script = Callable[[Request], Raw]
 
 @contextmanager
 def serving(script: Script, path: str = "", tls: ssl.SSLContext | None = None) -> Iterator[Any]:
-    """Answer requests with `script` at the socket `path`, or else at a free port. Yield the address."""
+    """Answer requests with `script` during this block, and yield the server's address.
+
+    The server listens on the Unix socket `path` if it is given, and on a free loopback port if not.
+    """
     handler = type("Handler", (_Handler,), {"script": staticmethod(script), "disable_nagle_algorithm": not path})
     base = socketserver.ThreadingUnixStreamServer if path else socketserver.ThreadingTCPServer
     kind = type("Server", (base,), {"daemon_threads": True, "request_queue_size": 128})

@@ -1,7 +1,7 @@
-"""Keeps an image's preinstalled packages available, although a task installs into its own home.
+"""Keeps an image's preinstalled packages available, even though a task installs packages into its own home.
 
-If a package manager has a search path, the image's directory is appended to it. If it uses a single directory, it
-gets a writable one in the home, with symlinks to the image's packages.
+If a package manager has a search path, the image's package directory is appended to it. A package manager that
+supports only one directory is given a writable one in the task's home, with symlinks to the image's packages.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from mesh.agents.sandbox.images.root import Root
 
 
 class _Store(NamedTuple):
-    usual: str  # below the home of the image's builder, if no variable names it
-    own: str  # below the task's home
-    depth: int  # the directories at this depth are whole packages, and become links
+    usual: str  # the default location, relative to the home of the user who built the image
+    own: str  # the location relative to the task's home
+    depth: int  # directories at this depth are whole packages, and are symlinked
 
 
 _STORES = {
@@ -26,7 +26,8 @@ _STORES = {
     "COREPACK_HOME": _Store(".cache/node/corepack", ".cache/node/corepack", 3),
     "PLAYWRIGHT_BROWSERS_PATH": _Store(".cache/ms-playwright", ".cache/ms-playwright", 1),
 }
-# It runs in the sandbox, where no link of the image leads out. The files at the top are settings, and are copied.
+# This script runs in the sandbox, where the image's symlinks cannot escape. Top-level files are settings, so they are
+# copied.
 _LINK = """
 link() (
     mkdir -p "$2"
@@ -44,10 +45,13 @@ while [ "$1" ]; do link "$1" "$2" "$3" top; shift 3; done
 
 
 def variables(image: Root, home: Path, own: Mapping[str, str]) -> dict[str, str]:
-    """Return the variables by which package managers find the image's packages. `own` are the sandbox's."""
+    """Return the environment variables that let package managers find the image's packages.
+
+    `own` contains the sandbox's own variables.
+    """
     given, found = image.variables, {name: str(home / _STORES[name].own) for name, _ in _stores(image)}
     if gems := given.get("GEM_HOME"):
-        found["GEM_PATH"] = f"{gems}:{given.get('GEM_PATH', '')}"  # a colon at the end adds Ruby's own places
+        found["GEM_PATH"] = f"{gems}:{given.get('GEM_PATH', '')}"  # a trailing colon adds Ruby's default directories
     of_go = given.get("GOPATH", f"{_home_of(image)}/go")
     modules = given.get("GOMODCACHE", f"{of_go}/pkg/mod") + "/cache/download"
     if image.has(modules):
@@ -59,7 +63,7 @@ def variables(image: Root, home: Path, own: Mapping[str, str]) -> dict[str, str]
 
 
 def link_command(image: Root, home: Path) -> tuple[str, ...]:
-    """Return the command that adds the missing links to `home`. Empty if the image needs none."""
+    """Return the command that symlinks the image's packages into `home`, or () if none is needed."""
     rows = ((place, home / _STORES[name].own, _STORES[name].depth) for name, place in _stores(image))
     words = [str(word) for row in rows for word in row]
     return ("sh", "-c", _LINK, "sh", *words) if words else ()

@@ -17,15 +17,15 @@ Document = TypeVar("Document", bound=Struct)
 
 
 class ImageUnavailable(ZenmeshError):
-    """This lender cannot provide the image, but another one may."""
+    """Raised when this lender cannot provide the image, although another lender may be able to."""
 
 
 class BadImage(ZenmeshError):
-    """No lender can use the image."""
+    """Raised when an image is invalid, so that no lender can use it."""
 
 
 class Platform(Struct, frozen=True):
-    """The kind of machine that an image is for."""
+    """The operating system and CPU architecture that an image is built for."""
 
     os: Annotated[str, Meta(pattern=r"^[\w.-]{0,32}\Z")] = ""
     architecture: Annotated[str, Meta(pattern=r"^[\w.-]{0,32}\Z")] = ""
@@ -37,7 +37,7 @@ class Platform(Struct, frozen=True):
 
 
 class Blob(Struct, frozen=True):
-    """A layer, a configuration, or the manifest of one platform."""
+    """A reference to a layer, a configuration, or one platform's manifest."""
 
     digest: Annotated[str, Meta(pattern=r"^sha256:[0-9a-f]{64}\Z")]
     size: Annotated[int, Meta(ge=0, le=1 << 50)]
@@ -46,23 +46,27 @@ class Blob(Struct, frozen=True):
 
 
 class Manifest(Struct, frozen=True):
-    """An image with its layers, or a list of `manifests`, one for each platform."""
+    """An image manifest: either one image's layers, or a list of per-platform `manifests`."""
 
     config: Blob | None = None
     layers: tuple[Blob, ...] = ()
     manifests: tuple[Blob, ...] = ()
 
     def for_this_machine(self) -> str:
-        """Return the digest of the manifest with the lowest CPU requirements for this platform. Raises NotHere."""
+        """Return the digest of this platform's manifest, preferring the variant with the lowest CPU requirements.
+
+        Raises ImageUnavailable if there is no manifest for this platform.
+        """
         check_platform([one.platform for one in self.manifests])
         fitting = (one for one in self.manifests if one.platform.name == _here())
         return min(fitting, key=lambda one: one.platform.variant or "").digest
 
     def download(self) -> int:
-        """Return the total size of the image's blobs. Raises BadImage if skopeo must not fetch them."""
+        """Return the total size of the image's blobs. Raises BadImage if they are missing or unsafe to fetch."""
         if self.config is None or not self.layers:
             raise BadImage("it has no layers in OCI or Docker format: push it again with an up-to-date tool")
-        if any(blob.urls for blob in (self.config, *self.layers)):  # they could name any host of the lender's LAN
+        # External URLs could point to any host on the lender's LAN.
+        if any(blob.urls for blob in (self.config, *self.layers)):
             raise BadImage("it has layers hosted outside its registry: build an image that includes all its layers")
         return sum(blob.size for blob in {self.config, *self.layers})
 
@@ -72,7 +76,7 @@ class _Settings(Struct, frozen=True, rename="pascal"):
 
 
 class Configuration(Platform, frozen=True):
-    """The configuration of an image. Its user, its entry point and its volumes do not apply."""
+    """An image's configuration. Its user, entry point and volumes are ignored."""
 
     config: _Settings | None = None
 
@@ -83,7 +87,7 @@ class Configuration(Platform, frozen=True):
 
 
 def read(data: bytes, kind: type[Document]) -> Document:
-    """Parse a document of an image. Raises BadImage."""
+    """Parse an image manifest or configuration. Raises BadImage."""
     try:
         return msgspec.json.decode(data[:MAX_BYTES], type=kind)
     except (msgspec.MsgspecError, UnicodeError, RecursionError):
@@ -91,7 +95,7 @@ def read(data: bytes, kind: type[Document]) -> Document:
 
 
 def check_platform(offered: list[Platform]) -> None:
-    """Raise NotHere unless one of these platforms is this machine's."""
+    """Raise ImageUnavailable unless `offered` includes this machine's platform."""
     names = dict.fromkeys(one.name for one in offered if one.os not in ("", "unknown"))  # attestations have none
     if _here() not in names:
         has = f"is built for {', '.join(list(names)[:8])}" if names else "does not specify a platform"

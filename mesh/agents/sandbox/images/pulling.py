@@ -31,9 +31,9 @@ from zenmesh.images.registry import inspect_arguments, reason_in, tls_option
 
 PROGRAMS = ("skopeo", "umoci")
 INSTALL = "on Debian: apt install skopeo umoci"
-MEMORY_MIB = 1024  # for each of them
+MEMORY_MIB = 1024  # the memory limit for each program
 LOOK_S = 0.02  # the interval between checks of free disk space
-MEASURE_S = 1.0  # between two measurements of the pull's files, at least
+MEASURE_S = 1.0  # the minimum interval between measurements of the pull's files
 MEASURE_SHARE = 5  # the interval is also at least this many times the duration of the last measurement
 ROOT = "root"
 
@@ -52,9 +52,10 @@ def missing_programs() -> str:
 
 
 class Pull:
-    """One image pull into the empty `directory`. `tell` receives its progress, and `make_room` its current size.
+    """One image pull into the empty `directory`.
 
-    `make_room` returns how many more bytes it may use, or raises NotHere. No file may exceed `most` bytes.
+    `tell` receives progress messages. `make_room` is called with the pull's current size, and returns how many more
+    bytes the pull may use, or raises ImageUnavailable. No single file may exceed `most` bytes.
     """
 
     def __init__(
@@ -70,7 +71,7 @@ class Pull:
         self._make_room, self._most, self._tell = make_room, most, tell
 
     async def run(self, image: Reference) -> tuple[Root, int]:
-        """Return the prepared image, and its bytes on disk. Raises NotHere, BadImage, and OSError."""
+        """Return the prepared image and its size on disk. Raises ImageUnavailable, BadImage and OSError."""
         login = await in_thread(logins.login_option, image.registry, self._directory)
         manifest = manifests.read(await self._skopeo(*inspect_arguments(image), *login), Manifest)
         source = image
@@ -131,10 +132,7 @@ class Pull:
             raise BadImage(f"umoci failed to unpack it: {why}")
 
     async def _flush(self) -> None:
-        """Sync the files to disk.
-
-        Otherwise a power failure could leave a partial image that is treated as complete.
-        """
+        """Sync the files to disk, so that a power failure cannot leave a partial image that looks complete."""
         with suppress(OSError):
             await trio.run_process(["sync", "-f", str(self._directory)], check=False, capture_stderr=True)
 
@@ -145,7 +143,10 @@ class Pull:
         progress: Callable[[int], str] | None,
         seccomp: bytes = b"",
     ) -> tuple[bytes, str]:
-        """Run a command within the limits. Return its output, and why it has failed. Raises NotHere."""
+        """Run a command within the pull's limits. Raises ImageUnavailable.
+
+        Return the command's output and its error message, which is empty on success.
+        """
         program = Program(
             command=command,
             directory=self._directory,
@@ -187,8 +188,9 @@ class Pull:
         return bytes(output), (reason_in(bytes(errors[-4000:])) or str(ended)) if ended.status else ""
 
     async def _watch(self, progress: Callable[[int], str] | None) -> None:
-        """Measure the pull periodically, and immediately if free space has dropped by the pull's remaining
-        allowance.
+        """Measure the pull's size periodically, to enforce its limit and report progress.
+
+        The next measurement happens early if free disk space drops by as much as the pull's remaining allowance.
         """
         while True:
             began, free, left = trio.current_time(), shutil.disk_usage(self._directory).free, 0

@@ -1,7 +1,8 @@
 """An unpacked image: the checks before its first use, and the mounts that make it a sandbox's root.
 
-No directory can be made in a read-only mount. So a directory of the image in which the sandbox needs a new one is
-not mounted itself, but each of its entries is. bubblewrap thus never resolves a link of the image.
+A mount point cannot be created inside a read-only mount. If the sandbox needs a new mount point in one of the image's
+directories, that directory's entries are therefore mounted individually. This also means that bubblewrap never
+resolves one of the image's symlinks.
 """
 
 from __future__ import annotations
@@ -20,10 +21,10 @@ from zenmesh import files
 from zenmesh.files.trees.disk import opened, walk
 from zenmesh.presets import PRESETS
 
-MAX_ENTRIES = 500  # of a directory whose entries are mounted
+MAX_ENTRIES = 500  # the most entries in a directory whose entries are mounted individually
 MAX_VARIABLES = 500
 MAX_TEXT = 64 * 1024  # bytes of all variables
-PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"  # if the image names none
+PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"  # the default if the image sets no PATH
 
 _MAX_LINKS = 40
 _MAX_ACCOUNTS = 1 << 20  # bytes
@@ -48,13 +49,13 @@ class Root:
         return _followed(self.directory, path) is not None
 
     def mounts(self, others: Iterable[Mount]) -> list[Mount]:
-        """Return the mounts that show the image around the sandbox's `others`. Raises OSError."""
+        """Return the mounts that expose the image, leaving room for the sandbox's `others`. Raises OSError."""
         taken = dict.fromkeys(map(Path, _OF_SANDBOX)) | {mount.target: mount.source for mount in others}
         missing = [target for target, source in taken.items() if not self._has_place(target, source)]
         return list(self._below(Path("/"), {above for target in missing for above in target.parents}, set(missing)))
 
     def _has_place(self, target: Path, source: Path | None) -> bool:
-        """Return True if the image has a file or directory there on which `source` can be mounted."""
+        """Return True if the image has a file or directory at `target` on which `source` can be mounted."""
         if source is None or len(target.parts) < 3:
             return False
         steps = [*reversed(target.parents[:-1]), target]
@@ -99,8 +100,9 @@ def prepare(root: Root) -> None:
 
 
 def _defuse(top: Path) -> None:
-    """Make everything readable by the owner, and clear setuid and setgid bits, which would expose the lender's
-    account.
+    """Make an unpacked image safe to use: make it readable by its owner, and remove special files.
+
+    Setuid and setgid bits are cleared, because they would grant access to the lender's account.
     """
     top.chmod(0o755)
     files.disk_usage(top)  # this makes each directory readable

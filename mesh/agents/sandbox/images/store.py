@@ -71,10 +71,10 @@ class ImageStore:
         self._directory, self._trash, self._launcher = directory, trash, launcher
         self._stored: dict[Path, Stored] = {}  # least recently used first
         self._pulling = trio.Lock()
-        self._reached = "", 0  # the image of the last pull, and the most bytes that it has needed
+        self._reached = "", 0  # the image of the last pull, and that pull's peak size in bytes
 
     def load(self) -> None:
-        """Find the stored images, and remove what an interrupted pull has left. This blocks."""
+        """Find the stored images, and remove the leftovers of an interrupted pull. This blocks."""
         self._stored = stored_in(self._directory)
         for path in self._directory.glob("*"):
             if path not in self._stored:
@@ -82,7 +82,7 @@ class ImageStore:
                     self._trash.take(path)
 
     def configure(self, pools: Iterable[Pool]) -> None:
-        """Remove unused images until all fit into the highest limit of these pools."""
+        """Evict unused images until the store fits within the highest image limit among `pools`."""
         with suppress(OSError, ZenmeshError):
             self._evict(limit_of(pools) << 20)
 
@@ -116,7 +116,7 @@ class ImageStore:
     def release(self, agent: str) -> None:
         """Unpin the agent's image so that it can be evicted.
 
-        A paused process may still use it, but is never resumed.
+        A paused process may still be using the image, but that process is never resumed.
         """
         self._held.pop(agent, None)
 
@@ -130,7 +130,8 @@ class ImageStore:
         self._directory.mkdir(mode=0o700, exist_ok=True)
         if self._reached[0] != image.exact:
             self._reached = image.exact, 0
-        self._make_room(pool, self._reached[1])  # a task tries several times, and need not fill the room each time
+        # Fail early on a retry if the previous attempt showed that the image does not fit.
+        self._make_room(pool, self._reached[1])
         tell(f"contacting {image.registry}")
         work = self._directory / "pulling"
         await in_thread(files.remove, work)
@@ -147,7 +148,10 @@ class ImageStore:
             raise
 
     def _make_room(self, pool: Pool, used: int) -> int:
-        """Free space for a pull that has `used` bytes so far, and return how many more it may use. Raises NotHere."""
+        """Evict images to make room for a pull of `used` bytes so far, and return how many more it may use.
+
+        Raises ImageUnavailable if the pull does not fit.
+        """
         most, self._reached = pool.images_mib << 20, (self._reached[0], max(self._reached[1], used))
         in_use = sum(stored.size for path, stored in self._stored.items() if path in self._held.values())
         if used + in_use > most:
