@@ -1,11 +1,11 @@
-"""Returns freed memory to the operating system, and puts the rest on huge pages.
+"""Reduces the node's memory use and latency: returns freed memory to the system, and enables huge pages.
 
-glibc keeps an arena per thread and returns little of what start-up used. One arena is enough for a process whose
-threads mostly wait for the disk, and a trim after start gives back what imports and key handling left behind. On a C
-library without these calls nothing happens.
+By default, glibc keeps one arena per thread and returns little of the memory that startup used. One arena is enough
+for a process whose threads mostly wait for the disk, and trimming after startup releases what imports and key
+handling left behind. On a C library that lacks these calls, nothing happens.
 
-A node wakes for a millisecond at a time, with cold caches, and its objects are spread over thousands of pages. With
-huge pages the processor finds them sooner. That needs Linux 6.1.
+A node wakes for about a millisecond at a time, with cold CPU caches, and its objects are spread over thousands of
+pages. Huge pages make address translation faster for this pattern. They require Linux 6.1.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _REUSED = 8 << 20  # bytes of free memory that may stay until the next trim
 _COLLAPSE = 25  # MADV_COLLAPSE of <sys/mman.h>
 _HUGE_PAGES = Path("/sys/kernel/mm/transparent_hugepage")
 _OWN = 1 << 63 | 1 << 56  # present, and exclusively mapped: see proc_pid_pagemap(5)
-_FULL = 0.97  # the share of a huge page that must be in use already. Python leaves 1.6 % of its arenas empty
+_FULL = 0.97  # the fraction of a huge page that must already be in use; Python leaves 1.6% of its arenas empty
 
 
 def one_arena() -> None:
@@ -46,15 +46,15 @@ def release_free_memory() -> None:
 
 
 async def keep_trimming() -> None:
-    """Periodically return free memory to the system. Otherwise a node stays at its peak size."""
-    await trio.to_thread.run_sync(use_huge_pages)  # the kernel may have to make room first
+    """Periodically return free memory to the system, so that the node does not stay at its peak size."""
+    await trio.to_thread.run_sync(use_huge_pages)  # in a thread, because the kernel may have to compact memory first
     while True:
         await trio.sleep(TRIM_PERIOD_S)
         _call("malloc_trim", 0)
 
 
 def use_huge_pages() -> None:
-    """Move the densely used memory to huge pages, unless the machine's owner has turned them off."""
+    """Move densely used memory to huge pages, unless transparent huge pages are disabled on this machine."""
     with suppress(OSError):
         if "[never]" in (_HUGE_PAGES / "enabled").read_text():
             return
@@ -66,7 +66,7 @@ def use_huge_pages() -> None:
 
 
 def _anonymous_memory() -> Iterator[tuple[int, int]]:
-    """Yield the first and the end address of each mapping that may hold objects. See proc_pid_maps(5)."""
+    """Yield the start and end address of each anonymous mapping that may hold objects. See proc_pid_maps(5)."""
     for line in Path("/proc/self/maps").read_bytes().splitlines():
         addresses, mode, _, _, _, *name = line.split()
         if mode == b"rw-p" and name in ([], [b"[heap]"]):
@@ -75,7 +75,10 @@ def _anonymous_memory() -> Iterator[tuple[int, int]]:
 
 
 def _own_share(start: int, size: int) -> float:
-    """Return the share of pages that this process alone has in memory. systemd's usual filter forbids mincore(2)."""
+    """Return the fraction of the pages in a range that are resident and not shared with another process.
+
+    This reads /proc/self/pagemap, because systemd's usual system call filter forbids mincore(2).
+    """
     count = size // mmap.PAGESIZE
     with open("/proc/self/pagemap", "rb", 0) as file:
         pages = array("Q", os.pread(file.fileno(), 8 * count, start // mmap.PAGESIZE * 8))

@@ -1,6 +1,7 @@
 """A trio clock that excludes the time during which this process was suspended.
 
-A suspension is not a peer's fault. With this clock, data that arrived in the meantime is read before a timeout fires.
+With the normal clock, timeouts would fire on resume and blame peers for the delay. With this clock, data that arrived
+during the suspension is read first.
 """
 
 from __future__ import annotations

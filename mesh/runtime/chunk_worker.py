@@ -36,7 +36,7 @@ from wire.manifest import read_root
 
 THREADS = 3
 IDLE_S = float(CONVERSATION_S)  # an unreferenced chunk is kept this long after its last use, for the next turn
-_RECENT = 8  # directories whose chunks are remembered while they are served
+_RECENT = 8  # how many recently served directories have their chunk lists cached
 
 
 class ChunkWorker:
@@ -50,16 +50,17 @@ class ChunkWorker:
         self._idle_s = idle_s
         self._room = room
         self._served: dict[bytes, set[bytes]] = {}  # chunks of recently requested directories
-        self._enter, self._orders = trio.open_memory_channel[msgspec.Struct](math.inf)  # the node bounds them
+        # unbounded, because the node limits its outstanding orders.
+        self._enter, self._orders = trio.open_memory_channel[msgspec.Struct](math.inf)
 
     @property
     def workers(self) -> Mapping[type[msgspec.Struct], Worker]:
-        """Return the handler of each order type. None of them blocks."""
+        """The handler for each order type. No handler blocks."""
         orders = FindMissing, StoreChunk, StoreDelta, ReadChunk, DropChunks, DeleteChunks
         return dict.fromkeys(orders, self._enter.send_nowait)
 
     async def run(self) -> None:
-        """Work until cancelled."""
+        """Process orders until cancelled."""
         async with trio.open_nursery() as nursery:
             for _ in range(THREADS):
                 nursery.start_soon(self._work)
@@ -71,7 +72,7 @@ class ChunkWorker:
                 self._report(answer)
 
     def carry_out(self, order: msgspec.Struct) -> msgspec.Struct | None:
-        """Execute an order now, and return its report. Disk errors never raise."""
+        """Execute an order synchronously, and return its report. Disk errors are reported, not raised."""
         match order:
             case FindMissing(root=root, limit=limit):
                 return self._find_missing(root, limit)

@@ -10,7 +10,7 @@ import time
 
 from wire.time import SECOND, Instant
 
-PAUSE_S = 2.0  # a process that wakes this late was suspended, or got no CPU
+PAUSE_S = 2.0  # a process that wakes this late was suspended or starved of CPU
 
 _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
@@ -21,7 +21,7 @@ def now() -> Instant:
 
 
 def until_next_second() -> float:
-    """Return the seconds until `now` is a whole second. Periodic work aligns to this, to minimize wakeups."""
+    """Return the delay until `now` reaches a whole second. Periodic work aligns to that, to minimize wakeups."""
     return 1 - now() % SECOND / SECOND
 
 

@@ -39,7 +39,7 @@ BURST, PER_SECOND = 6, 0.1  # rate limit per requester
 
 
 class DialBack:
-    """Asks helpers to dial this node back, and dials back the peers that `near` accepts."""
+    """The dial-back protocol: asks other peers to dial this node, and dials back peers for which `near` is True."""
 
     def __init__(self, host: Any, near: Callable[[PeerId], bool], stats: Counter[str]) -> None:
         self._host = host
@@ -49,7 +49,10 @@ class DialBack:
         host.set_stream_handler(DIAL_BACK, self._serve)
 
     async def ask(self, helpers: Mapping[PeerId, str], ports: Iterable[int]) -> list[results.DialBack]:
-        """Ask the `helpers` with the most public addresses to dial `ports`. Return a row for each that answers."""
+        """Ask the `helpers` to dial this node on `ports`, and return one result per helper that responds.
+
+        At most `MAX_HELPERS` are asked, preferring those with public addresses.
+        """
         farthest = sorted(helpers, key=lambda peer: -list(Reach).index(reach_of(helpers[peer])))
         wanted = list(dict.fromkeys(ports))[:MAX_PORTS]
         rows: dict[PeerId, results.DialBack] = {}

@@ -1,9 +1,11 @@
 """Limits the concurrent outbound handshakes of a node in a large federation.
 
-A handshake costs as much as a hundred messages. When many nodes start together on busy machines, all their handshakes
-would time out half done and start again. With only a few in progress, each one finishes, however slow the machines
-are. An unanswered dial costs nothing, so it keeps its slot only briefly: most addresses of members behind firewalls
-are silent, and relayed dials are queued behind them.
+A handshake costs as much CPU as a hundred messages. If many nodes started together on busy machines with no limit,
+all their handshakes would time out halfway and restart. With only a few in progress, each one finishes, however slow
+the machines are.
+
+An unanswered dial costs no CPU, so it releases its slot quickly. This matters because most addresses of members
+behind firewalls never answer, and relayed dials are queued behind them.
 """
 
 from __future__ import annotations
@@ -14,10 +16,10 @@ from dataclasses import dataclass
 
 import trio
 
-FEW = 16  # links and dials together; up to this many, no dial waits
+FEW = 16  # dials are not queued while links and pending dials together number at most this many
 AT_ONCE = 2
-# A dial gives its slot back after so many steps without a connection, the peer's first byte, or the end of the
-# handshake: 0.1, 0.5 and 1.5 s. Unlike a timeout, steps take longer while the node gets little CPU.
+# A dial releases its slot after this many steps of waiting for a connection (0.1 s), for the peer's first byte (0.5
+# s), or for the end of the handshake (1.5 s). Unlike a timeout, steps take longer while the node gets little CPU.
 STEPS, CONNECT_STEP_S, ANSWER_STEP_S, HANDSHAKE_STEP_S = 50, 0.002, 0.01, 0.03
 DIAL_S, CROWDED_DIAL_S = 5.0, 10.0  # timeout per address; the library allows an inbound handshake 10 s
 
@@ -36,13 +38,14 @@ _patience: ContextVar[_Patience | None] = ContextVar("patience", default=None)
 
 
 def await_answer() -> None:
-    """Let the current dial wait a little longer in its slot, because it has a connection."""
+    """Extend the current dial's time in its slot slightly, because its TCP connection is established."""
     _extend(ANSWER_STEP_S)
 
 
 def keep_slot() -> None:
-    """Let the current dial keep its slot, because the peer has begun the handshake. A connection alone proves
-    nothing: proxies and frozen nodes accept it too.
+    """Extend the current dial's time in its slot, because the peer has begun the handshake.
+
+    A TCP connection alone is not enough for this extension, since proxies and frozen nodes also accept connections.
     """
     _extend(HANDSHAKE_STEP_S)
 
@@ -54,7 +57,7 @@ def _extend(step_s: float) -> None:
 
 
 class DialQueue:
-    """Runs dials in their order of arrival. `links` returns the number of links."""
+    """Runs dials in order of arrival. `links` returns the node's current number of links."""
 
     def __init__(self, links: Callable[[], int]) -> None:
         self._links = links
@@ -63,13 +66,13 @@ class DialQueue:
         self._waiting: dict[Hashable, Dial] = {}
 
     async def run(self, target: Hashable, dial: Dial) -> None:
-        """Run `dial` when a slot is free. It receives the per-address timeout, and returns True if it connected.
+        """Run `dial` when a slot is free. `dial` receives the per-address timeout, and returns True if it connected.
 
-        It replaces a queued dial to the same `target`, so a flapping link cannot fill the queue.
+        A new dial replaces any queued dial to the same `target`, so a flapping link cannot fill the queue.
         """
         self._pending += 1
         try:
-            await trio.lowlevel.checkpoint()  # count the other dials of this moment first
+            await trio.lowlevel.checkpoint()  # let other dials that started at the same time be counted first
             await (dial(DIAL_S) if self._links() + self._pending <= FEW else self._in_slot(target, dial))
         finally:
             self._pending -= 1

@@ -1,15 +1,16 @@
 """Helpers for dialling: name resolution, overlapping attempts, and readable causes of failure.
 
-Attempts overlap as in RFC 8305 ("happy eyeballs"): the next begins when the previous one has failed, or shortly after
-it began. So a silent address delays nothing. Only connecting overlaps. Handshakes take turns (`own_turn`), or the
-peer would see links come and go. A slow handshake loses its turn, because some servers, proxies and firewalls accept
-every connection and send nothing.
+Attempts overlap as in RFC 8305 ("happy eyeballs"): the next attempt starts when the previous one fails, or after a
+short delay, so an unresponsive address does not hold up the others. Only the TCP connects overlap. Handshakes run one
+at a time (`own_turn`), because the peer would otherwise see several links open and close. The next handshake waits
+only a limited time for a slow one, because some servers, proxies and firewalls accept every connection and then send
+nothing.
 
-Mobile and cloud networks may have only IPv6 and a NAT64 gateway. There an IPv4 address is dialled through the
-gateway's prefix, which a well-known host name reveals (RFC 7050).
+Mobile and cloud networks may have only IPv6 and a NAT64 gateway. On such a network, an IPv4 address is dialled
+through the gateway's prefix, which is discovered by resolving a well-known host name (RFC 7050).
 
-A link-local IPv6 address is valid on one link, and each machine has its own name (zone) for that link. So it is
-announced without a zone, and dialled on every link of this machine.
+A link-local IPv6 address is valid on only one network interface, and each machine has its own name (zone) for that
+interface. Such an address is therefore announced without a zone, and dialled on each of this machine's interfaces.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from mesh.runtime.interfaces import Scope, interface_addresses, routed, source_a
 from mesh.runtime.names import Hosts
 from wire.ids import PeerId
 
-STAGGER_S = 0.25  # between two attempts: what RFC 8305 recommends
+STAGGER_S = 0.25  # the delay between attempts that RFC 8305 recommends
 TURN_S = 2.0  # the longest wait for another attempt's handshake
 MAX_PLACES = 8  # the most addresses that are used for one host name
 _LINK_LOCAL = "/ip6/fe80:"
@@ -69,7 +70,7 @@ async def overlapping(attempts: Iterable[Callable[[], Awaitable[bool]]], pause: 
 
 
 async def own_turn() -> None:
-    """Wait for a bounded time until no other attempt is in its handshake."""
+    """Wait until no other attempt of this dial is in its handshake, or until `TURN_S` has passed."""
     turn = _turn.get()
     if turn is not None:
         with trio.move_on_after(TURN_S):
@@ -77,7 +78,7 @@ async def own_turn() -> None:
 
 
 async def first(places: Sequence[str], dial: Callable[[str], Awaitable[object]]) -> None:
-    """Dial until one of `places` answers. If none does, raise the error of the first."""
+    """Dial the addresses in `places` until one connects. If none does, raise the first address's error."""
     errors: dict[str, Exception] = {}
 
     async def attempt(place: str) -> bool:
@@ -93,8 +94,10 @@ async def first(places: Sequence[str], dial: Callable[[str], Awaitable[object]])
 
 
 async def resolved(address: str, hosts: Hosts, most: int = MAX_PLACES) -> list[str]:
-    """Resolve the host name in `address`, if any. The result alternates between IPv6 and IPv4. Raises OSError if the
-    name does not resolve, or this machine has no link that could reach it.
+    """Resolve the host name in `address`, if any, and return the multiaddrs to dial.
+
+    The result alternates between IPv6 and IPv4. Raises OSError if the name does not resolve, or if this machine has
+    no network interface that could reach the address.
     """
     parts = address.split("/")
     places = [address]
@@ -106,7 +109,7 @@ async def resolved(address: str, hosts: Hosts, most: int = MAX_PLACES) -> list[s
 
 
 async def translated(places: Iterable[str], hosts: Hosts) -> list[str]:
-    """Return the NAT64 forms of the IPv4 addresses in `places` to which this machine has no route."""
+    """Return NAT64 addresses for the IPv4 addresses in `places` that this machine has no route to."""
     far = [
         parts
         for parts in (place.split("/") for place in places)
@@ -127,7 +130,10 @@ async def translated(places: Iterable[str], hosts: Hosts) -> list[str]:
 
 
 def on_links(places: Iterable[str]) -> list[str]:
-    """Return `places`, with each link-local IPv6 address repeated for every link. Raises OSError if none is left."""
+    """Return `places`, with each link-local IPv6 address repeated once per network interface.
+
+    Raises OSError if all addresses are link-local and no interface has a link-local IPv6 address.
+    """
     places = list(places)
     if not any(place.startswith(_LINK_LOCAL) for place in places):
         return places
@@ -140,7 +146,7 @@ def on_links(places: Iterable[str]) -> list[str]:
 
 
 def in_turns(places: Iterable[str]) -> list[str]:
-    """Reorder `places` so that IPv6 and IPv4 alternate, since one of the two may not work."""
+    """Reorder `places` so that IPv6 and IPv4 addresses alternate, in case one address family does not work."""
     ordered = list(dict.fromkeys(places))
     families = [[place for place in ordered if place.startswith(family)] for family in ("/ip6/", "/ip4/")]
     families.sort(key=lambda family: family[:1] != ordered[:1])
@@ -156,7 +162,8 @@ def dial_cause(error: BaseException, deadline_s: float, sought: str = "node") ->
         if isinstance(found, socket.gaierror):
             return f"failed to resolve the host name ({found.strerror})"
         if isinstance(found, OSError) and found.errno:
-            return os.strerror(found.errno).lower()  # its own text may be the library's, with addresses
+            # The error's own text may come from the library and include addresses.
+            return os.strerror(found.errno).lower()
         if isinstance(found, BaseExceptionGroup):
             return dial_cause(found.exceptions[0], deadline_s, sought)
     names = {type(found).__name__ for found in chain}
@@ -172,7 +179,7 @@ def dial_cause(error: BaseException, deadline_s: float, sought: str = "node") ->
 
 
 def who_answers(error: BaseException) -> PeerId | None:
-    """Return the peer that answered at the dialled address instead of the expected one."""
+    """If a dial failed because a different peer answered, return that peer's ID. Otherwise return None."""
     for found in _causes(error):
         if isinstance(found, PeerIDMismatchesPubkey) and (named := _ANSWERING.search(str(found))):
             return PeerId(named[1])

@@ -1,11 +1,12 @@
 """Writes to the store inline while the disk is fast, and in a thread while it is slow.
 
-If a write takes less than `QUICK_S`, the switch to a thread costs more than the write, several times per decision.
-A shared disk has occasional slower writes, so these may take `SLOW_SHARE` of the time. Beyond that, the next writes
-go to a thread, so that links are served meanwhile. Then an inline write is tried again, and each failed trial doubles
-the number of writes until the next. So a stalling disk seldom blocks the node, and then only for one write.
+If a write takes less than `QUICK_S`, switching to a thread costs more than the write itself, and each decision needs
+several writes. A shared disk has occasional slower writes, so slow inline writes may take up to `SLOW_SHARE` of the
+time. Beyond that, the following writes go to a thread, so that the node can keep serving its links. An inline write
+is then tried again, and each slow trial doubles the number of threaded writes before the next trial. As a result, a
+stalling disk seldom blocks the node, and then only for one write.
 
-Snapshots and files are rare or large, and always go to a thread.
+Snapshots and files are rare or large, and are always written in a thread.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ WARY, WARIEST = 16, 1024  # the first and the largest number of writes that use 
 
 
 class Disk:
-    """Writes to one store, inline or in a thread. Only one task may use it. No write can be cancelled."""
+    """Writes to one store, inline or in a thread. Only one task may use it, and writes cannot be cancelled."""
 
     def __init__(self, store: Store, clock: Callable[[], float] = time.perf_counter) -> None:
         self._store = store
@@ -35,7 +36,7 @@ class Disk:
 
     @property
     def quick(self) -> bool:
-        """Return True if the next records are written inline."""
+        """Whether the next records will be written inline."""
         return self._wary == 0
 
     async def append(self, records: Sequence[Record]) -> None:
@@ -49,7 +50,7 @@ class Disk:
             self._pause = WARY
 
     def _blocks_too_long(self, records: Sequence[Record]) -> bool:
-        """Write inline. Return True if slow writes now exceed their share."""
+        """Write `records` inline. Return True if slow writes have now exceeded their time budget."""
         began = self._clock()
         self._store.append(records)
         now = self._clock()

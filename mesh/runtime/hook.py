@@ -1,14 +1,16 @@
-"""The voting hook: the operator's program that decides this queen's vote where its policy does not.
+"""The voting hook: an operator's program that decides this queen's vote on proposals that its policy does not cover.
 
-It reads one proposal as a JSON object on standard input, writes one object on standard output, and exits with 0:
+The program reads one proposal as a JSON object on stdin, writes one object to stdout, and exits with status 0:
 
     {"choice": "approve", "reason": "within the budget"}        or reject, abstain; "ask" leaves it to `zenmesh vote`
 
-Its answer goes to the node as an ordinary `Vote`, which is retried until the deadline while no quorum is in reach.
-The node never waits for the hook. The queue, the number of programs, their time and their output are limited, and
-exceeding a limit is a failure. A failure leaves the proposal to the operator. It is counted, and logged without the
-program's input, output or arguments. The hook is asked about each proposal once in the life of the process. A program
-is ended, without a failure, once its proposal is decided.
+The answer is submitted to the node as an ordinary `Vote`. If no quorum is reachable, the vote is retried until the
+proposal's deadline. The node never waits for the hook.
+
+The queue length, the number of concurrent processes, their running time and their output size are all limited, and
+exceeding a limit is a failure. After a failure, the operator must vote manually. Failures are counted, and logged
+without the program's input, output or arguments. The hook runs at most once per proposal in the life of the node's
+process. If a proposal is decided while its hook is running, the hook is killed, which does not count as a failure.
 """
 
 from __future__ import annotations
@@ -114,9 +116,9 @@ class Hook:
                 self.stats[result] += 1
 
     async def _ask_and_vote(self, proposal: Proposal) -> str:
-        """Run the hook and cast its vote, retrying until the deadline while the node cannot vote.
+        """Run the hook and cast its vote. Raises HookFailed.
 
-        Raises HookFailed.
+        While the node is temporarily unable to vote, the vote is retried until the proposal's deadline.
         """
         answer = _read(await consult(self._config, msgspec.json.encode(proposal)))
         if answer.choice == LEFT:
@@ -137,7 +139,7 @@ class Hook:
 
 
 async def consult(config: HookConfig, question: bytes) -> bytes:
-    """Run the hook on `question` and return its output. All its processes are then killed. Raises HookFailed."""
+    """Run the hook on `question`, and return its output. Leftover processes are killed. Raises HookFailed."""
     try:
         process = await trio.lowlevel.open_process(
             list(config.program),
@@ -166,7 +168,7 @@ async def consult(config: HookConfig, question: bytes) -> bytes:
 
 
 async def _converse(process: trio.Process, question: bytes, most: int) -> bytes:
-    """Write `question`, and read the answer up to its end or the size limit."""
+    """Write `question` to the hook, and read its output until EOF or until it exceeds `most` bytes."""
     assert process.stdin is not None, "stdin must be a pipe"
     assert process.stdout is not None, "stdout must be a pipe"
     said = bytearray()
@@ -186,7 +188,7 @@ async def _say(stream: trio.abc.SendStream, question: bytes) -> None:
 
 
 async def _end(process: trio.Process) -> None:
-    """Kill the program's session, so that its children end too, even if it has already exited."""
+    """Kill the hook's process group, so that its children exit even if the hook itself already has."""
     with suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
     with trio.CancelScope(shield=True):

@@ -1,7 +1,8 @@
 """Creates a hardened libp2p host that offers only TCP, Noise and Yamux, and closes it on exit.
 
-The rest of the runtime sees a `Host`, never the library's defaults. It has no plaintext, TLS or mplex, and never
-dials on its own. It enforces its connection limits, frees closed slots, and never evicts our key from the peer store.
+The rest of the runtime uses this `Host`, never the library's defaults. The host supports no plaintext, TLS or mplex,
+and never dials on its own. It enforces its connection limits, frees the slots of closed connections, and never evicts
+the node's own key from the peer store.
 """
 
 from __future__ import annotations
@@ -65,8 +66,10 @@ class Host:
 async def open_host(
     listen: tuple[str, ...], seed: bytes, max_links: int, offences: Counter[str], announce: tuple[str, ...] = ()
 ) -> AsyncIterator[Host]:
-    """Listen and gossip until the block ends. Identify reports `announce`, if set, instead of the listen addresses.
-    Raises ConfigError if it cannot listen on an address, or Busy if that is temporary.
+    """Run a host with gossip for the duration of the block.
+
+    If `announce` is set, Identify reports those addresses in place of the listen addresses. Raises ConfigError if the
+    host cannot listen on an address, or Busy if that failure is temporary.
     """
     tcp = MeshTCP(max_links, offences)
     host = make_host(listen, seed, max_links, offences, tcp, announce)
@@ -134,7 +137,7 @@ async def running(host: Any, listen: tuple[str, ...]) -> AsyncIterator[None]:
 
 
 async def _close(host: Any) -> None:
-    """Close all connections concurrently, then the host. Leaving the library's `run` closes neither."""
+    """Close all connections concurrently, then the host. Exiting the library's `run` context does not do this."""
     with trio.CancelScope(deadline=trio.current_time() + CLOSE_S, shield=True), contextlib.suppress(Exception):
         async with trio.open_nursery() as nursery:
             for connection in host.get_network().get_connections():
@@ -152,7 +155,7 @@ def _usable(listen: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _known(address: str) -> bool:
-    """Return True if the kernel supports this address family. Some are booted without IPv6."""
+    """Return True if the kernel supports the family of `address`. Some kernels are booted without IPv6."""
     try:
         socket.socket(_family(address), socket.SOCK_STREAM).close()
     except OSError as error:
@@ -165,7 +168,7 @@ def _family(address: str) -> socket.AddressFamily:
 
 
 def _check_free(address: str) -> None:
-    """Raise as `open_host` does if `address` cannot be bound. The library would silently share a port in use."""
+    """Raise ConfigError or Busy if `address` cannot be bound. The library would silently share a port in use."""
     host, port = address.split("/")[2:5:2]
     kind = _family(address)
     try:

@@ -1,10 +1,10 @@
-"""The inbox between the network and the node: bounded, fair between sources, in order for each.
+"""The bounded event queue between the network and the node. It is fair between sources, and ordered per source.
 
-A source is a peer, the gossip that a peer forwards, or this node's own network. A reader waits while its source's
-queue is full, so a peer that floods slows down only itself. The node takes one event of each source in turn. Events
-that may be lost are dropped when the queue is full (`offer`). Link events, which are few, are always queued (`post`).
-
-While nothing is queued, an event goes straight to a node that has room for it (`take`), which saves a task switch.
+A source is a peer, the gossip that a peer forwards, or this node's own network layer. A stream reader waits while its
+source's queue is full, so a peer that floods slows down only itself. The node takes one event from each source in
+turn. Events that may be lost are dropped when the queue is full (`offer`). Link events, which are rare, are always
+queued (`post`). While nothing is queued and the node has room, an event is passed to the node directly (`take`),
+which saves a task switch.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ class Inbox:
     """Per-source event queues, served round-robin."""
 
     def __init__(self) -> None:
-        self._boxes: dict[str, _Box] = {}  # of sources that have events
-        self._turns: deque[str] = deque()  # the same sources
+        self._boxes: dict[str, _Box] = {}  # only sources with queued events
+        self._turns: deque[str] = deque()  # the same sources, in round-robin order
         self._size = 0
         self.take: Callable[[NetworkEvent], bool] = lambda event: False  # returns False if the node has no room
-        self._news = trio.lowlevel.ParkingLot()  # the node, while no event is queued
-        self._room = trio.lowlevel.ParkingLot()  # readers of full sources
+        self._news = trio.lowlevel.ParkingLot()  # the node waits here while no event is queued
+        self._room = trio.lowlevel.ParkingLot()  # readers wait here while their source is full
 
     @property
     def events(self) -> int:

@@ -1,7 +1,8 @@
-"""Lists this machine's addresses, and chooses those to announce.
+"""Lists this machine's IP addresses, and chooses which ones to announce.
 
-An address is of one of three scopes: loopback (this machine only), link-local (one cable or Wi-Fi; in IPv6 the
-dialler must name its own interface), or global (anything else, private ranges included).
+An address has one of three scopes. Loopback addresses work only on this machine. Link-local addresses work on one
+network segment, and in IPv6 the dialler must specify its own interface. All other addresses are global, including
+those in private ranges.
 """
 
 from __future__ import annotations
@@ -18,11 +19,11 @@ from typing import Any
 import ifaddr
 
 MAX_TOLD = 8
-_DEVICES = Path("/sys/class/net")  # of Linux; elsewhere nothing counts as a bridge
+_DEVICES = Path("/sys/class/net")  # Linux only; on other systems, no interface is treated as a bridge
 _DOCUMENTATION = ("192.0.2.1", "2001:db8::1")  # reserved addresses that no host has
 # The RTMGRP_ bits of <linux/rtnetlink.h>: links, and the addresses and routes of both families, and IPv4's rules.
 _ROUTING_CHANGES = 0x1 | 0x10 | 0x40 | 0x80 | 0x100 | 0x400
-_MOST_NOTICES = 256  # read at a time
+_MOST_NOTICES = 256  # the maximum number read per poll
 
 
 class Scope(StrEnum):
@@ -35,7 +36,7 @@ class Scope(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
 class InterfaceAddress:
-    """One address of one interface; `index` is the kernel's number of the interface, `prefix` is in bits."""
+    """One IP address of a network interface. `index` is the interface index, and `prefix` the prefix length."""
 
     index: int
     interface: str
@@ -95,8 +96,9 @@ def interface_addresses() -> tuple[InterfaceAddress, ...]:
 class InterfaceWatch:
     """Detects network changes, for example when a laptop switches networks.
 
-    Listing the interfaces every second would be a tenth of an idle node's work. Linux reports changes on a netlink
-    socket, so they are listed only after a change. On other systems, every poll counts as a change.
+    Listing the interfaces every second would account for a tenth of an idle node's CPU time. Linux reports changes on
+    a netlink socket, so the interfaces are listed only after a change. On other systems, every poll counts as a
+    change.
     """
 
     def __init__(self) -> None:
@@ -111,7 +113,7 @@ class InterfaceWatch:
             self.close()
 
     def poll(self) -> int:
-        """Return a number that grows whenever an address or a route may have changed."""
+        """Return a counter that increases whenever an address or a route may have changed."""
         if self._notified():
             self._changes += 1
             self._addresses = ()
@@ -142,8 +144,10 @@ class InterfaceWatch:
 
 
 def is_gone(local: tuple[Any, ...]) -> bool:
-    """Return True if `local`, a socket's address, no longer belongs to this machine. The list of interfaces cannot
-    tell: all of 127.0.0.0/8 is local, and so is anything else routed to the loopback device.
+    """Return True if the socket address `local` no longer belongs to this machine.
+
+    This tries to bind the address. The interface list is not sufficient, because all of 127.0.0.0/8 is local, as is
+    anything else that is routed to the loopback device.
     """
     try:
         with socket.socket(socket.AF_INET6 if ":" in local[0] else socket.AF_INET, socket.SOCK_DGRAM) as probe:
@@ -171,13 +175,14 @@ def routed() -> tuple[str, ...]:
 def dialable(
     addresses: Iterable[InterfaceAddress], versions: Collection[int] = (4, 6), first: Collection[str] = ()
 ) -> tuple[str, ...]:
-    """Return at most `MAX_TOLD` addresses to announce, of the families that the node listens on.
+    """Return at most `MAX_TOLD` addresses to announce, limited to the IP `versions` that the node listens on.
 
-    The routed addresses in `first` come first, and bridges last, so that container bridges do not push out a VPN.
-    Older interfaces come before newer ones, and within an interface IPv4 comes before IPv6.
+    The default-route addresses in `first` are listed first. Bridges are listed last, so that container bridges do not
+    displace a VPN. Older interfaces come before newer ones, and within an interface IPv4 comes before IPv6.
 
-    Without any route, as on a cable without DHCP, an interface that has only link-local addresses announces those.
-    Loopback is announced only if the machine has nothing else, so that the node is still reachable locally.
+    If there is no default route, as on a direct cable without DHCP, link-local addresses are announced for interfaces
+    that have no others. Loopback is announced only if the machine has no other address, so that the node is still
+    reachable locally.
     """
     candidates = [entry for entry in addresses if entry.version in versions]
     by_scope = {scope: [entry for entry in candidates if entry.scope is scope] for scope in Scope}
@@ -193,7 +198,7 @@ def dialable(
 
 
 def is_wildcard(listening: str) -> bool:
-    """Return True if this multiaddr stands for all addresses of one family."""
+    """Return True if this listen multiaddr has a wildcard IP address (0.0.0.0 or ::)."""
     return ip_address(listening.split("/")[2]).is_unspecified
 
 

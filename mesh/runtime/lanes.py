@@ -1,17 +1,18 @@
 """Outbound queues: one ordered, bounded queue and one persistent stream (a `Lane`) per peer and channel.
 
-A stream is one-way. The sender opens it on first use and keeps it, except on JOIN, where the receiver allows few
-streams. Messages queued during a write are sent as one frame (up to 50), so an idle queue adds no delay and a busy
-one shares frames and compression. A full queue drops its oldest message on MESH (anti-entropy repairs that) and on
-PRIORITY (a late probe is useless). On SYNC, BULK and JOIN nothing may be lost, so a full queue closes the link.
+Each stream is one-way. The sender opens it on first use and keeps it open, except on JOIN, where the receiver allows
+only a few streams. Up to 50 messages that were queued during a write are sent as one frame, so an idle queue adds no
+delay, and a busy one shares framing and compression.
 
-PRIORITY messages that contain a block have their own queue and stream (`has_block`), so that they neither delay nor
-displace votes and probes.
+When a queue is full, MESH drops its oldest message, which anti-entropy later repairs. PRIORITY does the same, since a
+late probe is useless. SYNC, BULK and JOIN must not lose messages, so a full queue closes the link. PRIORITY messages
+that contain a block have their own queue and stream (see `has_block`), so that they neither delay nor displace votes
+and probes.
 
-The node corks the queues during each round. When they are uncorked, a few small messages on an idle queue are written
-immediately, without waking its task (`mesh.runtime.hardening.short_path`).
+The node corks the queues during each round. When an idle queue is uncorked with only a few small messages, they are
+written immediately, without waking the queue's task (see `mesh.runtime.hardening.short_path`).
 
-A write is never cancelled while the connection stays open, because that would leave half a frame on it.
+A write is never cancelled while the connection stays open, because that would leave half a frame on the connection.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ BLOCKS = LanePolicy(messages=16, size=8 * MIB, lossy=True, compress=False)
 
 
 def has_block(channel: Channel, message: bytes) -> bool:
-    """Return True if `message` is sent on PRIORITY's second stream."""
+    """Return True if `message` is a large PRIORITY message, which uses that channel's separate block stream."""
     return channel is Channel.PRIORITY and len(message) > BLOCK_ABOVE
 
 
@@ -75,7 +76,7 @@ class Lane:
         self._size = 0
         self._stream: Any = None
         self._writing = False
-        self._to_drain: ShortPath | None = None  # it holds the rest of the last frame
+        self._to_drain: ShortPath | None = None  # the fast path that still has the rest of the last frame to write
         self._news = trio.Event()
         self._idle = trio.Event()
 
@@ -95,7 +96,7 @@ class Lane:
         return True
 
     def uncork(self) -> None:
-        """Write the queued messages now if they are few and it would not block. Otherwise wake the writer task."""
+        """Flush the queue: write a few small messages immediately if that cannot block, or else wake the writer."""
         is_few = 0 < len(self._queue) <= MESSAGES_PER_FRAME and self._size <= FEW_BYTES
         is_idle = self._policy.keep and self._stream is not None and not self._writing
         path = short_path_of(self._stream) if is_few and is_idle else None
@@ -114,7 +115,10 @@ class Lane:
             await self._idle.wait()
 
     async def run(self, open_stream: Callable[[], Awaitable[Any]]) -> None:
-        """Write queued messages until cancelled; the caller must then close the connection. Raises stream errors."""
+        """Write queued messages until cancelled. Raises the stream's errors.
+
+        After cancelling this, the caller must close the connection, which may contain a partial frame.
+        """
         while True:
             while not self._queue and self._to_drain is None:
                 self._idle.set()
@@ -133,10 +137,13 @@ class Lane:
             self._writing = False
 
     async def _write_frame(self, stream: Any) -> None:
-        """Write the oldest messages. This is separate from `run` so that they are freed while the queue is idle."""
+        """Write the oldest queued messages as one frame.
+
+        This is a separate method so that `run` does not keep the messages in memory while the queue is idle.
+        """
         messages = self._take()
         encode = partial(encode_frame, messages, compress=self._policy.compress)
-        # Compressing a large message is slow, so the node keeps running meanwhile.
+        # Compressing a large message is slow, so it runs in a thread.
         frame = encode() if len(messages[0]) < LARGE else await trio.to_thread.run_sync(encode)
         await stream.write(frame)
         self._count(frame)

@@ -1,12 +1,14 @@
-"""The node loop: one task that owns the machine and carries out its effects in order.
+"""The node loop: a single task that owns the state machine and executes its effects in order.
 
-Events from the network, the control API, discovery and the clock meet in one bounded inbox. The loop takes what has
-gathered, hands each event to the machine, and interprets the effects. The records of one round are written with a
-single fsync (group commit) before any later effect of the round is released. Durability rests on this rule. While a
-slow disk works, the other tasks continue (`mesh.runtime.disk`). Trace records come last, so nobody waits for the log.
+Events from the network, the control API, discovery and the clock all go into one bounded inbox. In each round, the
+loop takes the queued events, passes each one to the state machine, and executes the resulting effects. A round's
+records are written with a single fsync (group commit) before any later effect of that round is executed. The node's
+durability guarantees depend on this rule. Other tasks keep running during a slow disk write (see
+`mesh.runtime.disk`). Trace records are handled last, so that logging delays nothing else.
 
-After a pause (a laptop slept, a process was stopped, the disk hung) many deadlines expire together, while messages
-that arrived in time are still unread. So the loop reads for a while before the machine checks its timeouts.
+After a pause, for example because a laptop slept, the process was stopped or the disk hung, many deadlines expire
+together while messages that arrived in time are still unread. The loop therefore reads messages for a while before it
+lets the state machine check its timeouts.
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(loop.run)
@@ -98,7 +100,7 @@ Upgrade = Callable[[Joined], tuple[Machine, list[Effect]]]
 
 
 class Deliberation(Protocol):
-    """Decides this queen's votes where its policy does not. It never blocks."""
+    """Decides this queen's votes on proposals that its policy does not cover. The methods never block."""
 
     def ask(self, proposal: Mapping[str, object]) -> None: ...
 
@@ -109,7 +111,7 @@ Worker = Callable[[Any], None]  # accepts an order of one type; never blocks or 
 
 
 class NodeLoop:
-    """Runs one machine for the life of the process; a joiner is replaced by the node it becomes."""
+    """Runs one state machine for the life of the process. After a join, the node replaces the joiner machine."""
 
     def __init__(
         self,
@@ -129,7 +131,7 @@ class NodeLoop:
         self._deliberation = deliberation
         self._workers = workers or {}
         self._inbox: deque[InEvent] = deque()
-        self._traces: list[tuple[TraceRecord, Instant]] = []  # released, and not reported yet
+        self._traces: list[tuple[TraceRecord, Instant]] = []  # trace records that have not been reported yet
         self._wake = trio.Event()
         self._drained = trio.Event()
         self._waiting: dict[int, tuple[trio.Event, list[Outcome]]] = {}
@@ -145,7 +147,7 @@ class NodeLoop:
     # inputs
 
     def post(self, event: InEvent) -> None:
-        """Queue an event of a local source (discovery, scrub)."""
+        """Queue an event from a local source, such as discovery or the scrub."""
         self._inbox.append(event)
         self._wake.set()
 
@@ -174,14 +176,13 @@ class NodeLoop:
     # the loop
 
     async def run(self, first: list[Effect]) -> None:
-        """Carry out `first`, then run until cancelled.
+        """Execute the effects in `first`, then run the loop until cancelled.
 
-        A round that has begun is always finished: the machine has already taken its steps, and `stop` marks the store
-        as clean, which promises that they are on disk. So nothing that a round awaits can be cancelled.
+        A round that has begun always finishes, and nothing that it awaits can be cancelled. The state machine has
+        already handled the round's events, and `stop` marks the store as clean, which promises that their records are
+        on disk.
 
-        Raises:
-            Halted: the machine stopped itself.
-            StoreError: the disk failed.
+        Raises Halted if the state machine stopped itself, and StoreError if the disk failed.
         """
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._pump_network)
@@ -196,9 +197,10 @@ class NodeLoop:
                 deadline = await self._round()  # type: ignore[unreachable]  # the timer has rung
 
     async def stop(self) -> None:
-        """Carry out the machine's final effects, and mark the store clean. Call it after `run` was cancelled.
+        """Execute the state machine's final effects, and mark the store as clean. Call this after `run` is cancelled.
 
-        Of the waiting events, only usage is handled: the machine is about to record its counts as final.
+        Queued events are dropped, except for usage reports, because the machine is about to record its counts as
+        final.
         """
         self._stopping = True
         spent = [event for event in self._inbox if isinstance(event, Notice) and isinstance(event.body, RunUsage)]
@@ -214,7 +216,7 @@ class NodeLoop:
         return has_room
 
     async def _pump_network(self) -> None:
-        """Fetch the events that `_take` had no room for."""
+        """Deliver the network events that `_take` declined because the next round was full."""
         self._network.deliver_directly(self._take)
         while True:
             event = await self._network.receive()
@@ -224,13 +226,13 @@ class NodeLoop:
                 await self._drained.wait()
 
     async def _pump_clock(self) -> None:
-        """Post the wall clock once a second. A longer gap between two rounds therefore means a pause."""
+        """Post the wall-clock time once per second. A longer gap between rounds thus means the process was paused."""
         while True:
             self.post(WallClock(ms=clock.wall_ms()))
             await trio.sleep(clock.until_next_second())
 
     async def _wait(self, deadline: Instant | None, timer: trio.CancelScope) -> None:
-        """Return when an event is queued. At `deadline`, the scope `timer` cancels the wait."""
+        """Wait until an event is queued. The cancel scope `timer` is set to cancel the wait at `deadline`."""
         if self._inbox:
             await trio.lowlevel.checkpoint()
             return
@@ -239,7 +241,7 @@ class NodeLoop:
         await self._wake.wait()
 
     async def _round(self) -> Instant | None:
-        """Handle the queued events, then the due timers. Return when the next round is due."""
+        """Handle the queued events, then the due timers. Return the deadline for the next round."""
         effects: list[Effect] = []
         for _ in range(min(len(self._inbox), EVENTS_PER_ROUND)):
             event = self._inbox.popleft()
@@ -368,6 +370,9 @@ class NodeLoop:
 
 
 async def _let_woken_tasks_run() -> None:
-    """Yield so that the API can write its replies. This takes two scheduler ticks, since task order is random."""
+    """Yield to the scheduler, so that the API can write its replies.
+
+    Two scheduler ticks are needed, because trio runs the tasks of one tick in random order.
+    """
     await trio.lowlevel.cancel_shielded_checkpoint()
     await trio.lowlevel.cancel_shielded_checkpoint()

@@ -1,12 +1,13 @@
-"""Resolves the names in multiaddrs. The system resolves host names. `/dnsaddr/host` stands for the multiaddrs in the
-TXT records of `_dnsaddr.host`.
+"""Resolves the names in multiaddrs: host names, and `/dnsaddr/host` addresses.
 
-The format of those is libp2p's (dnsaddr specification): each record is `dnsaddr=<multiaddr>`, and may name another
-dnsaddr. The resolver is dnspython, which blocks, so it runs in a thread with a deadline.
+`/dnsaddr/host` stands for the multiaddrs in the TXT records of `_dnsaddr.host`. As in libp2p's dnsaddr specification,
+each record is `dnsaddr=<multiaddr>`, and may refer to another dnsaddr. These records are resolved with dnspython,
+which blocks, so it runs in a thread with a timeout.
 
-The system gives no deadline: where one name server is dead, each answer takes 5 s, and where all are, a minute. So a
-lookup continues after the dial that started it gives up, and the next dial uses its result. Lookups have dedicated
-threads: dead name servers would soon block trio's shared threads, and with them the disk writes.
+Host names use the system resolver, which has no timeout option. If one name server is down, each lookup takes 5 s,
+and if all are down, a minute. A lookup therefore continues after the dial that started it gives up, and the next dial
+uses its result. Lookups run in dedicated threads, because dead name servers would soon block all of trio's shared
+threads, and with them the disk writes.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ import trio
 TIMEOUT_S = 5.0
 MAX_RECORDS = 64
 SEARCH_S = 4.0  # how long one dial waits for a lookup
-REPLACE_AFTER_S = 15.0  # for a lookup that has not ended: the network and its name servers may have changed
+REPLACE_AFTER_S = 15.0  # a lookup still running after this long is restarted, since the network may have changed
 KEPT_S = 60.0  # how long a result that no dial waited for is kept, from the start of its search
 MAX_SEARCHES = 64
 _PREFIX = b"dnsaddr="
@@ -43,8 +44,9 @@ class Hosts:
         self._searches: dict[tuple[str, int], _Search] = {}
 
     async def addresses(self, host: str, family: int) -> list[str]:
-        """Return the addresses of `host`, in the system's order. Raises OSError if there are none or the lookup times
-        out, and UnicodeError for an invalid name.
+        """Return the IP addresses of `host`, in the system resolver's order.
+
+        Raises OSError if there are none or the lookup times out, and UnicodeError if the name is invalid.
         """
         search = self._search(host, family)
         with trio.move_on_after(SEARCH_S):

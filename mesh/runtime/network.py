@@ -70,10 +70,10 @@ HEAD_START_S = 2.0  # direct addresses are dialled this long before relayed ones
 YIELD_S = 1.0  # the node with the higher peer ID waits this long before trying relayed addresses
 FLUSH_S = 0.5  # the longest wait for queued messages before a link is closed
 LINGER_S = 0.1  # time for the peer to read the last messages before a link is closed
-REPLACE_S = 3.0  # a second connection replaces a link older than this; on a younger link, two dials crossed
-MOVED_S = 0.5  # the same, if the peer comes from another address than before
+REPLACE_S = 3.0  # a second connection replaces a link older than this; on a newer link, it is a simultaneous dial
+MOVED_S = 0.5  # like REPLACE_S, for a peer that connects from a new address
 MAX_JOINS = 8  # maximum concurrent join streams
-STREAMS_PER_LANE = {**dict.fromkeys(LANES, 4), Channel.JOIN: 1}  # a restart overlaps
+STREAMS_PER_LANE = {**dict.fromkeys(LANES, 4), Channel.JOIN: 1}  # several, because streams overlap during a restart
 
 Validate = Callable[[PeerId, str, bytes], bool]
 
@@ -82,7 +82,7 @@ _LOGGER = logging.getLogger("zenmesh.network")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NetworkConfig:
-    """The listen addresses (multiaddrs without /p2p/), the addresses to announce instead, and the limits on links."""
+    """Network settings: listen multiaddrs (without /p2p/), optional addresses to announce, and link limits."""
 
     listen: tuple[str, ...]
     announce: tuple[str, ...] = ()
@@ -92,7 +92,7 @@ class NetworkConfig:
 
 @dataclass(slots=True)
 class _Link:
-    """A peer with at least one open connection; `muxed` is the first."""
+    """The link to a peer that has at least one open connection. `muxed` is its first connection."""
 
     muxed: Any = None
     address: str = ""  # the remote address
@@ -112,8 +112,10 @@ class _Link:
 
 @contextlib.asynccontextmanager
 async def open_network(config: NetworkConfig, node_seed: bytes, validate: Validate) -> AsyncIterator[Libp2pNetwork]:
-    """Run a network. `validate(forwarder, topic, message)` decides what gossip is relayed. Raises ConfigError if it
-    cannot listen on an address, or Busy if that is temporary.
+    """Run the network for the duration of the block.
+
+    `validate(forwarder, topic, message)` decides whether a gossip message is forwarded. Raises ConfigError if the
+    node cannot listen on an address, or Busy if that failure is temporary.
     """
     stats: Counter[str] = Counter()
     async with open_host(config.listen, node_seed, config.max_links, stats, config.announce) as host:
@@ -171,7 +173,7 @@ class Libp2pNetwork:
         return await self._inbox.get()
 
     def deliver_directly(self, take: Callable[[NetworkEvent], bool]) -> None:
-        """Offer events directly to `take` while the inbox is empty. Those that it declines wait for `receive`."""
+        """Offer events directly to `take` while the inbox is empty. Declined events are queued for `receive`."""
         self._inbox.take = take
 
     def _handler(self, channel: Channel) -> Callable[[Any], Any]:
@@ -204,7 +206,10 @@ class Libp2pNetwork:
     # sending
 
     def send(self, peer: PeerId, channel: Channel, message: bytes) -> None:
-        """Queue a message for `peer`. Drop it silently if there is no link: the node gets `PeerDown` anyway."""
+        """Queue a message for `peer`.
+
+        Without a link it is dropped silently, as the node receives `PeerDown` anyway.
+        """
         link = self._links.get(peer)
         if link is None:
             self.stats["dropped_unlinked"] += 1
@@ -251,7 +256,7 @@ class Libp2pNetwork:
                     self._break(peer, link, f"{channel} failed: {type(error).__name__}")
 
     def publish(self, topic: str, message: bytes) -> None:
-        """Publish on a topic; best effort."""
+        """Publish a gossip message on `topic`. Delivery is best effort."""
         self._nursery.start_soon(self._publish, topic, message)
 
     async def _publish(self, topic: str, message: bytes) -> None:
@@ -263,7 +268,7 @@ class Libp2pNetwork:
             _LOGGER.debug("publishing failed", exc_info=True)
 
     def subscribe(self, topic: str) -> None:
-        """Join a topic for the life of the process."""
+        """Subscribe to a gossip topic for the life of the process."""
         if topic not in self._topics:
             self._topics[topic] = None
             self._host.pubsub.set_topic_validator(topic, self._valid(topic), is_async_validator=False)
@@ -309,7 +314,7 @@ class Libp2pNetwork:
         return peer in self.relays and bool(muxed.is_initiator)
 
     def link_up(self, peer: PeerId, muxed: Any, connection: Any) -> _Link:
-        """Return the link for a new connection. Create it if there is none, or if the connection replaces the old."""
+        """Return the link for a new connection, creating one if there is none or the old link must be replaced."""
         link = self._links.get(peer)
         address = remote_address(connection, muxed)
         if link is not None:
@@ -337,9 +342,9 @@ class Libp2pNetwork:
                 self._nursery.start_soon(_close_quietly, connection)
 
     def _bound_strangers(self) -> None:
-        """Disconnect the oldest non-member if there are too many.
+        """Disconnect the longest-connected non-member if there are too many non-members.
 
-        A member identifies itself soon after connecting.
+        The oldest is chosen because a real member would have identified itself soon after connecting.
         """
         strangers = [peer for peer, link in self._links.items() if peer not in self._trust and not link.leaving]
         if len(strangers) > self._config.max_strangers:
@@ -379,7 +384,7 @@ class Libp2pNetwork:
         self._nursery.start_soon(self._close, peer, link)
 
     async def _close_politely(self, peer: PeerId, link: _Link) -> None:
-        """Flush the link's outbound queues, then close it.
+        """Flush the link's outbound queues, then close the link.
 
         A link without queues is closed immediately, because a delay would let a non-member keep sending.
         """
@@ -393,7 +398,7 @@ class Libp2pNetwork:
         await self._close(peer, link)
 
     async def _close(self, peer: PeerId, link: _Link) -> None:
-        """Close the connections of `link` one by one. Keep those that the peer opens meanwhile: they form a new link.
+        """Close the connections of `link` one by one. Any that the peer opens meanwhile are kept, as a new link.
 
         libp2p's `close_peer` is not used, because it would stop tracking the new connections and leave them open.
         """
@@ -408,7 +413,7 @@ class Libp2pNetwork:
     # dialling
 
     def dial(self, peer: PeerId, addresses: tuple[str, ...]) -> None:
-        """Dial the direct addresses in order until one connects. After a head start, also dial the relayed ones."""
+        """Dial a peer's direct addresses until one connects. Its relayed addresses are dialled after a delay."""
         direct = [address for address in addresses if carrier_of(address) is None]
         relayed = [address for address in addresses if address not in direct]
         if direct:
@@ -419,7 +424,7 @@ class Libp2pNetwork:
             self._nursery.start_soon(self._ask, peer, relayed, wait)
 
     async def find_seeds(self, hosts: tuple[str, ...], is_member: Callable[[], bool]) -> None:
-        """Keep reporting the peers that listen at these hosts, until cancelled."""
+        """Probe the seed `hosts` until cancelled, and report the peers that are listening there."""
         await SeedHosts(hosts, self.peer_id, self._connect, functools.partial(self._inbox.post, "")).run(is_member)
 
     async def _ask(self, peer: PeerId, relayed: list[str], wait: float) -> None:
@@ -428,7 +433,10 @@ class Libp2pNetwork:
         del self._asking[peer]
 
     async def _try(self, peer: PeerId, addresses: list[str], pause: float, timeout_s: float) -> bool:
-        """Dial the addresses until one connects. Report a failure as final only after the last direct address."""
+        """Dial `addresses` until one connects, and report each failure.
+
+        A failure is marked as final only once all direct addresses have failed.
+        """
         failures = 0
 
         async def attempt(address: str) -> bool:
@@ -464,7 +472,9 @@ class Libp2pNetwork:
         await first(places, lambda place: swarm._dial_addr_single_attempt(Multiaddr(place), target))
 
     def _lacks(self, peer: PeerId, address: str) -> bool:
-        """Return True if there is no link to `peer`, or `address` is direct and the current link is relayed."""
+        """Return True if connecting to `address` would add a link to `peer`, or replace a relayed link with a direct
+        one.
+        """
         link = self._links.get(peer)
         return link is None or (link.carried and carrier_of(address) is None)
 
@@ -478,7 +488,7 @@ class Libp2pNetwork:
         return self._near(peer) or self.relays.admits(peer)
 
     async def check_reach(self) -> list[results.DialBack]:
-        """Ask relays and members to dial this node back. Return one row for each that responded."""
+        """Ask relays and members to dial this node back. Return one result per peer that responded."""
         direct = {peer: link.address for peer, link in self._links.items() if self._near(peer)}
         ports = [int(address.split("/")[4]) for address in (*self.addresses, *self._listening())]
         relays = {relay.peer: relay.address for relay in self.relays.connected()}
@@ -499,12 +509,12 @@ class Libp2pNetwork:
             self._update_addresses()
 
     def set_mapped(self, addresses: tuple[str, ...]) -> None:
-        """Set the outside addresses that a router forwards to this node."""
+        """Set the external addresses that a router forwards to this node."""
         self._mapped = addresses
         self._update_addresses()
 
     def listening(self) -> list[str]:
-        """Return the listen addresses, with the real ports."""
+        """Return the listen addresses, with the ports that were actually bound."""
         return self._listening()
 
     def _update_addresses(self) -> None:
@@ -521,15 +531,15 @@ class Libp2pNetwork:
         )
 
     def _listening(self) -> list[str]:
-        """Return the listen addresses, except those that this machine has lost, for example to DHCP."""
+        """Return the listen addresses, except those that this machine no longer has, as after a DHCP change."""
         addresses = [str(address) for address in self._host.libp2p.get_transport_addrs()]
         return [address for address in addresses if not is_gone((address.split("/")[2], 0))]
 
     def open_everywhere(self) -> tuple[str, ...]:
         """Return the wildcard listen addresses.
 
-        A peer on the LAN needs them even if an external address is announced, because few home routers support
-        hairpin NAT.
+        Peers on the LAN need these even if an external address is announced, because few home routers support hairpin
+        NAT.
         """
         return tuple(filter(is_wildcard, self._listening()))
 

@@ -10,7 +10,7 @@ from libp2p.abc import INotifee
 from mesh.protocol.peers.relaying import carrier_of
 from wire.ids import PeerId
 
-_TRANSLATED = "/ip6/64:ff9b::"  # with the prefix that most gateways use (RFC 6052)
+_TRANSLATED = "/ip6/64:ff9b::"  # the NAT64 prefix that most gateways use (RFC 6052)
 
 
 class LinkEvents(Protocol):
@@ -58,7 +58,7 @@ def remote_address(connection: Any, muxed: Any) -> str:
 
 
 def untranslated(address: str) -> str:
-    """Return the IPv4 address behind a NAT64 address. Only that form may go into a ticket."""
+    """Convert a NAT64 address to the IPv4 address that it stands for, which is the only form allowed in a ticket."""
     if not address.startswith(_TRANSLATED):
         return address
     _, _, host, *rest = address.split("/")
@@ -66,7 +66,7 @@ def untranslated(address: str) -> str:
 
 
 def moved(before: str, now: str) -> bool:
-    """Return True if a peer's address `now` has the same family as the previous one, but another host."""
+    """Return True if a peer's new address `now` has the same IP family as `before`, but a different host."""
     (kind, host), (other_kind, other_host) = _host(before), _host(now)
     return kind == other_kind != "" and host != other_host
 

@@ -1,7 +1,8 @@
-"""Checks that a library has the names that zenmesh patches.
+"""Checks that a library still has the names that zenmesh patches.
 
-Python lets anybody override or assign a name that does not exist. So after a library has renamed one, a patch would
-do nothing, and raise no error. Patched libraries are pinned, but pip only warns if another package replaces one.
+Python allows overriding or assigning a name that does not exist. If a library renamed a patched name, the patch would
+silently do nothing. The patched libraries are pinned, but pip only warns when another package installs a different
+version.
 """
 
 from __future__ import annotations
@@ -13,7 +14,10 @@ from wire.errors import UsageError
 
 
 def require_names(library: str, names: Mapping[str, str]) -> None:
-    """Raise UsageError unless `library` has all `names`: by `module` or `module:Class`, and separated by spaces."""
+    """Raise UsageError unless `library` has all of `names`.
+
+    `names` maps each "module" or "module:Class" to a space-separated list of attribute names.
+    """
     if missing := list(_missing(names)):
         raise UsageError(
             f"the installed {library} is missing {', '.join(missing)}, which zenmesh must patch to run safely."
@@ -33,6 +37,6 @@ def _missing(names: Mapping[str, str]) -> Iterator[str]:
 
 
 def _has(owner: object, name: str) -> bool:
-    """Return True if `owner` has the attribute, or is a class whose constructor names it."""
+    """Return True if `owner` has the attribute `name`, or is a class whose constructor refers to it."""
     constructors = (getattr(vars(base).get("__init__"), "__code__", None) for base in getattr(owner, "__mro__", ()))
     return hasattr(owner, name) or any(code and name in code.co_names for code in constructors)

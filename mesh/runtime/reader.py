@@ -1,16 +1,17 @@
 """Reads frames from inbound streams, emits events, and closes streams that violate the format.
 
 A frame may take any time to start, but must then complete promptly. The limits count messages and decompressed bytes,
-since a kilobyte on the wire may expand to megabytes. Non-members get smaller frames, a byte budget and few messages.
-Members get a message budget far larger than an honest node needs. A peer with an empty bucket is paused, and a
-non-member only until it is recognised as a member.
+since a kilobyte on the wire may expand to megabytes. Non-members are limited to smaller frames, a byte budget and a
+low message rate. Members have a message budget far larger than an honest node needs. Reading pauses while a peer's
+bucket is empty. A non-member's limits are lifted once it is recognised as a member.
 
-A violation (length, compression, CBOR, a non-member's byte budget) becomes a `StreamOffence` event and closes the
-stream. A flood from a member is one offence per second of excess messages, and the stream stays open. Task messages
-have their own bucket and are only throttled, because an honest batch sends them as fast as the agents respond.
+An invalid length, invalid compression, invalid CBOR or an exceeded non-member byte budget produces a `StreamOffence`
+event and closes the stream. A flood from a member counts as one offence per second of excess messages, and the stream
+stays open. Task messages have their own bucket, and exceeding it only throttles the sender, because an honest batch
+sends these messages as fast as the agents respond.
 
-A member's small frames take the fast path (`take_now`) while they are well within every limit. All others are read
-here.
+A member's small frames take the fast path (`take_now`) while they are well within every limit. All other frames are
+read by `Reader.run`.
 """
 
 from __future__ import annotations
@@ -34,18 +35,18 @@ from wire.frame import LENGTH_SIZE, MAX_BODY, body_size, code_of, decode_frame, 
 from wire.ids import PeerId
 from wire.types import KIB, MIB, Channel, MessageType
 
-FRAME_S = 20.0  # from the first byte of a frame to its last
+FRAME_S = 20.0  # the timeout from the first byte of a frame to its last
 SLOW_LINE = 8 * KIB  # bytes a second; a member gets extra time for a large frame at this rate
-BULK_FRAME_S = 60.0  # the same on BULK, where frames are large and delay only their own transfer
+BULK_FRAME_S = 60.0  # like FRAME_S, for BULK, where frames are large and delay only their own transfer
 JOIN_S = 10.0  # timeout for a non-member's whole join exchange
 STRANGER_FRAME = 3 * MIB
 STRANGER_BYTES_S = 256 * KIB  # refill rate of a non-member's byte bucket
 STRANGER_BURST = 8 * MIB
 STRANGER_MESSAGES_S = 32  # refill rate of a non-member's message bucket
 STRANGER_MESSAGES = 32
-MEMBER_MESSAGES_S = 500  # refill of a member's bucket
+MEMBER_MESSAGES_S = 500  # refill rate of a member's message bucket
 MEMBER_BURST = 1000
-SYNC_MESSAGES_S = 2000  # refill of a member's bucket on SYNC
+SYNC_MESSAGES_S = 2000  # refill rate of a member's message bucket on SYNC
 SYNC_BURST = 4000
 WORK_MESSAGES_S = 4000  # refill and burst of a member's bucket for leases and tasks
 WORK_UNIT = 8 * KIB  # MESSAGE_UNIT of the work bucket; both buckets then allow the same bytes a second
@@ -107,9 +108,9 @@ class Reader:
             await reset(stream)
 
     def take_now(self, frame: bytes, bucket: Bucket) -> bool:
-        """Accept a member's small, complete frame if no limit would delay it.
+        """Handle a member's small, complete frame synchronously, and return True.
 
-        Otherwise do nothing and return False.
+        If the frame does not qualify, or a limit would delay it, do nothing and return False.
         """
         body = frame[LENGTH_SIZE:]
         is_whole = not self._within_frame and int.from_bytes(frame[:LENGTH_SIZE], "big") == len(body)
@@ -158,7 +159,7 @@ class Reader:
             raise DecodeError("a non-member exceeded its rate limit", Offence.FLOOD)
 
     async def _more(self, stream: Any) -> None:
-        """Read all available bytes, since frames are small and each read is costly. Raises EOFError at the end."""
+        """Buffer all available bytes, since frames are small and each read is costly. Raises EOFError on EOF."""
         part = await stream.read(READ_CHUNK)
         if not part:
             raise EOFError
@@ -176,8 +177,8 @@ class Reader:
     async def _keep_pace(self, message: bytes, bucket: Bucket) -> None:
         """Wait until the rate limit allows this message.
 
-        Raises EOFError if a non-member has disconnected in the meantime, since a small frame can hold seconds' worth
-        of messages.
+        Raises EOFError if a non-member disconnects during the wait. Without that, the reader could keep running long
+        after the disconnect, since one small frame can hold seconds' worth of messages.
         """
         cost, now = 1 + len(message) // MESSAGE_UNIT, trio.current_time()
         if not self._trusted():
@@ -213,4 +214,4 @@ async def reset(stream: Any) -> None:
         try:
             await stream.reset()
         except Exception:
-            return  # gone already
+            return  # the stream is already closed

@@ -1,12 +1,14 @@
-"""Connections through a third member or a relay (`mesh.protocol.peers.relaying` says for whom, and how many).
+"""Connections that are relayed through a third member or a relay server.
+
+`mesh.protocol.peers.relaying` decides which peers may be relayed, and how many connections they may have.
 
     source ──target's peer ID──► carrier ──target's peer ID──► target
     source ◄──────── "" ──────── carrier ◄──────── "" ──────── target     or, instead of "", an error message
     source ◄═══════ the bytes of an ordinary connection ═════► target
 
-Each text has a one-byte length before it. Each end gives libp2p one half of a socket pair, which libp2p upgrades like
-a TCP connection. Writes on the stream of a link are shielded: one that is cancelled leaves half a frame on the
-connection below, which carries more than this stream.
+Each string has a one-byte length prefix. The source and the target each give libp2p one half of a socket pair, which
+libp2p upgrades like a TCP connection. Writes to a relay stream are shielded from cancellation. A cancelled write
+would leave half a frame on the underlying connection, which other streams share.
 """
 
 from __future__ import annotations
@@ -44,9 +46,9 @@ CARRIED_BURST = 8 * MIB
 class Relay:
     """Opens and accepts relayed connections, and relays connections for other peers.
 
-    It relays only between peers that are `near`: members with a direct link, or the nodes that a relay has admitted.
-    It also connects through those peers, unless `carriers` specifies others. `budgets` limit the bytes that it
-    relays.
+    This class relays only between peers for which `near` returns True: a node's directly linked members, or the nodes
+    that a relay server has admitted. `carriers` decides which peers may relay this node's own connections, and
+    defaults to `near`. `budgets` limit the number of bytes relayed.
     """
 
     def __init__(
@@ -72,8 +74,10 @@ class Relay:
         return self._pipes.count
 
     async def connect(self, carrier: PeerId, target: PeerId) -> None:
-        """Connect to `target` through `carrier`. Raises ConnectionError if either refuses, and the library's errors
-        if the handshake fails."""
+        """Connect to `target` through the relaying peer `carrier`.
+
+        Raises ConnectionError if either peer refuses, and the library's errors if the handshake fails.
+        """
         if not self._carries(carrier):
             raise ConnectionError("there is no direct connection to the relaying peer")
         stream = await self._ask(carrier, target)

@@ -1,11 +1,11 @@
-"""A node's connections to relays (`zenmesh relay`), which carry links as members do (`mesh.runtime.relay`).
+"""A node's connections to relay servers (`zenmesh relay`), which relay links as members do (`mesh.runtime.relay`).
 
     node ──token, credentials──► relay      immediately, and again every few seconds
-    node ◄──────── "" ────────── relay      or why it does not serve this node, and what it lacks of the membership
+    node ◄──────── "" ────────── relay      or the reason for refusal, and the membership data that the relay lacks
 
-The token is sent inside Noise, after the relay has proven the peer ID in its address. Repeating it keeps the NAT's
-mapping open, shows that both ends live, and replaces a guest token without a new connection. An old relay takes
-only the token.
+The token is sent over Noise, after the relay has proven that it owns the peer ID in its address. Resending the token
+keeps the NAT mapping open, shows that both ends are alive, and lets the node replace a guest token without
+reconnecting. Older relays accept only the token, without credentials.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from wire.ids import PeerId
 from wire.text import clean
 from zenmesh.codes import Code
 
-ADMISSION = TProtocol("/zenmesh/relay-admission/1")  # with the token alone
+ADMISSION = TProtocol("/zenmesh/relay-admission/1")  # the older protocol, which sends only the token
 MEMBER_ADMISSION = TProtocol("/zenmesh/relay-admission/2")
 CONNECT_S = 8.0
 REPEAT_S = 5.0
@@ -57,12 +57,15 @@ class _Relay:
     news: trio.Event = field(default_factory=trio.Event)  # set when addresses or credentials change
 
     def candidates(self) -> list[RelayAddress]:
-        """Return the addresses in the order to try them: member tokens first, and rejected ones last."""
+        """Return the relay's addresses in the order to try: member tokens first, and rejected tokens last."""
         return sorted(self.states, key=lambda one: (self.states[one].code == Code.RELAY_TOKEN_REFUSED, one.guest))
 
 
 class RelayClient:
-    """Maintains connections to the relays in the last `UseRelays`. `dial` connects to a peer, or raises."""
+    """Maintains connections to the relays in the latest `UseRelays` order.
+
+    `dial` connects to a peer, and raises an exception on failure.
+    """
 
     def __init__(
         self,
@@ -86,7 +89,7 @@ class RelayClient:
         return [state.relay for state in self._states() if state.connected]
 
     def admits(self, peer: PeerId) -> bool:
-        """Return True if `peer` is a relay that admits this node now."""
+        """Return True if `peer` is a relay that currently accepts this node."""
         return any(relay.peer == peer for relay in self.connected())
 
     def use(self, order: UseRelays) -> None:
@@ -114,7 +117,10 @@ class RelayClient:
         return tuple(state for relay in self._relays.values() for state in relay.states.values())
 
     def _set(self, relay: _Relay, state: RelayState) -> None:
-        """Report the outcome of an attempt. Only one runs at a time, so no other address is connected."""
+        """Record and report the outcome of a connection attempt.
+
+        Only one attempt per relay runs at a time, so the relay's other addresses are marked as disconnected.
+        """
         states = {one: RelayState(one, error=old.error) for one, old in relay.states.items()}
         if state.relay in states:
             states[state.relay] = state
@@ -142,7 +148,7 @@ class RelayClient:
                     away_since = trio.current_time()
 
     async def _visit(self, peer: PeerId, relay: _Relay, used: RelayAddress) -> bool:
-        """Connect, and stay connected while the relay admits this node. Return True if it was admitted at all."""
+        """Connect to a relay, and stay connected while it admits this node. Return True if it ever did."""
         admitted = False
         try:
             with trio.fail_after(CONNECT_S):
@@ -172,7 +178,7 @@ class RelayClient:
 
 
 async def _show(stream: Any, relay: RelayAddress, credentials: Credentials, prover: Prover) -> AdmissionReply:
-    """Request a slot, and return the relay's final reply. Raises _Refusal, TooSlowError, or the stream's errors."""
+    """Request admission, and return the relay's final reply. Raises _Refusal, TooSlowError or stream errors."""
     reply = await _exchange(stream, credentials.request(relay.token))
     while request := prover.follow_up(credentials, relay.token, reply):
         reply = await _exchange(stream, request)
@@ -214,7 +220,10 @@ async def _read(stream: Any, size: int) -> bytes:
 
 
 async def _rest(stream: Any, news: trio.Event) -> None:
-    """Wait until the token is due again. Raises when the connection ends; the relay sends nothing else."""
+    """Wait until it is time to resend the token, or until `news` is set.
+
+    Raises ConnectionError if the stream ends. The relay never sends unsolicited data, so any read means the end.
+    """
     ended = False
     with trio.move_on_after(REPEAT_S) as scope:
         async with trio.open_nursery() as nursery:

@@ -1,8 +1,8 @@
 """Sends a node's trace records to the structured log, a trace file, and the console.
 
-Cores emit typed records and never log. Here each record becomes one log line (text or JSON), one line of the trace
-file when there is one, and a call of the console's `show`. The level of a record is a table, not a judgement made
-where it was emitted.
+The pure state machines emit typed records and never log. This module turns each record into a log line (text or
+JSON), a line in the trace file if there is one, and a call to the console's `show`. A record's log level is looked up
+by its kind in `LEVELS`, rather than chosen by the code that emits it.
 """
 
 from __future__ import annotations
@@ -121,9 +121,10 @@ def _local_time(second: int) -> str:
 
 
 class _RotatingHandler(logging.StreamHandler[IO[str]]):
-    """Writes to standard error, which is the file `path`. At `LOG_BYTES` it moves the contents to `path.1`.
+    """A log handler for when standard error is the file `path`. At `LOG_BYTES`, it rotates the file to `path.1`.
 
-    It copies and truncates the file, because the node's child processes have it open too.
+    Rotation copies and truncates the file rather than renaming it, because the node's child processes have it open
+    too.
     """
 
     def __init__(self, path: str) -> None:
@@ -142,7 +143,7 @@ class _RotatingHandler(logging.StreamHandler[IO[str]]):
 
 
 class _OnceAMinute(logging.Filter):
-    """Passes at most one record a minute."""
+    """A log filter that passes at most one record per minute."""
 
     _next = 0.0
 
@@ -167,7 +168,7 @@ def configure_logging(log_format: str, level: int = logging.INFO) -> None:
 
 
 def _repeats_a_task(record: TraceRecord) -> bool:
-    """Return True if `record` is a borrowed lease's change between IDLE and BUSY, which task records also show."""
+    """Return True if `record` is a borrowed lease switching between IDLE and BUSY, which task records duplicate."""
     fields = record.fields
     borrowed = record.kind is TraceKind.LEASE and fields.get("side") == "borrower"
     return borrowed and {fields["was"], fields["state"]} == {"IDLE", "BUSY"}
@@ -182,7 +183,7 @@ class Reporting:
         self.offences: Counter[str] = Counter()
 
     def trace(self, record: TraceRecord, now: int) -> None:
-        """Log a record, write it to the trace file, and show it."""
+        """Send a record to the log, the trace file and the console."""
         level = logging.DEBUG if _repeats_a_task(record) else LEVELS[record.kind]
         if LOGGER.isEnabledFor(level):
             text = " ".join(f"{name}={value}" for name, value in record.fields.items())
@@ -198,12 +199,15 @@ class Reporting:
         return self._trace_file is not None
 
     def write_line(self, now: int, kind: str, fields: Mapping[str, object]) -> None:
-        """Write a line to the trace file, if any. The wall time is derived from `now`, which may be slightly past."""
+        """Write a line to the trace file, if there is one.
+
+        The wall-clock time is derived from the event's time `now`, which may be slightly in the past.
+        """
         if self._trace_file is not None:
             wall_ms = clock.wall_ms() - (clock.now() - now) // 1_000
             line = {"at_us": now, "wall_ms": wall_ms, "kind": kind, **fields}
             self._trace_file.write(dump_json(line, ascii_only=True) + "\n")
 
     def offence(self, peer: PeerId, offence: Offence, detail: str) -> None:
-        """Count an offence; the trace record that goes with it is the log line."""
+        """Count an offence. It is not logged here, because the accompanying trace record is."""
         self.offences[offence.value] += 1

@@ -1,7 +1,8 @@
-"""Discovers which peers listen at hosts that were specified without a peer ID.
+"""Discovers which peers are listening at hosts that were specified without a peer ID.
 
-A name is resolved again on each attempt, and all its addresses are tried. The peer ID is learnt from a handshake that
-expects a different one. That proves only who responds there: the secret proves whether that peer is in the fleet.
+A host name is resolved again on each attempt, and all its addresses are tried. To learn a peer's ID, the node starts
+a handshake that expects a dummy ID, and reads the real one from the mismatch error. This only identifies the peer.
+Whether the peer belongs to the fleet is verified separately, with the shared secret.
 """
 
 from __future__ import annotations
@@ -32,8 +33,8 @@ Connect = Callable[[PeerId, str], Awaitable[None]]
 class SeedHosts:
     """Probes each host indefinitely, and posts the peers that it finds. `hosts` are multiaddrs without a peer ID.
 
-    A node that finds itself may found a federation. So it is reported only after all hosts have been tried, since a
-    slower host may already have a federation.
+    If a node finds itself among the hosts, it may found a federation. The node's own ID is therefore reported only
+    after all hosts have been tried, since a slower host may already have a federation.
     """
 
     def __init__(
@@ -72,7 +73,10 @@ class SeedHosts:
                 await trio.sleep(min(FIRST_PAUSE_S + SLOWER * waited, LONGEST_PAUSE_S))
 
     async def _try(self, host: str, peers: dict[str, PeerId]) -> str:
-        """Update `peers`, post each one, and return the cause of any failure."""
+        """Probe `host`, update `peers` with the IDs found, and post each peer.
+
+        Return the last failure's cause, or "".
+        """
         causes = [""]
 
         async def identify(place: str) -> None:

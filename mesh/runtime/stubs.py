@@ -1,23 +1,22 @@
-"""Imports py-libp2p without the parts that the daemon never uses, which take a third of its memory.
+"""Imports py-libp2p without the parts that the daemon never uses, which would take a third of the daemon's memory.
 
-`import libp2p` pulls in every transport, key type and discovery service it knows, with their dependencies. zenmesh
-speaks TCP, Noise, Yamux and Ed25519 and nothing else, so the daemon's entry point (never a library import, and before
-anything else has imported libp2p) calls
+`import libp2p` loads every transport, key type and discovery service that the library supports, along with their
+dependencies. zenmesh uses only TCP, Noise, Yamux and Ed25519. Before anything else imports libp2p, the daemon's entry
+point therefore makes the following call, which library code must never make:
 
     import_libp2p_lean()
 
-While that runs, the import statements of libp2p and multiaddr get hollow modules for the packages in `STUBBED`: every
-name in them is a class that may be inherited from, named in annotations and in `except` clauses, but not called.
-Both libraries are pinned, so we know what they do with these names. A hollow module never enters `sys.modules`, so
-every other library gets the real package, whatever its next release imports.
+During that call, import statements in libp2p and multiaddr receive stub modules for the packages in `STUBBED`. Every
+name in a stub module is a class that can be subclassed, or used in annotations and `except` clauses, but not called.
+Both libraries are pinned, so their use of these names is known. A stub is never added to `sys.modules`, so every
+other library gets the real package, whatever its future releases import.
 
-Where libp2p comes upon one of them later it meets `StubUsed`. Untrusted peers can trigger it: a handshake with an RSA
-or secp256k1 key ends there, as a failed handshake, and a gossip message signed with an RSA key ends there as an
-exception in the validator, which is why gossip must be validated by code that cannot raise. Host names are not
-resolved by libp2p either.
+If libp2p later calls a stub, `StubUsed` is raised. Untrusted peers can trigger this. A handshake with an RSA or
+secp256k1 key simply fails. A gossip message signed with an RSA key raises the exception in the validator, which is
+why gossip validation must catch all exceptions. libp2p also cannot resolve host names.
 
-The libraries below libp2p are not pinned, so they get no hollow module. Those in `DEFERRED` are imported when a name
-in them is first used. `ip_codecs.py` replaces one more. With ZENMESH_NO_STUBS=1 nothing is replaced.
+libp2p's own dependencies are not pinned, so they never receive stubs. The modules in `DEFERRED` are imported lazily,
+on first attribute access. `ip_codecs.py` replaces one more dependency. Set ZENMESH_NO_STUBS=1 to disable all of this.
 """
 
 from __future__ import annotations
@@ -92,7 +91,7 @@ class StubUsed(Exception):
 
 
 class _HollowClass(type):
-    """A stub for `package.module.Name`. It has every attribute, and can be instantiated only if it is in `INERT`."""
+    """The metaclass of stub classes. A stub has every attribute, but can be instantiated only if it is in `INERT`."""
 
     def __getattr__(cls, name: str) -> _HollowClass:
         return _hollow_class(f"{cls.__module__}.{cls.__qualname__}", name)
@@ -131,7 +130,7 @@ def _is_pinned(module: str) -> bool:
 
 
 def _deferred(name: str, fromlist: Sequence[str]) -> object:
-    """Answer `import a` or `from a import b` if it names a module in `DEFERRED`. Else return None."""
+    """Return a lazy stand-in if `import a` or `from a import b` names a module in `DEFERRED`, or None if not."""
     if not fromlist and name in DEFERRED and "." not in name:
         return _DeferredModule(name)
     if len(fromlist) == 1 and (child := f"{name}.{fromlist[0]}") in DEFERRED:
@@ -170,9 +169,10 @@ def third_party_stubs() -> Iterator[None]:
 
 
 def import_libp2p_lean() -> bool:
-    """Import libp2p with the stubs, or else without them and with a warning. Return True if the stubs are in use.
+    """Import libp2p with the stubs, and return True if they are in use.
 
-    Does nothing if libp2p is already imported, or if ZENMESH_NO_STUBS is 1.
+    If the stubbed import fails, libp2p is imported in full, with a warning. This does nothing if libp2p is already
+    imported, or if ZENMESH_NO_STUBS is 1.
     """
     if os.environ.get(OFF_SWITCH) == "1" or "libp2p" in sys.modules:
         return False

@@ -1,7 +1,8 @@
-"""Token buckets, which limit the burst and the rate at which a peer may send.
+"""Token buckets, which limit the burst size and the rate at which a peer may send.
 
-Taking more than the bucket holds creates a debt, and returns the time until it is repaid. The caller decides what
-happens then: a non-member in debt has committed an offence, a member must wait, and gossip is dropped.
+Taking more tokens than a bucket holds creates a debt, and `take` returns the time until the debt is repaid. The
+caller decides how to respond: a non-member in debt has committed an offence, a member must wait, and gossip is
+dropped.
 """
 
 from __future__ import annotations
@@ -22,13 +23,13 @@ class Tokens:
         self.level = self.burst
 
     def take(self, cost: float, now: float) -> float:
-        """Take `cost` tokens. Return the seconds until they are available, or 0."""
+        """Take `cost` tokens, going into debt if necessary. Return the seconds until the debt is repaid, or 0."""
         self._refill(now)
         self.level -= cost
         return max(0.0, -self.level / self.rate)
 
     def try_take(self, now: float) -> bool:
-        """Take one token if there is one. A refusal creates no debt."""
+        """Take one token and return True, or return False if none is available. This never creates a debt."""
         self._refill(now)
         if self.level < 1:
             return False

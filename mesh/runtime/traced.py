@@ -1,7 +1,7 @@
 """Adds a node's messages to its trace file, so that `zenmesh chaos timeline` can draw them.
 
-A line has a message's type, size and checksum, and none of its content. The sender's and the receiver's line of one
-message have the same checksum.
+Each line records a message's type, size and checksum, but none of its content. The checksum matches a message's line
+in the sender's trace with its line in the receiver's trace.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from wire.types import Channel
 
 
 class TracedNetwork:
-    """Wraps a network, and writes a line for each message that passes."""
+    """Wraps a network, and writes a trace line for each message sent or received."""
 
     def __init__(self, network: Network, reporting: Reporting) -> None:
         self._network = network

@@ -1,9 +1,9 @@
-"""Tracks the trusted peers, and pauses gossip streams until their peer is trusted.
+"""Tracks the trusted peers, and pauses each gossip stream until its peer is trusted.
 
-The node trusts a connected peer that is on the chain. A non-member may use its channels within strict limits, but
-receives no gossip. So its gossip streams are not read until it is trusted. Its subscriptions and grafts wait in the
-stream's window, in order, and none is lost if it is trusted a moment later. The streams end with the trust or the
-link.
+The node trusts a connected peer that is a member according to the chain. A non-member may use the node's channels
+within strict limits, but must not receive gossip, so its gossip streams are not read. Its subscriptions and grafts
+stay buffered in the stream, in order, so none is lost if the peer becomes trusted a moment later. The streams are
+closed when trust is withdrawn or the link goes down.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ MAX_VISITS = 4  # concurrent gossip streams per peer: it needs one, and a restar
 
 @dataclass(slots=True)
 class _Visitor:
-    """The gossip streams of one peer, and the event that signals trust."""
+    """One peer's gossip streams, and an event that is set once the peer is trusted."""
 
     trusted: trio.Event = field(default_factory=trio.Event)
     scopes: list[trio.CancelScope] = field(default_factory=list)
@@ -54,7 +54,10 @@ class Trust:
             self._forget(peer)
 
     async def visit(self, peer: PeerId, read: Callable[[], Awaitable[None]]) -> bool:
-        """Read a gossip stream of `peer` once it is trusted. Return False if trust ends or it opened too many."""
+        """Wait until `peer` is trusted, then call `read` to read one of its gossip streams.
+
+        Return False if trust is withdrawn, or if the peer has opened too many streams.
+        """
         visitor = self._visitors.setdefault(peer, _Visitor())
         if peer in self._trusted:
             visitor.trusted.set()

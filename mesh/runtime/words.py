@@ -18,7 +18,7 @@ OPEN_S = 10.0  # shorter than the usual stream timeout, because the requester ca
 async def begin(host: Any, peer: PeerId, protocol: TProtocol, text: str) -> Any:
     """Open a stream to `peer`, write `text`, and return the stream. Raises TooSlowError, and the library's errors.
 
-    The caller cannot cancel it: a write that is cancelled leaves half a frame on the link.
+    This is shielded from cancellation, because a cancelled write would leave half a frame on the connection.
     """
     with trio.CancelScope(shield=True):
         with trio.fail_after(OPEN_S):

@@ -1,18 +1,18 @@
-"""Patches for the places where py-libp2p trusts its peers too much, one module for each.
+"""Patches for the places where py-libp2p trusts its peers too much. Each module fixes one area.
 
 | module | what an attacker could do without it |
 |---|---|
-| `yamux` | freeze a connection by saturating both directions; grow memory with streams that nobody reads |
-| `tcp` | use up the inbound slots, or the file descriptors; stay half-dead unnoticed; slip past by IPv6 |
-| `guard` | end the process with one malformed stream; open streams without bound |
-| `pubsub` | end gossip with one malformed message; make this node dial addresses of its choice |
-| `peerstore` | make this node dial addresses of its choice, whenever a connection breaks |
+| `yamux` | deadlock a connection by saturating both directions; exhaust memory with unread streams |
+| `tcp` | exhaust inbound slots or file descriptors; hold dead connections open; evade limits by using IPv6 |
+| `guard` | crash the process with one malformed stream; open unlimited streams |
+| `pubsub` | stop gossip with one malformed message; make this node dial arbitrary addresses |
+| `peerstore` | make this node dial arbitrary addresses whenever a connection breaks |
 
-`locks` and `short_path` only save time.
+`locks` and `short_path` are only performance optimizations.
 
-The patched names are private to py-libp2p, so its version is pinned and the tests of this package attack each trap.
-`PATCHED` lists each name that the runtime overrides or assigns, and each private one that it uses. The import of this
-package checks them, which is before any patch is applied.
+The patched names are private to py-libp2p, so its version is pinned, and this package's tests exercise each weakness.
+`PATCHED` lists every name that the runtime overrides or assigns, and every private name that it uses. Importing this
+package checks that they all exist, before any patch is applied.
 """
 
 from mesh.runtime.patched import require_names

@@ -1,8 +1,8 @@
 """Confines the failure of a stream to that stream.
 
-In py-libp2p an exception that escapes the handling of a stream (a protocol name that is not UTF-8 is enough) cancels
-the whole host; a stream error silently stops the connection's accept loop. Here every stream is handled
-behind one `except`, and a peer that opens more streams than it could need is disconnected.
+In py-libp2p, an exception that escapes a stream handler cancels the whole host, and a protocol name that is not UTF-8
+is enough to cause one. A stream error also silently stops the connection's accept loop. This module catches the
+exceptions of every stream handler, and disconnects a peer that opens more streams than it could need.
 """
 
 from __future__ import annotations
@@ -21,7 +21,10 @@ _LOGGER = logging.getLogger("zenmesh.network")
 
 
 def guard_streams(host: Any, offences: Counter[str]) -> None:
-    """Wrap the host's stream handler to limit streams and catch their errors. Count both in `offences`."""
+    """Wrap the host's stream handler to limit streams per peer and catch their errors.
+
+    Refused and failed streams are counted in `offences`.
+    """
     network = host.get_network()
     handle = network.common_stream_handler
     live: Counter[Any] = Counter()

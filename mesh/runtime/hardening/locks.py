@@ -1,7 +1,7 @@
-"""A lock that costs no task switch while it is free.
+"""A lock that can be acquired without a task switch when it is uncontended.
 
-`trio.Lock` runs the scheduler each time it is taken, and py-libp2p takes eight locks to pass one frame from one
-stream to another. For a small message that was most of the cost.
+`trio.Lock` runs the scheduler each time it is acquired, and py-libp2p acquires eight locks to pass one frame from one
+stream to another. With `trio.Lock`, that would be most of the cost of a small message.
 """
 
 from __future__ import annotations
@@ -36,6 +36,6 @@ class EagerLock:
 
     async def __aexit__(self, *error: object) -> None:
         if self._waiting:
-            self._waiting.unpark()  # it stays held, now by that task
+            self._waiting.unpark()  # the lock stays held, and passes to the woken task
         else:
             self._held = False

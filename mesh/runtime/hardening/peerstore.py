@@ -1,8 +1,9 @@
-"""A peer store that returns no addresses, so that the library cannot dial on its own.
+"""A peer store that returns no addresses, so that py-libp2p cannot dial on its own.
 
-py-libp2p trusts the addresses that a peer reports (identify, signed peer records), and dials all of them when a
-stream is opened just after the connection broke. So a peer could choose what we dial, and bypass its announced
-addresses, backoff and bans. Here only the node's address book has addresses, and it passes them to each dial.
+py-libp2p trusts the addresses that a peer reports through Identify and signed peer records, and dials all of them
+when a stream is opened just after the connection broke. A peer could use this to choose what the node dials,
+bypassing its announced addresses, backoff and bans. In zenmesh, only the node's address book stores addresses, and
+the node passes them to each dial explicitly.
 """
 
 from __future__ import annotations

@@ -1,14 +1,14 @@
-"""Gossip that survives malformed input.
+"""Hardened versions of py-libp2p's Pubsub and GossipSub.
 
-py-libp2p's Pubsub ends at the first message whose key does not decode, or whose validator raises; GossipSub at a
-heartbeat that fails, and it dials whatever addresses any peer puts into a PRUNE. The defaults are made for
-simulations: a heartbeat of two minutes, ten messages a second, queues of 32. All of that is overridden here. The
-library also lets every connected peer subscribe; here a peer's stream is read, and so its subscriptions count, once
-it is trusted.
+py-libp2p's Pubsub stops at the first message whose key does not decode or whose validator raises. Its GossipSub stops
+when a heartbeat fails, and dials any address that a peer includes in a PRUNE. Its defaults suit simulations: a
+two-minute heartbeat, ten messages per second, and queues of 32. This module overrides all of that. The library also
+lets every connected peer subscribe, whereas this module reads a peer's stream, and thus its subscriptions, only once
+the peer is trusted.
 
-The library also puts a signed record of the sender's addresses into each RPC, and checks that signature up to twice.
-That is no part of GossipSub, and addresses come from elsewhere. Here such records are ignored, and sent only with
-subscriptions.
+The library also adds a signed record of the sender's addresses to each RPC, and verifies that signature up to twice.
+These records are not part of GossipSub, and zenmesh learns addresses in other ways. This module therefore ignores
+incoming records, and sends its own only with subscriptions.
 """
 
 from __future__ import annotations
@@ -45,13 +45,15 @@ MAX_CONTROL = 100  # subscriptions and control entries in one RPC
 IDS_PER_ENTRY = 100  # this many message IDs count as one more entry
 REST_S = 1.0  # a forwarder is paused only when it is this far over its rate, not after each message
 MAX_PACES = 1024
-LAZY = 2  # peers that get IHAVE at each heartbeat. The library takes a quarter of all; anti-entropy repairs the rest
+# The number of peers that receive IHAVE per heartbeat (the library uses a quarter of all); anti-entropy covers the
+# rest.
+LAZY = 2
 
 _LOGGER = logging.getLogger("zenmesh.gossip")
 
 
 class MeshPubsub(Pubsub):
-    """Pubsub that reads only trusted peers, and catches the errors of each message."""
+    """Pubsub that reads only from trusted peers, and catches errors separately for each message."""
 
     def __init__(self, *args: Any, offences: Counter[str], **settings: Any) -> None:
         super().__init__(*args, **settings)
@@ -67,7 +69,10 @@ class MeshPubsub(Pubsub):
             await stream.reset()
 
     def _forget_all_subscriptions(self, peer_id: ID) -> None:
-        """Forget subscriptions only when the connection ends. A peer does not resubscribe if only a stream broke."""
+        """Forget a peer's subscriptions only if it has disconnected.
+
+        A peer does not resubscribe when only one of its streams breaks.
+        """
         if not self._peer_is_connected(peer_id):
             super()._forget_all_subscriptions(peer_id)
 
@@ -77,7 +82,7 @@ class MeshPubsub(Pubsub):
         self._handle_dead_peer(peer_id)
 
     async def continuously_read_stream(self, stream: Any) -> None:
-        """Read RPCs no faster than the forwarder's bucket refills."""
+        """Read RPCs from a stream, throttled by the forwarding peer's rate limit."""
         forwarder = stream.muxed_conn.peer_id
         try:
             while self.manager.is_running:
@@ -94,9 +99,9 @@ class MeshPubsub(Pubsub):
             return  # the stream has ended
 
     async def _handle_rpc(self, forwarder: ID, rpc: RPC) -> None:
-        """Drop messages over the limit before they cost anything: gossip is allowed to lose messages.
+        """Handle one RPC, dropping messages over the rate limit before they are processed. Gossip may be lossy.
 
-        The library would start a task for each message, and each start searches all of its tasks.
+        Messages are handled inline. The library would start a task per message, and each start scans all its tasks.
         """
         pace, now = self._pace(forwarder), trio.current_time()
         pace.take(0, now)
@@ -131,7 +136,7 @@ class MeshPubsub(Pubsub):
 
 
 def _control_cost(rpc: RPC) -> int:
-    """Return how many messages the subscriptions and control entries of an RPC count as."""
+    """Return the rate limit cost of an RPC's subscriptions and control entries, in messages."""
     control = rpc.control
     with_ids: tuple[Any, ...] = control.ihave, control.iwant, control.idontwant
     entries = sum(map(len, (rpc.subscriptions, control.graft, control.prune, *with_ids)))
@@ -166,25 +171,28 @@ class MeshGossipSub(GossipSub):
         return LAZY
 
     async def _emit_control_msgs(self, peers_to_graft: Any, peers_to_prune: Any, peers_to_gossip: Any) -> None:
-        """Graft peers one by one: the library also sends each peer the control messages of all earlier peers."""
+        """Send GRAFT messages one peer at a time.
+
+        Given several peers, the library also sends each one the control messages of all earlier peers.
+        """
         for peer, topics in peers_to_graft.items():
             await super()._emit_control_msgs({peer: topics}, {}, {})
         await super()._emit_control_msgs({}, peers_to_prune, peers_to_gossip)
 
     async def handle_prune(self, prune_msg: Any, sender_peer_id: Any) -> None:
-        """Accept only known topics. Otherwise the back-off table would grow with every invented name."""
+        """Handle PRUNE only for known topics, so that a peer cannot grow the backoff table with made-up names."""
         if prune_msg.topicID in self.mesh:
             await super().handle_prune(prune_msg, sender_peer_id)
 
     async def flush_pending_messages(self, peer_id: ID) -> None:
-        """Drop the pending messages.
+        """Drop the peer's pending messages.
 
-        The library would bypass the peer's queue, and interleave them with its writes.
+        The library would send them directly, bypassing the peer's queue and interleaving with the queue's writes.
         """
         self._pending_messages.pop(peer_id, None)
 
     async def send_recent_messages(self, peer_id: ID, topic: str) -> None:
-        """Send nothing: the library would bypass the peer's queue. Anti-entropy updates a new peer instead."""
+        """Send nothing, because the library would bypass the peer's queue. Anti-entropy catches up new peers."""
 
     async def _do_px(self, px_peers: Any) -> None:
         """Ignore peer exchange. Addresses come from certificates, announcements and mDNS."""

@@ -1,7 +1,8 @@
 """A fast path for small frames on a direct link, which bypasses py-libp2p's layers and tasks.
 
-On the library's path a message wakes one task to send and three to receive, which costs more than handling it. Here
-the sender writes to the socket, and the connection's task passes a frame to its stream's sink.
+On the library's path, a message wakes one task to send it and three to receive it, which costs more than handling the
+message. On the fast path, the sender writes directly to the socket, and the connection's read task passes each frame
+directly to its stream's sink.
 
 The bytes on the wire are the same. The fast path is used only while nothing is queued, so it never reorders data.
 Everything else uses the library's path: large or split frames, control frames, a closed window, a relayed link, and
@@ -21,15 +22,15 @@ from libp2p.stream_muxer.yamux.yamux import TYPE_DATA, YAMUX_HEADER_FORMAT
 from mesh.runtime.hardening.tcp import _Stream
 from wire.types import KIB
 
-SMALL = 4 * KIB  # bytes of the largest frame on the short path
+SMALL = 4 * KIB  # the largest frame on the fast path, in bytes
 _HEADER = struct.Struct(YAMUX_HEADER_FORMAT)  # version, type, flags, stream, length
-_OVERHEAD = SIZE_NOISE_MESSAGE_LEN + _HEADER.size + 16  # the last are Noise's authentication tag
+_OVERHEAD = SIZE_NOISE_MESSAGE_LEN + _HEADER.size + 16  # 16 bytes for Noise's authentication tag
 
 Sink = Callable[[bytes], bool]  # takes the data of one Yamux frame, or changes nothing and returns False
 
 
 class ShortPath:
-    """The short path of one Yamux connection, which runs over Noise and a hardened TCP stream."""
+    """The fast path of one Yamux connection, which runs over Noise and a hardened TCP stream."""
 
     def __init__(self, conn: Any, tcp: _Stream) -> None:
         self._conn = conn
@@ -40,7 +41,7 @@ class ShortPath:
     # writing
 
     def can_write(self, stream: Any) -> bool:
-        """Return True if `write` may be called now, for this stream of the connection."""
+        """Return True if `write` may be called for `stream` right now."""
         muxed, conn = stream.muxed_stream, self._conn
         is_open = not (muxed.send_closed or muxed.closed or conn.event_shutting_down.is_set())
         return is_open and muxed.send_window >= SMALL and not conn._write_lock.locked() and not self._tcp.unsent
@@ -61,9 +62,12 @@ class ShortPath:
     # reading
 
     async def read_small_frames(self) -> None:
-        """Pass frames to their sinks, stopping at the first that the library must read. Call this between frames."""
+        """Pass small frames to their sinks, until a frame arrives that the library must read.
+
+        Call this only at a frame boundary.
+        """
         session = self._session
-        while self.sinks and session.low_watermark == session.high_watermark:  # no decrypted bytes wait
+        while self.sinks and session.low_watermark == session.high_watermark:  # no decrypted bytes are buffered
             ahead = await self._tcp.peek()
             size = SIZE_NOISE_MESSAGE_LEN + int.from_bytes(ahead[:SIZE_NOISE_MESSAGE_LEN], "big")
             if not _OVERHEAD < size <= min(len(ahead), _OVERHEAD + SMALL):
@@ -79,7 +83,7 @@ class ShortPath:
         conn = self._conn
         sink, muxed, news = self.sinks.get(stream_id), conn.streams.get(stream_id), conn.stream_events.get(stream_id)
         if sink is None or muxed is None or news is None or not news.statistics().tasks_waiting:
-            return False  # a reader that does not wait may still hold earlier bytes
+            return False  # a reader that is not waiting may still have earlier bytes to process
         read = getattr(muxed, "_zenmesh_read", 0) + length
         if 2 * read >= muxed.target_recv_window or not sink(frame[_HEADER.size :]):  # the reader renews the window
             return False
@@ -96,14 +100,14 @@ def add_short_path(conn: Any) -> None:
 
 
 def short_path_of(stream: Any) -> ShortPath | None:
-    """Return the short path of a stream's connection, or None if it has none."""
+    """Return the `ShortPath` of a stream's connection, or None if the connection is relayed."""
     path: ShortPath | None = stream.muxed_stream.conn.secured_conn._zenmesh_short_path
     return path
 
 
 @contextmanager
 def offering(stream: Any, sink: Sink) -> Iterator[None]:
-    """Within the block, offer `sink` the small frames that arrive while a task waits in `stream.read`."""
+    """During this block, offer small frames directly to `sink` whenever a task is waiting in `stream.read`."""
     path, stream_id = short_path_of(stream), stream.muxed_stream.stream_id
     sinks = {} if path is None else path.sinks
     sinks[stream_id] = sink

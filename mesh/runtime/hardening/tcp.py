@@ -1,13 +1,13 @@
-"""A TCP transport that frees the slots of closed connections, notices dead peers, and knows IPv6 addresses.
+"""A hardened TCP transport: it frees the slots of closed connections, detects dead peers, and supports IPv6.
 
-py-libp2p keeps one task and one inbound slot per accepted connection until the process ends; here both end with the
-connection. Unfinished handshakes are bounded, so that nobody uses up the file descriptors that the store needs. One
-source (`source_network_of`) gets at most three quarters of the slots. Keep-alive and a user timeout end connections
-to hosts that vanished silently. Ports are bound exclusively: the library's SO_REUSEPORT would let two nodes share
-one.
+py-libp2p keeps one task and one inbound slot per accepted connection until the process exits. This transport releases
+both when the connection closes. Unfinished handshakes are limited, so that an attacker cannot use up the file
+descriptors that the store needs. One source network (see `source_network_of`) gets at most three quarters of the
+slots. TCP keepalive and a user timeout close connections to hosts that have silently disappeared. Ports are bound
+exclusively, because the library's SO_REUSEPORT would let two nodes share a port.
 
-Segments are small enough for tunnels. A path with a small MTU that also drops the ICMP errors (an MTU black hole)
-loses every large packet, so a link on it would never come up.
+The segment size is small enough for tunnels. A path that has a small MTU and drops ICMP errors (an MTU black hole)
+loses every large packet, so a link over it would otherwise never come up.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from wire.types import KIB
 KEEPALIVE_IDLE_S = 15
 KEEPALIVE_INTERVAL_S = 5
 USER_TIMEOUT_MS = 30_000
-MAX_HANDSHAKES = 64  # accepted connections beyond those that may become links
+MAX_HANDSHAKES = 64  # connections accepted in addition to the link limit
 READ_AHEAD = 64 * KIB
 _PATIENCE = {  # each system supports only some of these options
     "TCP_KEEPIDLE": KEEPALIVE_IDLE_S,
@@ -44,12 +44,15 @@ _PATIENCE = {  # each system supports only some of these options
     "TCP_KEEPINTVL": KEEPALIVE_INTERVAL_S,
     "TCP_USER_TIMEOUT": USER_TIMEOUT_MS,
 }
-SEGMENT = 1_220  # bytes of data that fit into the 1,280 of the smallest path that IPv6 allows
+SEGMENT = 1_220  # the payload that fits in IPv6's minimum MTU of 1,280 bytes
 LINGER_S = 1.0  # time for the library to clean up a closed connection
 
 
 class _Stream(TrioTCPStream):
-    """A TCP stream that reports its closing, and reads ahead: its callers read two bytes, then a few hundred."""
+    """A buffered TCP stream that signals when it closes.
+
+    It reads ahead, because its callers make many small reads: two bytes, then a few hundred.
+    """
 
     def __init__(self, stream: trio.SocketStream) -> None:
         super().__init__(stream)
@@ -57,7 +60,7 @@ class _Stream(TrioTCPStream):
         self.gone = trio.Event()
         self.local: tuple[Any, ...] = ()  # the connection's local address, in the form that `bind` accepts
         self.allowance = math.inf  # bytes that may still be read before the stream reports EOF
-        self.unsent = b""  # the rest of `write_nowait`, which the next `write` sends first
+        self.unsent = b""  # data left over from `write_nowait`, which the next `write` sends first
         self._ahead = memoryview(b"")
         with contextlib.suppress(OSError):
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -77,7 +80,10 @@ class _Stream(TrioTCPStream):
         return self.take(n)
 
     async def peek(self) -> memoryview:
-        """Wait for bytes and return them without consuming them. If there are none, `read` reports why."""
+        """Wait for data, and return it without consuming it.
+
+        On EOF or an error it is empty, and `read` reports why.
+        """
         if not self._ahead and self.allowance == math.inf:
             with contextlib.suppress(OSError, ValueError, trio.ClosedResourceError):
                 await trio.lowlevel.wait_readable(self.stream.socket)
@@ -90,8 +96,11 @@ class _Stream(TrioTCPStream):
         return taken
 
     def write_nowait(self, data: bytes) -> None:
-        """Write what the socket accepts now, leaving the rest in `unsent`. Call this only if no write is pending."""
-        with contextlib.suppress(OSError):  # the buffer is full, or `write` meets the error again
+        """Write as much as the socket accepts immediately, and store the rest in `unsent`.
+
+        Call this only if no other write is pending.
+        """
+        with contextlib.suppress(OSError):  # either the buffer is full, or the next `write` raises the same error
             data = data[os.write(self.stream.socket.fileno(), data) :]
         self.unsent = data
 
@@ -119,7 +128,10 @@ class MeshTCP(TCP):
         tcp._set_reuse_flags = _prepare  # called for each socket before it listens
 
     async def close_stranded(self) -> int:
-        """Close and count the connections whose local address is gone. They would otherwise stay for 30 s."""
+        """Close the connections whose local address no longer exists, and return their number.
+
+        Without this, such connections would linger for 30 s.
+        """
         gone = {local for local in {stream.local for stream in self._streams} if local and is_gone(local)}
         stranded = [stream for stream in self._streams if stream.local in gone]
         for stream in stranded:
@@ -154,7 +166,7 @@ class MeshTCP(TCP):
         return super().create_listener(accept)
 
     async def _serve(self, stream: _Stream, handler: Callable[[Any], Awaitable[None]]) -> None:
-        """Hand an accepted connection to the library. A relay overrides this."""
+        """Pass an accepted connection to the library. The relay's listener overrides this."""
         await handler(stream)
 
     async def _dial_resolved(self, maddr: Any, source: tuple[str, int] | None = None) -> RawConnection:
@@ -177,8 +189,9 @@ class MeshTCP(TCP):
 
 
 def _prepare(sock: Any) -> None:
-    """Bind the port exclusively, for one address family; the other family has its own socket on the same port.
-    Announce a segment size that fits every path.
+    """Configure a listening socket to bind its port exclusively, and for one address family only.
+
+    The other family has its own socket on the same port. The maximum segment size is set low enough for any path.
     """
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     if sock.family == socket.AF_INET6:
@@ -188,7 +201,10 @@ def _prepare(sock: Any) -> None:
 
 
 def source_network_of(address: tuple[str, int] | None) -> str:
-    """Return a connection's origin: an IPv4 address, or an IPv6 /64 network, since one machine may own all of it."""
+    """Return the source network of a remote address: the IPv4 address itself, or its IPv6 /64 prefix.
+
+    IPv6 addresses are grouped because a single machine may own a whole /64.
+    """
     host = "" if address is None else address[0].partition("%")[0]
     with contextlib.suppress(ValueError):
         if ipaddress.ip_address(host).version == 6:

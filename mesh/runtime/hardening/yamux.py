@@ -1,21 +1,24 @@
-"""Yamux that cannot freeze and cannot be filled, and in which probes overtake bulk data.
+"""Patches py-libp2p's Yamux to prevent deadlocks and unbounded buffering, and to let probes overtake bulk data.
 
-The read loop of py-libp2p's Yamux answers pings and opens by writing, and waits for that write. With both directions
-saturated, both read loops wait for each other forever. Here a write from the read loop is passed to a separate task;
-a peer that lets more than `MAX_REPLIES` of them pile up does not read, and is disconnected. The receive window is not
-enforced either, so a data frame that would bring a connection's unread streams over `MAX_UNREAD` ends it. The window
-that a stream may grow to is smaller here, so that peers which keep to it stay far below. Frames are no larger than a
-Noise message: the library's are, by 17 bytes, and each takes two. The library sends a window update after each read.
-Here one is sent when half of the window was read, as in Go: a consensus message has a few hundred bytes, and the
-updates cost more than the message.
+The library's read loop responds to pings and new streams by writing, and waits for that write. If both directions are
+saturated, the two peers' read loops wait for each other forever. With the patch, a separate task performs such
+writes. A peer that lets more than `MAX_REPLIES` of them pile up is not reading, and is disconnected.
 
-On a slow line everything waits for what was written before it. So control frames and frames of urgent streams
-(`prioritize_stream`) wait for at most one other frame. Other frames shrink until each takes at most `FRAME_S`. The
-library gives a writer up when its window stays closed for five seconds: that is too short on a shared line, so here
-it waits `WINDOW_S`.
+The library does not enforce the receive window. With the patch, a connection is closed if a data frame would take its
+unread data over `MAX_UNREAD`. The maximum stream window is also reduced, so that well-behaved peers stay far below
+that limit.
+
+Frames are limited to the size of one Noise message. The library's frames exceed it by 17 bytes, so each needs two.
+The library also sends a window update after each read, which costs more than a consensus message of a few hundred
+bytes. With the patch, an update is sent once half of the window has been read, as in the Go implementation.
+
+On a slow network, each frame waits for everything written before it. Control frames and the frames of urgent streams
+(see `prioritize_stream`) therefore wait for at most one other frame, and other frames shrink until each takes at most
+`FRAME_S` to send. The library fails a write if the window stays closed for five seconds. That is too short on a
+shared network, so the patch waits for `WINDOW_S`.
 
 The library sends GO_AWAY before it closes a connection. On a dead connection with a full buffer, that write blocks
-until the kernel times out, which delays the next dial. Here the socket is closed after `GO_AWAY_S`.
+until the kernel times out, which delays the next dial. With the patch, the socket is closed after `GO_AWAY_S`.
 """
 
 from __future__ import annotations
@@ -45,10 +48,10 @@ MIN_DATA = 4 * KIB
 FRAME_S = 0.05
 WINDOW_S = 60.0
 WINDOW_POLL_S = 0.01
-BODY_S = 60.0  # from the header of a frame to its last byte
+BODY_S = 60.0  # the timeout for a frame's body, measured from its header
 GO_AWAY_S = 1.0
 SWEEP_S = 30
-RTT_S = 600  # between two Yamux pings. They only tune the window, and cost traffic on every idle link
+RTT_S = 600  # the interval between Yamux pings, which only tune the window and add traffic to every idle link
 
 _init = Yamux.__init__
 _close = Yamux.close
@@ -68,7 +71,7 @@ def _init_with_turns(self: Any, *args: Any, **named: Any) -> None:
     self.streams_lock, self._write_lock = EagerLock(), EagerLock()
     self._zenmesh_urgent = set()
     self._zenmesh_turn = EagerLock()  # normal streams take this first, so only one of them waits for the write lock
-    self._zenmesh_data = MAX_DATA  # bytes that a frame may have
+    self._zenmesh_data = MAX_DATA  # the current maximum frame size, in bytes
     add_short_path(self)
 
 
@@ -147,7 +150,7 @@ async def _remember_reader(self: Any) -> None:
 
 async def _read_data_body_if_room(self: Any, length: int) -> Any:
     if sum(map(len, self.stream_buffers.values())) + length > MAX_UNREAD:
-        raise trio.TooSlowError  # the one error here that ends the connection and not just the stream
+        raise trio.TooSlowError  # the only error at this point that closes the connection rather than just the stream
     session = self.secured_conn
     if length <= session.high_watermark - session.low_watermark:  # it came with its header, and needs no timeout
         return await session.read(length)
@@ -156,7 +159,10 @@ async def _read_data_body_if_room(self: Any, length: int) -> Any:
 
 
 async def _read_header(session: Any, size: int) -> Any:
-    """Replace the library's `read_exactly`, which after the patch above is called only for headers."""
+    """Read a frame header, first passing any small frames to the fast path.
+
+    This replaces the library's `read_exactly`, which is called only for headers once `_read_data_body` is patched.
+    """
     if path := getattr(session, "_zenmesh_short_path", None):
         await path.read_small_frames()
     return await read_exactly(session, size)
@@ -177,7 +183,8 @@ async def _sweep_together(self: Any) -> None:
         async with self.streams_lock:
             self._sweep_stale_streams()
             self._zenmesh_urgent &= set(self.streams)
-            for gone in self.stream_events.keys() - self.streams.keys():  # a reader that wakes puts its event back
+            # A waking reader may have re-added its event.
+            for gone in self.stream_events.keys() - self.streams.keys():
                 self.stream_events.pop(gone).set()
 
 

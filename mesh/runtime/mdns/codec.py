@@ -1,10 +1,12 @@
-"""The packets of libp2p's mDNS discovery: building and reading, no sockets.
+"""Builds and parses the packets of libp2p's mDNS discovery. This module does no I/O.
 
-A query asks `_p2p._udp.local. PTR`. A response has one PTR to `<random name>._p2p._udp.local.` in the answer section
-and, for that name, one TXT record in the additional section with a `dnsaddr=<multiaddr>/p2p/<peer id>` string per
-address (libp2p specs, discovery/mdns.md; RFC 6762, RFC 6763 §6). Our own `zm.…=` strings follow; others skip them.
-Then come the SRV record of that name and the addresses of its host: DNS-SD browsers, one of which py-libp2p uses,
-count a service as resolved only with these. Here the TXT strings alone make a peer known.
+A query asks for `_p2p._udp.local. PTR`. A response has one PTR record for `<random name>._p2p._udp.local.` in the
+answer section. The additional section has a TXT record for that name, with one `dnsaddr=<multiaddr>/p2p/<peer id>`
+string per address (libp2p specs, discovery/mdns.md; RFC 6762, RFC 6763 §6). zenmesh appends its own `zm.…=` strings,
+which other implementations ignore. The response also includes an SRV record and the host's address records, because
+DNS-SD browsers, including the one that py-libp2p uses, need them to resolve a service. zenmesh itself needs only the
+TXT strings to discover a peer.
+
 Implementations differ, so the parser accepts records in any section, but checks their content strictly:
 
 * js-libp2p sends PTR and one TXT record per address, all in the answer section;
@@ -12,8 +14,8 @@ Implementations differ, so the parser accepts records in any section, but checks
 * go-libp2p sends several strings in one TXT record;
 * py-libp2p adds SRV and A records, and numbers its strings `dnsaddr=`, `dnsaddr2=`, …
 
-A query lists the known instances (RFC 6762 §7.1): they need not answer. It lists our own name, too: the
-multicast loop hands our queries back to us, and this is how we see that they are ours.
+A query lists the instances that are already known, which then need not respond (RFC 6762 §7.1). It also lists this
+node's own name, so that the node can recognise its own queries when multicast loopback delivers them back.
 """
 
 from __future__ import annotations
@@ -34,21 +36,21 @@ META_NAME: Name = (b"_services", b"_dns-sd", b"_udp", b"local")
 _DOMAIN: Name = (b"local",)
 
 MAX_PACKET = 9_000  # bytes, RFC 6762 §17
-MAX_RECORDS = 128  # in one packet, questions included
-MAX_ADDRESSES = 16  # taken from one announcement
+MAX_RECORDS = 128  # per packet, including questions
+MAX_ADDRESSES = 16  # per announcement
 MAX_ATTRIBUTES = 16
 MAX_STRING = 255  # bytes of one TXT string, RFC 1035 §3.3
 TEXT_BUDGET = 1_200  # bytes of strings in our own TXT record
 FRAME = 1_440  # bytes of a packet that fits an Ethernet frame
 TTL_S = 4_500  # RFC 6762 §10
-HOST_TTL_S = 120  # the same, of records that name a host or its addresses
+HOST_TTL_S = 120  # RFC 6762 §10, for SRV and address records
 LEGACY_TTL_S = 10  # RFC 6762 §6.7
 ATTRIBUTE_PREFIX = "zm."
 
 _HEADER = struct.Struct("!6H")
 _RESPONSE, _AUTHORITATIVE, _OPCODE = 0x8000, 0x0400, 0x7800
 _DNSADDR = re.compile(r"dnsaddr\d*=(.*)", re.IGNORECASE)
-# A packet without one of these labels cannot concern us; most of a LAN's mDNS traffic ends here, unparsed.
+# A packet without one of these labels is irrelevant, so most of a LAN's mDNS traffic is dropped unparsed.
 _OUR_LABELS = (b"\x04_p2p", b"\x09_services")
 # the record types that a query may ask of an instance or its host
 _OF_INSTANCES = (Kind.TXT, Kind.SRV, Kind.A, Kind.AAAA, Kind.ANY)
@@ -56,8 +58,10 @@ _OF_INSTANCES = (Kind.TXT, Kind.SRV, Kind.A, Kind.AAAA, Kind.ANY)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Advertisement:
-    """A node's announcement on the LAN: multiaddrs without `/p2p/…`, best first, and attributes named `zm.…`. If it
-    listens on wildcards (`open_everywhere`), each link gets this machine's addresses on that link.
+    """What a node advertises on the LAN: its multiaddrs, best first and without `/p2p/…`, and `zm.…` attributes.
+
+    `open_everywhere` lists the node's wildcard listen addresses. For those, each network interface advertises its own
+    IP addresses.
     """
 
     peer: PeerId
@@ -68,7 +72,7 @@ class Advertisement:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
-    """An mDNS query relevant to this node. `known` are the instances that the querier already has."""
+    """An mDNS query that is relevant to this node. `known` lists the instances that the querier already knows."""
 
     id: int
     services: bool  # asks for libp2p peers
@@ -110,8 +114,10 @@ def _host_name(label: str) -> Name:
 
 
 def build_query(own: str | None = None, known: Iterable[str] = ()) -> bytes:
-    """Build the query for all libp2p peers. Our label `own` and the instances in `known` need not answer. Known
-    instances that do not fit into the frame answer again.
+    """Build the query for all libp2p peers.
+
+    This node's instance `own` and the instances in `known` are listed as known answers, so they need not respond.
+    Known instances that do not fit in the packet are omitted, and will respond again.
     """
     writer = Writer()
     writer.ask(Question(SERVICE_NAME, Kind.PTR))
@@ -186,7 +192,7 @@ def _cut(text: str) -> bytes:
 
 
 def parse(data: bytes, own: str | None = None) -> Packet:
-    """Parse an mDNS packet. `own` is our label. Raises DecodeError if it is malformed or exceeds a limit."""
+    """Parse an mDNS packet. `own` is this node's label. Raises DecodeError if it is malformed or over a limit."""
     if len(data) > MAX_PACKET:
         raise DecodeError(f"mDNS packet is too large ({len(data)} bytes)", Offence.OVERSIZE)
     if len(data) < _HEADER.size:
@@ -286,7 +292,7 @@ def _response_of(records: Iterable[Record]) -> Packet:
 
 
 def _announcement(instance: str, strings: list[bytes], ttl_s: int) -> Announcement | None:
-    """Parse TXT strings into an announcement. Return None if no address is usable or they name several peers."""
+    """Parse TXT strings into an announcement. Return None if they have no usable address or name several peers."""
     endpoints: dict[Endpoint, PeerId] = {}
     attributes: dict[str, str] = {}
     for string in strings:

@@ -1,8 +1,9 @@
 """Parses a peer's address in an mDNS answer: `dnsaddr=/ip4/192.0.2.1/tcp/4001/p2p/12D3Koo…`.
 
-Only what a node can dial on a LAN passes: an IP address and a TCP port, then the peer ID and nothing more. DNS names
-are left out (a hostile answer would choose what we look up), as are relays, browser transports and QUIC. The check is
-syntactic and needs no multiaddr library; the handshake proves the peer's identity.
+Only addresses that a node can dial on a LAN are accepted: an IP address, a TCP port and a peer ID. DNS names are
+rejected, because a malicious answer could then choose what the node looks up. Relays, browser transports and QUIC are
+rejected too. The check is purely syntactic and needs no multiaddr library, since the handshake verifies the peer's
+identity.
 """
 
 from __future__ import annotations
@@ -73,10 +74,10 @@ def parse_dnsaddr(value: str) -> tuple[PeerId, Endpoint] | None:
 
 
 def from_here(endpoint: Endpoint, source: str, local: bool) -> Endpoint | None:
-    """Return `endpoint` as this machine must dial it, given the packet's `source`; None if it is unreachable.
+    """Return the endpoint to dial for an advertised `endpoint`, or None if this machine cannot reach it.
 
-    Some implementations advertise the wildcard that they listen on; the sender's own address is meant. A loopback
-    address means something only when the sender is on this machine (`local`).
+    Some implementations advertise their wildcard listen address, which is replaced by the packet's `source` address.
+    A loopback address is usable only if the sender is on this machine (`local`).
     """
     ip = endpoint.ip
     if ip.is_unspecified:

@@ -9,7 +9,7 @@ from wire.rng import Rng
 
 # §5.2 and §6: hosts that start or respond together must not all send simultaneously.
 JITTER_S = (0.020, 0.120)
-LONGEST_GAP_S = 3600.0  # §5.2: from one second on, each gap between two questions is twice the last, up to this
+LONGEST_GAP_S = 3600.0  # §5.2: the interval between queries starts at one second and doubles up to this
 _GAP_JITTER = 0.1  # fraction
 ASK_BACK_S = 1.0  # how long an unknown host that sent a query has to announce itself before we query it
 ASK_BACK_AGAIN_S = 60.0
@@ -17,7 +17,7 @@ MAX_STRANGERS = 256
 
 
 class QueryPace:
-    """The schedule of queries: frequent at first, then rarer. Call `restart` when the network changes."""
+    """The schedule for mDNS queries, with exponential backoff. Call `restart` when the network changes."""
 
     def __init__(self, rng: Rng, now: float) -> None:
         self._rng = rng
@@ -38,7 +38,7 @@ class QueryPace:
 
 
 class SourceLimiter:
-    """A token bucket per sender, for at most `max_sources` senders. The one silent for longest is evicted."""
+    """A token bucket per sender, for at most `max_sources` senders. The least recently seen is evicted first."""
 
     def __init__(self, rate_per_s: float, burst: float, max_sources: int) -> None:
         self._rate_per_s = rate_per_s
@@ -56,7 +56,10 @@ class SourceLimiter:
 
 
 class Strangers:
-    """Hosts that send queries but have never answered. Each is queried after a second, at most once a minute."""
+    """Tracks hosts that send queries but have never responded to one.
+
+    Each such host triggers a query one second later, at most once per minute.
+    """
 
     def __init__(self) -> None:
         self._due: dict[str, float] = {}
@@ -81,5 +84,5 @@ class Strangers:
         return ready
 
     def next_at(self) -> float:
-        """Return when the next host is due; infinity if none waits."""
+        """Return the time at which the next host is due, or infinity if there is none."""
         return min(self._due.values(), default=math.inf)

@@ -1,8 +1,8 @@
-"""DNS messages, as far as mDNS for libp2p needs them (RFC 1035 §4; RFC 6762).
+"""Reads and writes the subset of DNS messages that libp2p's mDNS needs (RFC 1035 §4, RFC 6762).
 
-Reading steps over every record but PTR and TXT, whatever its type and class, and keeps nothing between packets. Names
-are compared without regard to case, so they are read in lowercase. One with more labels than ours ever have cannot be
-ours, and is not read to its end. Pointers lead backwards, so every name ends.
+The reader skips all records except PTR and TXT, and keeps no state between packets. Names are case-insensitive, so
+they are converted to lowercase. A name with more than `MAX_LABELS` labels cannot be a libp2p name, and is not read to
+its end. Compression pointers must point backwards, which guarantees that every name terminates.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from enum import IntEnum
 
 from wire.errors import DecodeError
 
-Name = tuple[bytes, ...]  # labels, the root left out
+Name = tuple[bytes, ...]  # a name's labels, without the root
 FOREIGN: Name = ()  # stands for any name that cannot be ours
 
 MAX_LABELS = 8
@@ -30,7 +30,7 @@ _POINTER = 0xC000
 
 
 class Kind(IntEnum):
-    """Types of records that are read or written here."""
+    """The DNS record types that this module reads or writes."""
 
     A = 1
     PTR = 12
@@ -42,7 +42,7 @@ class Kind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """One question of a query. The top bit of the class says that a unicast answer will do."""
+    """One question in a query. The top bit of `record_class` means that a unicast response is acceptable."""
 
     name: Name
     kind: int
@@ -95,7 +95,7 @@ class _Reader:
         return Question(name, kind, record_class)
 
     def record(self) -> Record | None:
-        """Read the next record. Return None unless it is a PTR or TXT record with a name that may be ours."""
+        """Read the next record. Return None unless it is a PTR or TXT record whose name could be relevant."""
         start = self._at
         self._skip_name()
         kind, record_class, ttl_s, size = _RECORD.unpack_from(self._data, self._at)
@@ -157,7 +157,7 @@ class _Reader:
 
 @dataclass(slots=True)
 class Writer:
-    """Builds a message. A repeated name is written as a pointer."""
+    """Builds a DNS message, compressing repeated names with pointers."""
 
     id: int = 0
     flags: int = 0

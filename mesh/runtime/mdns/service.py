@@ -1,22 +1,24 @@
 """The mDNS service: announces this node on the LAN, and reports the peers that it finds there.
 
-One task per socket reads, one task sends, and one runs the schedule. That task polls the interfaces and our own
-advertisement each second, sends queries (see `pace`) and due answers, and announces at the start and after each
-change. A query lists the known answers. Answers wait 20–120 ms to avoid collisions with other hosts, and are sent at
-most once a second per link (RFC 6762 §6). On leaving, a goodbye is sent.
+Each socket has a reader task, one task sends, and one task runs the schedule. The scheduler polls the network
+interfaces and the node's advertisement every second, sends queries (see `pace`) and due answers, and announces the
+node at startup and after each change. A query lists the known answers. Answers are delayed by 20–120 ms to avoid
+collisions with other hosts, and are sent at most once per second per interface (RFC 6762 §6). A goodbye is sent on
+shutdown.
 
-A question from another port than ours comes from a simple resolver, which is answered directly (§6.7), or from
-rust-libp2p, which listens to the group alone: so the group is answered as well.
+A query from a source port other than the mDNS port comes either from a simple resolver, which needs a unicast answer
+(§6.7), or from rust-libp2p, which listens only to the multicast group. Such a query is therefore answered both ways.
 
-A host that asks but has never answered (js-libp2p does not announce itself) is asked in turn a second later, so that
-both sides know each other soon, whichever started first.
+js-libp2p does not announce itself. If a host sends a query but has never answered one, this node sends its own query
+a second later, so that both sides soon know each other, whichever started first.
 
-Each link gets its own answer: loopback addresses are told on the loopback interface only, where nodes of one
-machine meet; everything else on all links. On each link its own addresses come first, link-local ones where it has no
-others: a device on a laptop's cable cannot reach the laptop's Wi-Fi address.
+Each interface gets its own answer. Loopback addresses are announced only on the loopback interface, where nodes on
+the same machine find each other. All other addresses are announced on every interface. An interface's own addresses
+come first, including link-local ones if it has no others, because a device on a laptop's Ethernet cable cannot reach
+the laptop's Wi-Fi address.
 
-Other programs' packets are untrusted, and bounded in size, number and rate. An answer only suggests an address; the
-handshake proves the peer's identity.
+Incoming packets are untrusted, and are limited in size, number and rate. An answer only suggests an address, and the
+handshake verifies the peer's identity.
 """
 
 from __future__ import annotations
@@ -142,7 +144,7 @@ class Mdns:
         return min([self._next_poll, self._pace.next_at, self._strangers.next_at(), self._table.worn_at(), *pending])
 
     def _poll(self, now: float, nursery: trio.Nursery) -> None:
-        """Check the interfaces and our own advertisement for changes, and announce this node again after one."""
+        """Check the interfaces and this node's advertisement, and schedule new announcements if either changed."""
         self._next_poll = now + POLL_S
         self._table.expire(now)
         for event in self._table.reminders(now):
@@ -183,7 +185,7 @@ class Mdns:
         return problems
 
     def _remind(self, advertisement: Advertisement) -> None:
-        """Report the known peers again after our advertisement changed: some may be of interest now."""
+        """Report all known peers again if this node's attributes changed, since some peers may now be relevant."""
         if self._told is not None and advertisement.attributes != self._told.attributes:
             for event in self._table.told():
                 self._found(event)
@@ -209,7 +211,9 @@ class Mdns:
             self._queue(codec.build_types_response(), link)
 
     def _response(self, link: Link, query: Query | None = None, ttl_s: int = codec.TTL_S) -> bytes | None:
-        """Build this node's response for `link`, or return None if it has nothing to announce there."""
+        """Build this node's response for the interface `link`, or return None if it has no address to announce
+        there.
+        """
         advertisement = self._told
         if advertisement is None:
             return None
@@ -298,9 +302,7 @@ class Mdns:
         return any(entry.index == datagram.index and entry.on_link(ip) for entry in self._addresses)
 
     def _asked(self, query: Query, datagram: Datagram, now: float) -> None:
-        """Answer a query by unicast if the querier wants or needs that, otherwise by multicast after a short
-        delay.
-        """
+        """Answer a query, by unicast if the querier requests or needs it, and by delayed multicast otherwise."""
         link = next(
             (link for link in self._links if (link.index, link.version) == (datagram.index, datagram.version)), None
         )
@@ -326,7 +328,7 @@ class Mdns:
         self._wake.set()
 
     async def close(self) -> None:
-        """Send a goodbye on each link on which we announced ourselves, then close the sockets."""
+        """Send a goodbye on each interface where this node was announced, then close the sockets."""
         with trio.CancelScope(deadline=trio.current_time() + GOODBYE_S, shield=True):
             for link in self._multicast_at:
                 if (data := self._response(link, ttl_s=0)) is not None:

@@ -1,10 +1,12 @@
-"""One UDP socket per IP version that receives and sends multicast DNS on every interface (Linux).
+"""One UDP socket per IP version, which sends and receives multicast DNS on every interface (Linux).
 
-Both share port 5353 with whoever else speaks mDNS on this machine (avahi, other nodes): SO_REUSEADDR and
-SO_REUSEPORT let all bind, and the kernel gives each of them every multicast packet. A unicast packet goes to only one
-of them, which is why we never ask for unicast answers. Membership is per interface; packet info tells on which one a
-packet came in and to which address, and chooses the one that a packet leaves by, so that interfaces may come and go
-without a socket of their own.
+Both sockets share port 5353 with any other mDNS software on this machine, such as avahi or other nodes. SO_REUSEADDR
+and SO_REUSEPORT let all of them bind, and the kernel delivers every multicast packet to each. A unicast packet goes
+to only one of them, which is why this node never requests unicast answers.
+
+Group membership is per interface. Packet info reports the interface and destination address of each received packet,
+and selects the interface for each sent packet. Interfaces can therefore appear and disappear without needing their
+own sockets.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ class Link:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Datagram:
-    """A received packet, with its sender and the way it arrived."""
+    """A received packet, with its sender and the interface that it arrived on."""
 
     data: bytes
     address: str
@@ -63,7 +65,10 @@ class Datagram:
 
 
 def links_of(addresses: Iterable[InterfaceAddress]) -> tuple[Link, ...]:
-    """Return up to MAX_LINKS links for these addresses, loopback last. Loopback multicast works only in IPv4."""
+    """Return a `Link` per interface and IP version in `addresses`, up to MAX_LINKS, with loopback last.
+
+    IPv6 loopback is omitted, because loopback multicast works only in IPv4.
+    """
     links: dict[tuple[int, int], Link] = {}
     for entry in addresses:
         key = (entry.index, entry.version)
@@ -77,7 +82,7 @@ def links_of(addresses: Iterable[InterfaceAddress]) -> tuple[Link, ...]:
 
 
 class LinkSocket(Protocol):
-    """The service's interface to a socket of one IP version. Tests replace it by a simulated LAN."""
+    """The service's interface to the socket for one IP version. Tests replace it with a simulated LAN."""
 
     def follow(self, links: Iterable[Link]) -> list[str]: ...
     async def send(self, data: bytes, link: Link, to: tuple[str, int] | None = None) -> None: ...
@@ -122,7 +127,7 @@ class MulticastSocket:
             plain.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 1)
 
     def follow(self, links: Iterable[Link]) -> list[str]:
-        """Join the group on exactly these links. Return the failures as text."""
+        """Join the multicast group on each interface in `links`. Return a message for each failure."""
         wanted = {link.index: link for link in links if link.version == self.version}
         self._joined = {index: True for index in self._joined if index in wanted}
         failures = []
@@ -147,7 +152,7 @@ class MulticastSocket:
             self._socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, request)
 
     async def send(self, data: bytes, link: Link, to: tuple[str, int] | None = None) -> None:
-        """Send `data` out of `link`, to the group or to one address and port. Raises OSError."""
+        """Send `data` on the interface `link`, to the address `to` or else to the multicast group. Raises OSError."""
         host, port = to if to is not None else (self._group, self._port)
         if self.version == 4:
             info = _PKTINFO4.pack(link.index, socket.inet_aton(link.address), bytes(4))
@@ -158,7 +163,10 @@ class MulticastSocket:
             await self._socket.sendmsg([data], ancillary, 0, (host, port, 0, link.index))
 
     async def receive(self) -> Datagram:
-        """Receive the next packet. An oversized one is cut to MAX_PACKET + 1 bytes, so that the parser refuses it."""
+        """Receive the next packet.
+
+        An oversized one is truncated to MAX_PACKET + 1 bytes, so the parser rejects it.
+        """
         data, ancillary, _, sender = await self._socket.recvmsg(MAX_PACKET + 1, _ANCILLARY_ROOM)
         index, multicast = 0, False
         for level, kind, info in ancillary:

@@ -1,12 +1,12 @@
-"""The peers found on the LAN, and the changes to report.
+"""The table of peers found on the LAN, which decides when to report each peer.
 
-There is one entry per instance name. A node has a new name at each start, and nobody can change an entry without
-knowing its name. Answers from different links (interface and IP version) are stored apart, since they may differ, and
-reported together. Entries live for their TTL, within bounds. A sender that invents peers fills only its own share and
-locks nobody out: the entry silent for longest is evicted.
+There is one entry per instance name. A node picks a new name at each start, and an entry cannot be changed without
+knowing its name. Answers received on different interfaces or IP versions may differ, so they are stored separately
+and reported together. Entries expire after their TTL, which is capped. A sender that makes up peers can fill only its
+own share of the table. It cannot lock other peers out, because the least recently heard entry is evicted.
 
-A peer is reported again when its answer changes, when it returns after a goodbye or an expiry, and once a minute,
-since the listener may have had no use for it the first time.
+A peer is reported again when its answer changes, and when it returns after a goodbye or an expiry. It is also
+reported once a minute, in case the listener ignored the earlier report.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ WORN = 0.8  # the fraction of its TTL after which an entry is queried again, RFC
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Source:
-    """The origin of a packet: the sender's IP address, our interface, and whether the sender is this machine."""
+    """A packet's origin: the sender's IP address, the receiving interface, and whether the sender is local."""
 
     address: str
     index: int
@@ -73,7 +73,7 @@ class PeerTable:
         return len(self._entries)
 
     def heard(self, announcement: Announcement, source: Source, now: float) -> PeerFound | None:
-        """Record an announcement. Return the event to report if it is new."""
+        """Record an announcement. Return the event to report, or None if the peer was recently reported unchanged."""
         endpoints = [from_here(endpoint, source.address, source.local) for endpoint in announcement.endpoints]
         addresses = tuple(dict.fromkeys(str(endpoint) for endpoint in endpoints if endpoint is not None))
         self._speak(source.address, now)
@@ -120,11 +120,11 @@ class PeerTable:
         return [entry.told for entry in due if entry.told is not None]
 
     def worn_at(self) -> float:
-        """Return when the next entry must be queried again; infinity if none."""
+        """Return the time at which the next entry must be refreshed with a query, or infinity if there is none."""
         return min((entry.worn_at() for entry in self._entries.values() if not entry.asked_after), default=math.inf)
 
     def known(self, now: float) -> list[str]:
-        """Return the instances that need not answer a query, newest first. Mark the others as queried."""
+        """Return the fresh instances, newest first, to list as known answers. Mark the stale ones as queried."""
         fresh = []
         for instance, entry in reversed(self._entries.items()):
             if entry.worn_at() > now:

@@ -1,9 +1,9 @@
 """A relay's TCP listener, which limits the cost of connections that have not been admitted.
 
-A handshake costs the relay a few milliseconds of CPU. So each source network has a handshake budget, and a handshake
-that ends in admission is refunded. A source with no budget left is disconnected immediately. Only a few connections
-may wait for admission, for a short time and with a small byte limit. If there are too many, the source with the most
-failures is evicted.
+A handshake costs the relay a few milliseconds of CPU. Each source network therefore has a handshake budget, and a
+handshake that ends in admission is refunded. A source with no budget left is disconnected immediately. Only a few
+connections may wait for admission, for a short time and with a small byte limit. If too many are waiting, a
+connection from the source with the most failed handshakes is closed.
 """
 
 from __future__ import annotations

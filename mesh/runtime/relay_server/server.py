@@ -1,10 +1,11 @@
-"""A relay: a libp2p host that admits a federation's nodes and carries links between them, as a member would.
+"""The relay server: a libp2p host that admits a federation's nodes and relays links between them, as a member would.
 
     async with open_relay(config, seed) as relay:
         print(relay.addresses())
 
-It knows who the members are (`mesh.protocol.peers.relay_admission`), and sees only the encrypted bytes of the links
-(`mesh.runtime.relay`). It never dials anybody, except an admitted node that asks for it (`mesh.runtime.dial_back`).
+The relay tracks the federation's membership (`mesh.protocol.peers.relay_admission`), but sees only the encrypted
+bytes of the links (`mesh.runtime.relay`). It never makes outbound connections, except to dial back an admitted node
+that requests it (`mesh.runtime.dial_back`).
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ from zenmesh.common.old_sentences import recognise
 
 SILENCE_S = 30.0  # a node that is silent this long is disconnected; it repeats its token every 5 s
 LINGER_S = 1.0  # time for the node to read a refusal
-SHOW_PAUSE_S = 0.05  # between two tokens of one node
+SHOW_PAUSE_S = 0.05  # the minimum interval between one node's admission requests
 DAY_S = 24 * 3600
 COUNTERS = (
     "admissions",
@@ -72,7 +73,7 @@ class RelayConfig:
     bytes_per_second: int = 100 * MIB
     bytes_per_day: int = 100 * GIB  # beyond this, connections are throttled to the same average rate
     federations: tuple[bytes, ...] = ()  # IDs of the federations to follow; if empty, the first one presented
-    known: tuple[LightClient, ...] = ()  # what `save` was given in earlier runs
+    known: tuple[LightClient, ...] = ()  # the federations passed to `save` in earlier runs
     save: Callable[[LightClient], None] = lambda federation: None  # may raise StoreError
 
 
@@ -120,7 +121,7 @@ class RelayServer:
         return announced_addresses(map(str, self._host.get_transport_addrs()), interface_addresses(), routed())
 
     def gauges(self) -> dict[str, int]:
-        """Return the current values for the metrics."""
+        """Return the current values of the gauge metrics."""
         self._day.take(0, trio.current_time())
         return {
             "nodes": len(self._places),
@@ -130,7 +131,10 @@ class RelayServer:
         }
 
     async def _serve(self, stream: Any) -> None:
-        """Serve one node while it has a slot. Then close its connection, and with it all its relayed links."""
+        """Serve one node's admission stream while the node has a slot.
+
+        Afterwards its connection is closed, which also closes all its relayed links.
+        """
         peer = PeerId(str(stream.muxed_conn.peer_id))
         prioritize_stream(stream)
         try:
@@ -206,7 +210,10 @@ async def _request(stream: Any, limit: int) -> AdmissionRequest:
 
 
 async def _answer(stream: Any, reply: AdmissionReply) -> None:
-    """Send a reply. An old node gets a reason that it recognises, or it would retry immediately."""
+    """Send an admission reply.
+
+    Older nodes get a refusal text that they recognise, or they would retry immediately.
+    """
     if stream.get_protocol() == ADMISSION:
         is_full = recognise("relay", reply.refusal) == Code.RELAY_FULL
         await write_prefixed_text(stream, REFUSED if reply.refusal and not is_full else reply.refusal)
