@@ -57,7 +57,10 @@ class Client:
             return bytes_of(*answer)
 
     def request(self, method: str, target: str, body: bytes = b"") -> tuple[int, bytes]:
-        """Send one HTTP request, and return (status, body). Raises NotRunning or CallFailed if no answer comes."""
+        """Send one HTTP request, and return (status, body).
+
+        Raises NotRunning or CallFailed if there is no response.
+        """
         with _as_call_failed(Busy):
             return self._transport.request(method, target, body)
 

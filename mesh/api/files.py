@@ -32,7 +32,7 @@ class Refused(Exception):
 
 
 def carry_out(store: ChunkStore, operation: str, body: bytes) -> bytes:
-    """Execute one of `LOCAL_OPERATIONS`, and return the answer. Reads and writes the disk. Raises Refused."""
+    """Execute one of `LOCAL_OPERATIONS`, and return the response body. This does disk I/O. Raises Refused."""
     ahead = operation in AHEAD.values()
     try:
         if operation in (MISSING, AHEAD[MISSING]):

@@ -63,7 +63,7 @@ def _fields_of(operation: type) -> tuple[_Field, ...]:
 
 
 def _constraints(hint: object) -> tuple[msgspec.Meta, ...]:
-    """Return the constraints in a type, the innermost first."""
+    """Return the constraints in a type hint, innermost first."""
     if isinstance(hint, msgspec.Meta):
         return (hint,)
     return tuple(one for part in typing.get_args(hint) for one in _constraints(part))
@@ -154,7 +154,10 @@ def _value(field: _Field, raw: bytes) -> object:
 
 
 def _explain(field: _Field, raw: bytes, error: Exception) -> str:
-    """Return the error text for a bad field: its constraint's own message (`commands.rule`), else msgspec's."""
+    """Return the error message for an invalid field.
+
+    If the violated constraint has a custom message (see `commands.rule`), that is used in place of msgspec's.
+    """
     message = next((one.extra["message"] for one in field.constraints if one.extra), None)
     if message is None or not re.match(r"Expected `\w+` (<|>|matching|of length)", str(error)):
         return f"{field.name}: {error}"

@@ -1,7 +1,7 @@
 """JSON schemas for each operation's request and result, generated from their types. The node does not import this.
 
-A field's description is the docstring below it. Python discards those at compile time, so they cost a node no memory,
-and this module reads them from the source.
+A field's description is the docstring below the field. Python discards such docstrings at compile time, so they cost
+a node no memory, and this module has to read them from the source code.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def components(*kinds: type) -> tuple[tuple[Schema, ...], dict[str, Schema]]:
 
 
 def _classes_in(hints: Iterable[object]) -> dict[type, dict[str, object]]:
-    """Return the classes in these type hints and, recursively, in their fields. Each maps to its fields' types."""
+    """Map each class in these type hints, including nested field types, to the types of its fields."""
     found: dict[type, dict[str, object]] = {}
     pending = list(hints)
     while pending:

@@ -1,11 +1,11 @@
-"""The control API of a running node: HTTP/1.1 (h11) on a Unix socket, and metrics on TCP for scrapers that need it.
+"""The control API of a running node: HTTP/1.1 (h11) on a Unix socket, and optionally metrics on a TCP port.
 
     async with trio.open_nursery() as nursery:
         await nursery.start(serve, control, lambda: home / "control.sock", "127.0.0.1:9464")
 
-Every connection is its own task and every limit is a field of `Limits`. Whatever a client does (garbage, silence, a
-slow body, vanishing midway) ends its own connection and nothing else. Only this user, or root, may connect to the
-Unix socket. The TCP port only serves `/metrics` and `/healthz`, so that no web page can reach an operation.
+Each connection is served by its own task, and all limits are fields of `Limits`. A client that sends invalid data,
+stalls or disconnects midway affects only its own connection. Only the node's user or root may connect to the Unix
+socket. The TCP port serves only `/metrics` and `/healthz`, so that a web page cannot call an operation.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ _BYTES = "application/octet-stream"
 _END = h11.EndOfMessage()
 _HEADER_CHUNK = 4 * 1024  # h11 only checks its size limit between chunks
 _BODY_CHUNK = 256 * 1024  # a Unix socket's whole buffer, since each read during an upload is costly
-_SCRAPERS = 64  # connections to one metrics port
-_TASK_CONNECTIONS = 32  # to one task's socket
+_SCRAPERS = 64  # the maximum connections per metrics port
+_TASK_CONNECTIONS = 32  # the maximum connections per task socket
 _LOGGER = logging.getLogger("zenmesh.api")
 _OUT_OF_RESOURCES = {errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS}
 _FEATURES = (*FEATURES, "made-from")  # the last one only concerns clients, so it is not announced to peers
@@ -64,7 +64,7 @@ class Control(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """The resource limits of one client, and of all clients together."""
+    """The server's resource limits, per client and in total."""
 
     connections: int = 512  # concurrent connections to the control socket; further clients are told to retry
     header_bytes: int = 16 * 1024
@@ -123,7 +123,10 @@ async def serve(
 
 
 async def serve_metrics(read: Callable[[], Metrics], address: str, task_status: TaskStatus) -> None:
-    """Serve a non-node process's metrics at `address` (`host:port`) until cancelled. Raises as `serve` does."""
+    """Serve metrics at `address` (`host:port`) until cancelled, for a process that is not a node.
+
+    Raises the same errors as `serve`.
+    """
 
     async def answer(method: str, target: str, body: bytes) -> Answer:
         path = target.partition("?")[0]
@@ -260,7 +263,7 @@ class Api:
         if isinstance(operation, GetStatus) and isinstance(outcome, Success):
             own = {"rss_bytes": process.resident_bytes(), "cpu_s": process.cpu_seconds(), "features": list(_FEATURES)}
             return Success(result={**outcome.result, **own, "version": VERSION})
-        # Saves a status call before the next turn.
+        # Including the features saves the client a status call before the next turn.
         if isinstance(operation, ShowConversation) and isinstance(outcome, Success):
             return Success(result={**outcome.result, "features": list(_FEATURES)})
         return outcome
@@ -299,7 +302,11 @@ def _wrong_method(method: str, what: str, methods: Sequence[str]) -> Answer:
 
 
 def _encoded(status: int, body: dict[str, object]) -> Answer:
-    """Encode `body` as JSON. Stored values may hold what msgspec rejects: a lone surrogate, a huge number."""
+    """Return a response with `body` encoded as JSON.
+
+    Stored values may contain data that msgspec rejects, such as a lone surrogate or a huge number, so the standard
+    `json` module is the fallback.
+    """
     try:
         text = msgspec.json.encode(body, enc_hook=plain)
     except (ValueError, OverflowError):
@@ -316,8 +323,11 @@ class _Client:
 
 
 class _Listener:
-    """Accepts a bounded number of clients, and serves each. With `crowd`, the longest idle client is evicted when the
-    listener is full. On the control socket all clients are this user's, so the new client is refused instead.
+    """Accepts and serves a limited number of clients.
+
+    If the listener is full and `crowd` is set, the client that has been idle longest is disconnected to make room.
+    The control socket does not set `crowd`, because all its clients belong to the same user, so it refuses the new
+    client.
     """
 
     def __init__(
@@ -376,7 +386,10 @@ class _Listener:
     async def _next_answer(
         self, stream: trio.SocketStream, connection: h11.Connection, client: _Client
     ) -> Answer | None:
-        """Read one request, and return its response; None if the client closes or times out between requests."""
+        """Read one request, and return its response.
+
+        Return None if the client closes or times out before sending one.
+        """
         request: h11.Request | None = None
         body = bytearray()
         with trio.move_on_after(self._limits.idle_s) as patience:
@@ -446,9 +459,9 @@ class _Listener:
             await stream.send_all(raw)
 
     async def _linger(self, stream: trio.SocketStream) -> None:
-        """Briefly drain input.
+        """Briefly drain the client's input before closing.
 
-        Closing with unread input resets the connection and loses the response (RFC 9112 §9.6).
+        Closing with unread input would reset the connection, and the client could lose the response (RFC 9112 §9.6).
         """
         with trio.move_on_after(self._limits.linger_s):
             await stream.send_eof()
