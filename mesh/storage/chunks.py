@@ -42,7 +42,7 @@ FREE_SHARE = 10  # the cache uses at most 1/10 of the space that would be free w
 OWN_GRACE_S = 3600.0  # a command or agent stores all chunks before it references their directory
 FETCHED_GRACE_S = 60.0  # a transfer references its directory first
 QUIET_S = 1.0  # `delete` considers a writer finished after a pause this long
-WRITING_S = 60.0  # otherwise it waits until a chunk has been unused for this long
+WRITING_S = 60.0  # if writers are still active, `delete` waits until a chunk has been unused for this long
 KNOWN_BYTES, _PAGE_BYTES = 2 * MIB, 250  # cache size for the chunk names of manifest pages, and the overhead per page
 
 
@@ -74,20 +74,20 @@ class ChunkStore:
         read_only: bool = False,
         wall: Callable[[], float] = time.time,
     ) -> None:
-        """Open the store, which keeps `spare` bytes of the disk free. Raises StoreError if that fails."""
+        """Open the store, which leaves `spare` bytes of the disk free. Raises StoreError if it cannot be opened."""
         self._directory = directory
         self._fs = fs
         self._clock = clock
         self._wall = wall
         self._spare = spare
         self._lock = Lock()  # guards all changes to the directory
-        self._handles: dict[bytes, int] = {}  # of chunks that are not fsynced yet
+        self._handles: dict[bytes, int] = {}  # the open files of chunks that have not been fsynced yet
         self._pages: dict[bytes, tuple[int, bytes]] = {}
         self._known_bytes = 0
         self._used: dict[bytes, float] = {}  # chunk name -> time of last use
         self._fetched: set[bytes] = set()  # chunks received from other nodes that only transfers have used
         self._opened = clock()
-        self._written = -math.inf  # the last use by a command or an agent
+        self._written = -math.inf  # the time of the last use by a command or an agent
         self._read_only = read_only
         if read_only:
             return
@@ -98,7 +98,9 @@ class ChunkStore:
             self._used = dict.fromkeys(filter(None, map(_name_of, fs.names(directory))), self._opened)
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Pickle this store as a read-only copy that supports only `get`, since one store owns the directory."""
+        """Pickle the store as a read-only copy that supports only `get`, since only one store may own the
+        directory.
+        """
         return partial(ChunkStore, read_only=True), (self._directory,)
 
     def __contains__(self, name: bytes) -> bool:
@@ -109,7 +111,7 @@ class ChunkStore:
         return len(self._used)
 
     def has(self, name: bytes, *, fetched: bool = False) -> bool:
-        """Return True if the store has the chunk, and mark it as used. Transfers pass `fetched`."""
+        """Return True if the store has the chunk, and mark it as used. Set `fetched` if the caller is a transfer."""
         with self._lock:
             return self._touch(name, fetched)
 
@@ -149,12 +151,15 @@ class ChunkStore:
         return name
 
     def settle(self) -> None:
-        """Make all stored chunks durable. Raises StoreError; the chunks not yet durable are then lost."""
+        """Make all stored chunks durable.
+
+        If this raises StoreError, the chunks that were not yet durable are lost.
+        """
         with self._lock:
             self._settle()
 
     def get(self, name: bytes) -> bytes:
-        """Return the chunk, checked by its hash. Raises MissingChunk and StoreError."""
+        """Return a chunk, after verifying its hash. Raises MissingChunk and StoreError."""
         was_whole = name in self._used  # otherwise this may read a partially written chunk
         chunk = self._read(name)
         if chunk is None:
@@ -167,9 +172,10 @@ class ChunkStore:
         return chunk
 
     def named_by(self, page: bytes) -> tuple[int, list[bytes]]:
-        """Return a manifest page's number of chunk references, and its distinct chunks. Raises as `get` does.
+        """Return the number of chunk references in a manifest page, and the distinct chunks that it references.
 
-        A bad page raises DecodeError. Results are cached: each turn on a repository reads nearly the same pages.
+        Results are cached, because each turn on a repository reads nearly the same pages. Raises MissingChunk,
+        StoreError, or DecodeError for an invalid page.
         """
         chunk = self.get(page)  # read even if cached, to detect damage
         if (known := self._pages.get(page)) is None:
@@ -209,10 +215,11 @@ class ChunkStore:
         return dropped
 
     def delete(self, names: Container[bytes], keep: Container[bytes]) -> bool:
-        """Durably remove `names` and all chunks with no known owner, except those in `keep`. Raises StoreError.
+        """Durably remove the chunks in `names`, and all chunks with no known owner. Raises StoreError.
 
-        Other chunks used within `OWN_GRACE_S` are kept. Return False if a writer may be about to reference one of the
-        chunks. In that case, call this again with a new `keep`.
+        Chunks in `keep` are never removed. A chunk outside `names` is also kept if a local writer used it within
+        `OWN_GRACE_S`. Return False if a writer may be about to reference one of the chunks to remove. In that case,
+        call this again with an updated `keep`.
         """
         self.settle()
         with self._lock:
@@ -239,7 +246,8 @@ class ChunkStore:
             self._fetched.discard(name)
         if name not in self._used:
             return False
-        if fetched and self._used[name] == self._opened:  # it had no known owner, and this use gives it none
+        # The chunk had no known owner, and a transfer does not give it one.
+        if fetched and self._used[name] == self._opened:
             self._fetched.add(name)
         self._used[name] = self._clock()
         with suppress(OSError):  # not settled yet, so it is new anyway
@@ -329,12 +337,12 @@ def missing(root: bytes, store: ChunkStore, most: int = 1024, limit: int = MAX_S
 
 
 def chunks_of(root: bytes, store: ChunkStore) -> set[bytes]:
-    """Return the chunk names of the directory `root`, as far as its pages are stored. Raises StoreError."""
+    """Return the names of the chunks in the directory `root`, skipping missing pages. Raises StoreError."""
     return chunks_of_all([root], store)
 
 
 def chunks_of_all(roots: Iterable[bytes], store: ChunkStore) -> set[bytes]:
-    """Return the chunk names of all the directories `roots`. A page that they share is read once."""
+    """Return the names of the chunks in all the directories in `roots`. Shared pages are read only once."""
     found, pages = set(roots), set[bytes]()
     for root in found:
         with suppress(MissingChunk, DecodeError):

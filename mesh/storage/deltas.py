@@ -32,15 +32,19 @@ from wire.manifest import CHUNK, Entry, Kind, Root, hashes_of, read_page, read_r
 from wire.types import KIB
 from zenmesh.common.manifest import FILES, order
 
-MAX_PLAIN = 128 * KIB  # bytes of chunks that replace nothing. The receiver may have them from elsewhere
+# The maximum bytes of chunks with no earlier version, which the receiver may already have from elsewhere.
+MAX_PLAIN = 128 * KIB
 MAX_LEFT_OUT = 8  # after this many chunks that do not fit, the directory is treated as new
-ORIGINS = 3  # a result does not identify the directory that it changes, so the latest few are searched
-_PAGES = 48  # decoded pages to cache: more than one search reads
+ORIGINS = 3  # a result does not record which directory it changes, so this many recent origins are searched
+_PAGES = 48  # the number of decoded pages to cache, which is more than one search reads
 _UNSORTED_PAGES = 2  # pages of git data to search in each base
 
 
 def pack_delta(root: bytes, bases: Sequence[bytes], store: ChunkStore) -> Delta | None:
-    """Return the delta of `root`, or None if `bases` do not help. The newest base is first. Raises StoreError."""
+    """Encode the directory `root` as a delta against `bases`, which are listed newest first.
+
+    Return None if the bases do not help. Raises StoreError.
+    """
     get, parts = lru_cache(maxsize=2)(store.get), list[DeltaPart]()
     size = plain = slices = left_out = 0
     earlier = _Earlier(store)
@@ -60,13 +64,13 @@ def pack_delta(root: bytes, bases: Sequence[bytes], store: ChunkStore) -> Delta 
 
 
 def unpack_delta(delta: Delta, allowed: Collection[bytes], store: ChunkStore, limit: int) -> int:
-    """Store the parts whose slices are in the `allowed` directories, and return their total size in bytes.
+    """Store the chunks in `delta`, and return their total size in bytes.
 
-    If the directory's files exceed `limit` bytes, only its root is stored.
+    A part is skipped if it refers to a base outside the `allowed` directories. If the directory's files exceed
+    `limit` bytes, only its root is stored.
 
-    Raises:
-        DecodeError: the delta exceeds a limit, or a part is not a chunk of the directory.
-        StoreError: a disk operation failed.
+    Raises DecodeError if the delta exceeds a limit or contains a chunk that is not in the directory, and StoreError
+    if a disk operation fails.
     """
     if sum(len(part.slices) for part in delta.parts) > MAX_SLICES:
         raise DecodeError(f"a delta has more than {MAX_SLICES} slices")
@@ -111,7 +115,7 @@ def _dictionary(slices: Sequence[Slice], get: Callable[[bytes], bytes]) -> bytes
 
 
 class _Earlier:
-    """Finds the earlier versions of files in the bases. It reads only the pages that may have their paths."""
+    """Finds the earlier versions of files in the base directories, reading only the relevant manifest pages."""
 
     def __init__(self, store: ChunkStore) -> None:
         self.used: dict[bytes, None] = {}  # the bases in which something was found
@@ -125,7 +129,11 @@ class _Earlier:
         self._hashes = cache(hashes_of)
 
     def new_chunks(self, root: bytes, bases: Sequence[bytes]) -> Iterator[tuple[bytes, tuple[Slice, ...], bool]]:
-        """Yield each chunk that the bases seem to lack, what it replaces, and whether later ones need it."""
+        """Yield each chunk of `root` that the bases appear to lack.
+
+        Each item is the chunk's name, the slices of earlier chunks that it replaces, and whether it is a root or
+        manifest page, which later chunks depend on.
+        """
         top = read_root(self._store.get(root))
         self._choose(top.origin, [base for base in bases if base != root])
         if not self._bases:
@@ -145,7 +153,10 @@ class _Earlier:
                         yield name, _joined(slices), False
 
     def _choose(self, origin: bytes, bases: Sequence[bytes]) -> None:
-        """Select the bases without an origin, plus the newest base for `origin` or else for the latest origins."""
+        """Select the bases to search: all bases without an origin, plus the newest base with this `origin`.
+
+        If no base has this origin, the newest base of each of the most recent origins is used.
+        """
         roots, newest = {}, dict[bytes, bytes]()
         for name in bases:
             with suppress(MissingChunk, DecodeError):
@@ -157,7 +168,9 @@ class _Earlier:
         self._bases = {name: root for name, root in roots.items() if name in chosen or not root.origin}
 
     def _compare(self, entries: Sequence[Entry], *, is_git: bool) -> tuple[list[bytes], dict[bytes, list[Slice]]]:
-        """Return the pages that these entries replace, and the slices that each of their chunks replaces."""
+        """Return the earlier pages that `entries` replace, and the earlier slices that each of their chunks
+        replaces.
+        """
         found = {entry.path: place for entry in entries if (place := self._find(entry.path, is_git=is_git))}
         pages = [page for page, _ in Counter(page for page, _ in found.values()).most_common(2)]
         others = [old for page in pages for old in self._page(page).values() if old.path not in found]
@@ -177,7 +190,7 @@ class _Earlier:
         return pages, contents
 
     def _find(self, path: bytes, *, is_git: bool) -> tuple[bytes, Entry] | None:
-        """Return the newest entry with this path, and its page."""
+        """Return the page and entry for `path` in the newest base that contains it, or None."""
         key = order(Entry(path, Kind.FILE))
         for name, base in list(self._bases.items()):
             try:
@@ -190,7 +203,7 @@ class _Earlier:
                     if (entry := self._page(page).get(path)) is not None:
                         self.used[name] = None
                         return page, entry
-            except (MissingChunk, DecodeError):  # the cache has dropped a part of it
+            except (MissingChunk, DecodeError):  # part of this base has been evicted from the cache
                 del self._bases[name]
         return None
 

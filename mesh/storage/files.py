@@ -126,7 +126,7 @@ class PosixFileSystem:
         self._slow = SlowSyncs()
 
     def slow_sync_s(self) -> float | None:
-        """Return the seconds of the longest recent sync if the disk is slow, else None."""
+        """Return the duration of the longest recent sync in seconds if the disk is slow, or None if it is not."""
         return self._slow.longest(self._clock())
 
     def salt(self, size: int) -> bytes:
@@ -223,7 +223,7 @@ class Damage:
 
 @contextlib.contextmanager
 def disk_errors(path: Path) -> Iterator[None]:
-    """Turn every `OSError` into a `DiskFull` or `StoreError` that names `path`."""
+    """Convert any `OSError` in this block to a `DiskFull` or `StoreError` that names `path`."""
     try:
         yield
     except OSError as error:
@@ -233,13 +233,10 @@ def disk_errors(path: Path) -> Iterator[None]:
 
 
 def replace_file(path: Path, parts: Iterable[bytes], fs: FileSystem = POSIX, *, settle: bool = True) -> None:
-    """Replace `path` by the concatenation of `parts`, atomically.
+    """Atomically replace the file at `path` with the concatenation of `parts`.
 
-    With `settle` the new name is durable on return; without, the caller syncs the directory, or a power cut may
-    bring the old file back (whole).
-
-    Raises:
-        OSError: the old file is still there.
+    With `settle`, the replacement is durable on return. Without it, the caller must sync the directory, and until
+    then a power failure may bring back the complete old file. If this raises OSError, the old file is still there.
     """
     handle, temporary = fs.open_neighbour(path)
     try:
@@ -252,7 +249,7 @@ def replace_file(path: Path, parts: Iterable[bytes], fs: FileSystem = POSIX, *, 
         fs.rename(temporary, path)
     except (Exception, KeyboardInterrupt):
         with contextlib.suppress(OSError):
-            fs.remove(temporary)  # else retries would fill the disk further; it may also hold keys
+            fs.remove(temporary)  # retries would otherwise fill the disk further, and the file may contain keys
         raise
     if settle:
         fs.sync_directory(path.parent)

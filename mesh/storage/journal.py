@@ -45,7 +45,7 @@ _RECORD_HEADER = struct.Struct(">4sIIBII")
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """One journal entry; `kind` (0–255) says what `body` is."""
+    """One journal entry. `kind` (0–255) identifies the type of `body`."""
 
     kind: int
     body: bytes
@@ -53,8 +53,11 @@ class Record:
 
 @dataclass(slots=True)
 class Scan:
-    """The result of reading a segment. `end` is where its good part ends. `cut` is set if bad bytes follow `end`.
-    `torn` is set if those bytes are too few for a record, so that only a write that was never durable is lost."""
+    """The result of reading a journal segment.
+
+    `end` is the offset at which the valid data ends. `cut` is set if invalid bytes follow `end`. `torn` is set if
+    those bytes are shorter than a complete record, which means that only a write that was never durable is lost.
+    """
 
     salt: bytes = b""
     records: list[Record] = field(default_factory=list)
@@ -107,7 +110,7 @@ def scan(raw: bytes, path: str) -> Scan:
 
 
 def _lost(path: str, offset: int, start: int, expected: int, found: int) -> Damage:
-    """Describe the damage from `offset` to the good record at `start`, by sequence numbers."""
+    """Describe the damage between `offset` and the next valid record at `start`, including how many are lost."""
     count = found - expected
     what = f"{count} record{'' if count == 1 else 's'} lost" if count >= 0 else "records out of order"
     return Damage(path, offset, f"{start - offset} corrupt bytes: {what}, starting at number {expected}")
@@ -140,7 +143,10 @@ class _Reader:
         self._seed = seed
 
     def next_good(self, offset: int) -> tuple[Record | None, int, int]:
-        """Return the first good record at or after `offset`, or None, with its start and end."""
+        """Return the first valid record at or after `offset` with its start and end offsets.
+
+        The record may be None.
+        """
         while offset >= 0:
             body_start = self._body_start(offset)
             if body_start is None:  # not a record: skip to the next record magic
@@ -181,7 +187,7 @@ class Segment:
     """A journal segment that one writer has open for appending. Records are durable when `append` returns."""
 
     def __init__(self, path: Path, fs: FileSystem, image: bytes, salt: bytes, sequence: int) -> None:
-        """Open the file `path`. `image` is its content: exactly `sequence` good records."""
+        """Open the file `path`. `image` is its current content, which must be exactly `sequence` valid records."""
         self.path = path
         self.extent = (len(image), zlib.crc32(image))  # bytes that are durable, and their checksum
         self._fs = fs
@@ -192,7 +198,7 @@ class Segment:
 
     @classmethod
     def create(cls, path: Path, fs: FileSystem, records: Sequence[Record]) -> Segment:
-        """Atomically replace `path` by a new segment that holds `records`."""
+        """Atomically replace `path` with a new segment that contains `records`."""
         salt = fs.salt(_SALT_SIZE)
         image = encode_headers(salt) + encode_records(salt, 0, records)
         with disk_errors(path):
@@ -200,10 +206,10 @@ class Segment:
         return cls(path, fs, image, salt, len(records))
 
     def append(self, records: Sequence[Record]) -> None:
-        """Write `records` with one write and one fsync.
+        """Append `records` with one write and one fsync.
 
-        Raises:
-            StoreError: how much of it is on the disk is unknown; do not write again.
+        If this raises StoreError, it is unknown how much reached the disk, and the segment must not be written to
+        again.
         """
         data = encode_records(self._salt, self._sequence, records)
         with disk_errors(self.path):

@@ -1,11 +1,11 @@
-"""The scrub: slowly rereads all files while a good copy is still in memory.
+"""The scrub: slowly rereads the store's files, to detect corruption while a good copy is still in memory.
 
-Bit rot goes unnoticed until a file is needed, and by then it is the only copy. So a running node rereads its files
-periodically. It repairs damage immediately, from its peers or by compaction, which rewrites everything from memory.
-The scrub only verifies checksums and does not interpret the files.
+Without a scrub, bit rot would go unnoticed until a file is needed, when the file is the only copy left. A running
+node therefore rereads its files periodically. It repairs damage immediately, either from its peers or by compaction,
+which rewrites everything from memory. The scrub only verifies checksums, and does not interpret the files.
 
-It is a generator that yields `None` after each piece, so that the caller can pause, and a `Damage` for each corrupt
-file. A file that is replaced or removed during the scrub does not count as damaged.
+The scrub is a generator. It yields `None` after each piece that it reads, so that the caller can pause, and a
+`Damage` for each corrupt file. A file that is replaced or removed during the scrub does not count as damaged.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ PIECE = 64 * 1024  # bytes read between two pauses; 1 MiB pieces can leave a nod
 
 @dataclass(frozen=True, slots=True)
 class SealedTarget:
-    """A sealed file and the name inside it."""
+    """A sealed file to scrub, and the name that its header must contain."""
 
     path: Path
     name: str
@@ -54,9 +54,10 @@ def scrub(targets: Sequence[SealedTarget | SegmentTarget], fs: FileSystem) -> It
 
 
 def _scrub_sealed(target: SealedTarget, fs: FileSystem) -> Iterator[Damage | None]:
-    """Check a sealed file piece by piece against the checksum at its end, to save memory.
+    """Verify a sealed file's checksum, reading it in pieces to save memory.
 
-    A file that is replaced between two pieces fails this check too. So a failure is confirmed by a full read.
+    This check also fails if the file is replaced between two reads, so a failure is confirmed by reading the whole
+    file.
     """
     checksum, offset, tail = 0, 0, b""
     while piece := fs.read_at(target.path, offset, PIECE):

@@ -13,7 +13,7 @@ _REMEMBERED = 16
 
 
 class SlowSyncs:
-    """The latest slow syncs. Any thread may add one."""
+    """Records the most recent slow syncs. `add` may be called from any thread."""
 
     def __init__(self) -> None:
         self._latest: deque[tuple[float, float]] = deque(maxlen=_REMEMBERED)  # when each ended, and its duration
@@ -22,13 +22,13 @@ class SlowSyncs:
         self._latest.append((now, duration_s))
 
     def longest(self, now: float) -> float | None:
-        """Return the seconds of the longest recent sync if the disk is slow, else None."""
+        """Return the duration of the longest recent sync in seconds if the disk is slow, or None if it is not."""
         recent = [duration for ended, duration in self._latest.copy() if now - ended < WINDOW_S]
         return round(max(recent), 1) if sum(recent) >= NOTICED_S else None
 
 
 def slow_disk_warning(longest_s: float) -> str:
-    """Return the warning of a node whose disk is slow."""
+    """Return the warning to show when a node's disk is slow."""
     return (
         f"a write to this node's disk took up to {longest_s} s in the last {WINDOW_S / 60:.0f} minutes. The node"
         f" cannot respond during a write, so members may appear offline: {SLOW_DISK_ADVICE}"

@@ -11,20 +11,21 @@
     store.compact({"owner": b"..."})           # snapshots that cover every record so far; starts a new journal
     store.close(b"what I signed last")         # the clean-shutdown marker
 
-A kill or a power cut may come at any time. `compact` writes the snapshots, then the new segment, then removes the old
-one. A crash in between leaves records that a snapshot already covers, so records must be idempotent. A failed write
-**poisons** the store: every later call raises and the node must stop. Nobody knows what a failed fsync lost, and a
-retry may falsely succeed, because the kernel drops the error with the page.
+The process may be killed or lose power at any time. `compact` writes the snapshots, then the new segment, and then
+removes the old segment. A crash in between leaves records that a snapshot already covers, so records must be
+idempotent. A failed write **poisons** the store: every later call raises, and the node must stop. It is unknown what
+a failed fsync lost, and a retry may falsely succeed, because the kernel discards the error along with the page.
 
-**Readable data may not be durable.** After a failed sync the kernel marks the pages as written. The next process
-reads them, appends and syncs without an error, yet a power cut loses them. A kill between rename and sync does the
-same to names. So if `in-use` exists, the store rewrites the journal and the snapshots before it opens. The marker
-need not be durable: it must last only as long as the kernel runs, because after a power cut all readable data is on
-the disk.
+**Readable data may not be durable.** After a failed sync, the kernel marks the affected pages as written. The next
+process can read them, append and sync without an error, yet a power failure still loses them. The same applies to a
+file name if the process is killed between the rename and the directory sync. If `in-use` exists, the store therefore
+rewrites the journal and the snapshots when it opens. The `in-use` marker itself need not be durable, because after a
+reboot all readable data is on the disk.
 
-**Doubt.** After a cut write or damage, this node may have lost something that it signed. The next start finds a
-repaired journal, but the loss remains. So the doubt is itself a record. The store reports `cut` and distrusts a clean
-shutdown until `settle` says that other nodes have confirmed that nothing is missing.
+**Doubt.** After a torn write or corruption, this node may have lost something that it signed. The next start would
+find a repaired journal, although the data is still lost, so the doubt is itself stored as a record. The store reports
+`cut`, and does not treat any shutdown as clean, until `settle` is called. The node calls `settle` once other nodes
+have confirmed that nothing is missing.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ FIRST_OWN_KIND = 0xF0  # kinds from this value up are reserved for the store
 
 
 class Doubt(IntEnum):
-    """How much signed data may be lost. The numbers are stored on disk and never reused."""
+    """How much of the data that this node signed may have been lost. The values are stored, and never reused."""
 
     NONE = 0
     TAIL = 1  # the last write was torn: it was never sent, unless the cause is bit rot
@@ -70,7 +71,7 @@ class Doubt(IntEnum):
 
 
 class _Mark(IntEnum):
-    """The store's own records; the numbers are on disk and never reused."""
+    """The kinds of the store's internal records. The values are stored on disk, and never reused."""
 
     OPEN = 0xF0  # a process began to write: an earlier CLEAN no longer counts
     CLEAN = 0xF1  # a clean shutdown; the caller supplies the body
@@ -81,11 +82,12 @@ class _Mark(IntEnum):
 
 @dataclass(slots=True, kw_only=True)
 class Recovered:
-    """The result of `Store.open`.
+    """The data and recovery status that `Store.open` returns.
 
-    `clean`: the last process shut down cleanly, with no earlier doubt. `cut`: the last write was torn, or an earlier
-    doubt is unsettled. `damage`: found by this open, journal first. `doubt`: how much signed data may be lost (after
-    a cut, damage to anything but a cache, or an earlier doubt).
+    `clean` means that the last process shut down cleanly, with no unsettled doubt. `cut` means that the last write
+    was torn, or that an earlier doubt is still unsettled. `damage` lists the corruption that this call found,
+    starting with the journal. `doubt` says how much signed data may have been lost because of a cut, an earlier
+    doubt, or damage to any file other than a cache.
     """
 
     records: list[Record] = field(default_factory=list)
@@ -104,7 +106,7 @@ class Recovered:
 
 
 class Store:
-    """The journal and snapshots in one directory. Calls block. Only `scrub` may run alongside another call."""
+    """The journal and snapshots in one directory. All methods block, and only `scrub` may run concurrently."""
 
     def __init__(
         self, directory: Path, fs: FileSystem, segment: Segment, number: int, doubt: Doubt, torn: bool
@@ -182,21 +184,19 @@ class Store:
             self._segment.append(records)
 
     def save_file(self, name: str, data: bytes, durable: bool = True) -> None:
-        """Replace the sealed file `name` atomically. Without `durable` it is a cache: a power cut may bring back the
-        old content, and damage to it does not set `doubt`.
+        """Atomically replace the sealed file `name`. Raises StoreError if the store is poisoned.
 
-        Raises:
-            StoreError: the store is poisoned.
+        If `durable` is False, the file is a cache: a power failure may bring back its old content, and damage to it
+        does not set `doubt`.
         """
         path = self._directory / file_name(name, SNAPSHOT if durable else CACHE)
         with self._guarded(), disk_errors(path):
             replace_file(path, seal(name, data), self._fs, settle=durable)
 
     def compact(self, snapshots: Mapping[str, bytes]) -> None:
-        """Save `snapshots`, and start a new journal. With the earlier snapshots, they must cover every record.
+        """Save `snapshots`, and start a new, empty journal. Raises StoreError if the store is poisoned.
 
-        Raises:
-            StoreError: the store is poisoned.
+        The new snapshots and the existing ones together must cover every record in the old journal.
         """
         with self._guarded(), disk_errors(self._directory):
             for name, data in snapshots.items():
@@ -211,10 +211,9 @@ class Store:
             self._fs.remove(old.path)
 
     def settle(self) -> None:
-        """Clear `doubt`. Call it once other nodes have confirmed that nothing this node signed is missing here.
+        """Clear `doubt`. Raises StoreError if the store is poisoned.
 
-        Raises:
-            StoreError: the store is poisoned.
+        Call this once other nodes have confirmed that this store contains everything that this node has signed.
         """
         if self._doubt:
             with self._guarded(), disk_errors(self._directory):
@@ -284,7 +283,7 @@ def _load_files(directory: Path, names: Sequence[str], fs: FileSystem, recovered
 
 
 def _interpret(directory: Path, found: Scan, recovered: Recovered) -> None:
-    """Fill `recovered` from the segment: the caller's records, and the store's own marks."""
+    """Populate `recovered` from a scanned segment, separating the caller's records from the store's own marks."""
     earlier_doubt, manifest, torn = Doubt.NONE, "", not found.cut or found.torn
     for record in found.records:
         match record.kind:
@@ -316,7 +315,7 @@ def _interpret(directory: Path, found: Scan, recovered: Recovered) -> None:
 
 
 def _rewrite_snapshots(directory: Path, names: Sequence[str], fs: FileSystem, good: Mapping[str, bytes]) -> None:
-    """Rewrite the good snapshots. The next segment write syncs the directory."""
+    """Rewrite the undamaged snapshots to make them durable. The next segment write syncs the directory."""
     for file, suffix in _sealed(names):
         name = name_of(file, suffix)
         if suffix == SNAPSHOT and name in good:
@@ -327,9 +326,10 @@ def _rewrite_snapshots(directory: Path, names: Sequence[str], fs: FileSystem, go
 def _repaired(
     path: Path, fs: FileSystem, raw: bytes, found: Scan, doubt_mark: list[Record], volatile: bool
 ) -> Segment:
-    """Return the segment at `path` without its bad parts, marked as open and with any doubt.
+    """Open the segment at `path` for appending, after removing its corrupt parts.
 
-    The file is rewritten if it has bad parts, or if it may not be durable.
+    An OPEN mark and any `doubt_mark` are appended. The file is rewritten if it has corrupt parts, or if its content
+    may not be durable (`volatile`).
     """
     marks = [*doubt_mark, Record(_Mark.OPEN, b"")]
     damaged = any(damage.path == str(path) for damage in found.damage)

@@ -111,7 +111,10 @@ class SqliteArchive:
 
     @classmethod
     def open(cls, path: Path) -> SqliteArchive:
-        """Open or create the file. Set a damaged one aside, so that the node can start. Raises StoreError."""
+        """Open or create the archive.
+
+        A damaged file is renamed so that the node can still start. Raises StoreError.
+        """
         archive = cls(path)
         try:
             archive.totals()
@@ -126,7 +129,7 @@ class SqliteArchive:
         return archive
 
     def close(self) -> None:
-        """Close the connections, which folds the write-ahead log into the file."""
+        """Close the connections, which checkpoints the write-ahead log into the database file."""
         for name in ("_reader", "_writer"):
             if name in vars(self):
                 getattr(self, name).close()
@@ -244,7 +247,10 @@ class SqliteArchive:
         return written
 
     def _erase(self) -> None:
-        """Purge deleted data. `secure_delete` overwrites rows, but not stale copies left by moves between pages."""
+        """Purge deleted data from the database file and its write-ahead log.
+
+        `secure_delete` overwrites deleted rows, but not the stale copies that remain when rows move between pages.
+        """
         database = self._writer
         with self._errors():
             (size,) = database.execute(
@@ -342,13 +348,13 @@ def _expire(database: sqlite3.Connection, order: WriteArchive) -> None:
 
 
 def _forget_effects(database: sqlite3.Connection, keys: set[str]) -> None:
-    """Remove the effects of each task key in `keys` that no archived task has any more."""
+    """Remove the recorded effects of each task key in `keys` that no archived task still uses."""
     query = "DELETE FROM effects WHERE task_key = :key AND NOT EXISTS (SELECT 1 FROM tasks WHERE key = :key)"
     database.executemany(query, ({"key": key} for key in sorted(keys)))
 
 
 def _evict(database: sqlite3.Connection, order: WriteArchive) -> int:
-    """Evict the oldest tasks down to the size limit. Return how many of them were never fetched."""
+    """Evict the oldest tasks until the archive fits its size limit. Return how many were never fetched."""
     excess = sum(_totals(database).sizes) - order.max_bytes
     new = {task.id for task in order.tasks}  # spare these: no client could fetch them yet
     victims: dict[str, int] = {}
