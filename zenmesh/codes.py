@@ -32,6 +32,7 @@ class Code(StrEnum):
     MESSAGES_MISSED = auto()
     UNKNOWN_TASK = auto()
     UNKNOWN_PROJECT = auto()
+    UNKNOWN_AGENT_TYPE = auto()
     BAD_SETTING = auto()
     UNKNOWN_SETTING = auto()
     NODE_TOO_OLD = auto()

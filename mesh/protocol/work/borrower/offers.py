@@ -8,12 +8,13 @@ A task counts once against a lender, and against none if it also fails at a lend
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from consensus.membership import Member
 from mesh.protocol.agent_io import WARM_S
 from mesh.protocol.commands import Failure, FailureKind
 from mesh.protocol.core.context import Context
@@ -88,6 +89,8 @@ class ReceivedOffers:
         self._lent_to_others = lent_to_others
         self._offers: dict[PeerId, dict[str, Offer]] = {}
         self._away: dict[PeerId, dict[str, Offer]] = {}  # what lenders offered before they disconnected
+        # Returns the types that a member offered before this node started. `KnownPools` sets it.
+        self.remembered_types: Callable[[Member], Container[str]] = lambda member: ()
         self._denied: dict[tuple[PeerId, str], str] = {}  # why a lender with free agents refuses this type
         self._records: dict[tuple[PeerId, str], _Record] = {}
         self._standbys: dict[object, PeerId] = {}  # the lenders that were asked to start an agent, by `_kind_of`
@@ -462,12 +465,12 @@ class ReceivedOffers:
         else:
             offered = self._types(want)
             there = f"available types: {', '.join(offered)}" if offered else "no agents of any type are offered"
-            if offline := self._offline(named, now):  # private offers to this swarm are lost on restart
+            if offline := self._offline(named, now):  # they may have added pools since
                 there += f" ({offline})"
         message = f"{self._nobody(want, 'nobody')} agents of type {want.type!r} to this swarm; {there}"
         if closed := [(swarm, type_) for swarm, type_ in self.without_access() if type_ == want.type]:
             message += f"; {access_text(closed, self._context.me.name)}"
-        return message
+        return Coded(Code.UNKNOWN_AGENT_TYPE, message)
 
     def warning(self, task: Task, lenders: Iterable[PeerId]) -> str:
         """Return a warning that names the `lenders` whose version lacks a feature that the task uses."""
@@ -510,11 +513,19 @@ class ReceivedOffers:
 
     def _away_with(self, want: Requirements) -> list[PeerId]:
         """Return the unreachable members that offered matching agents. They may come back."""
+        lenders = [peer for peer, types in self._away.items() if want.type in types]
+        lenders += [
+            member.peer
+            for member in self._context.chain.members()
+            if self.last(member.peer) is None
+            and not self._direct.reaches(member.peer)
+            and not self.is_forbidden(want.type)
+            and want.type in self.remembered_types(member)
+        ]
         return [
             peer
-            for peer, types in self._away.items()
-            if want.type in types
-            and not self._direct.reaches(peer)
+            for peer in lenders
+            if not self._direct.reaches(peer)
             and self._context.swarm_of(peer) is not None
             and self._is_named(want, peer)
         ]

@@ -427,7 +427,7 @@ class Tasks(Service):
             unchecked, self._unchecked = self._unchecked, []
             for task in filter(None, map(self._store.active, unchecked)):
                 if not task.attempts and (refusal := self._offers.refusal(requirements_of(task), now)):
-                    self.terminate(task, TaskState.FAILED, coded(refusal.message, Code.NO_LENDER), now, out)
+                    self.terminate(task, TaskState.FAILED, Coded(Code.NO_LENDER, refusal.message), now, out)
 
     def _why_elsewhere(self, group: Group) -> str:
         """Return why a conversation must leave the lender that has its workspace, if another lender can take it."""

@@ -48,6 +48,7 @@ class KnownPools(Service):
         self._context = context
         self._offers = offers
         self._saved: dict[SwarmId, tuple[ListedPool, ...]] = {}
+        offers.remembered_types = lambda member: [pool.type for pool in self.of(member)]
 
     def of(self, member: Member) -> list[ListedPool]:
         """Return the pools that a member lends to this swarm, or lent when it was last seen."""
