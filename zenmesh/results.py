@@ -1145,7 +1145,7 @@ class Lease(TypedDict):
     ends_ms: int | None
     """When the lease ends; null if the agent is not held for a fixed time."""
     priority: NotRequired[Priority | None]
-    """The priority that the queens assigned; null if there is none."""
+    """The priority that the queens assigned, or else the requested one unless it is `normal`; otherwise null."""
     context: NotRequired[str | None]
     """What the borrower wants the agents for. Only reported on the lender's node."""
 
@@ -1641,6 +1641,8 @@ class OpenProposal(_Proposal):
     """The voters that have not voted yet."""
     votes: NotRequired[list[Ballot]]
     """The votes so far, with their reasons."""
+    adopts_rules: NotRequired[int]
+    """The newer rules version that the federation adopts if it approves this proposal."""
 
 
 class Proposals(TypedDict):
@@ -1657,6 +1659,8 @@ class Proposed(TypedDict):
     """The proposal ID."""
     height: int
     """The height of the block that opened the proposal."""
+    adopts_rules: NotRequired[int]
+    """The newer rules version that the federation adopts if it approves this proposal."""
 
 
 class _Decided(_Proposal):
@@ -1744,6 +1748,8 @@ class Voted(TypedDict):
     """The reason given with the vote; null if there is none."""
     kept: NotRequired[bool]
     """With `keep`: whether the vote is stored until a quorum is reachable."""
+    adopts_rules: NotRequired[int]
+    """The newer rules version that the federation adopts if it approves this proposal."""
 
 
 class WaitingProposal(TypedDict):
@@ -1765,6 +1771,8 @@ class WaitingProposal(TypedDict):
     """The seconds until voting closes, by the chain's clock."""
     own_vote: Literal["due", "kept", "counted", "none"]
     """The status of this node's vote. `due` means not cast yet; `kept`, cast but not yet on the chain."""
+    adopts_rules: NotRequired[int]
+    """The newer rules version that the federation adopts if it approves this proposal."""
 
 
 # members

@@ -250,7 +250,7 @@ class Propose(ServiceOperation):
     action: str
     """The action to propose. With the subject `CUSTOM`, a name of your choice."""
     details: Mapping[str, object]
-    """The action's parameters. With the subject `CUSTOM`, any object."""
+    """The action's parameters, with swarms specified by name or ID. With the subject `CUSTOM`, any object."""
     deadline_s: Annotated[int, seconds(MAX_DEADLINE_S, " (7 days)")] = 60
     """How long voting is open, in seconds."""
     wait: bool = False

@@ -11,13 +11,21 @@ from typing import Any
 
 from frontends.cli.asking import Result, node_of, print_result
 from frontends.cli.console import facts, say
-from frontends.cli.governance.decision_text import CUSTOM, decision_facts, is_swarm_id, names_in, names_of_swarms
+from frontends.cli.governance.decision_text import (
+    CUSTOM,
+    adoption_text,
+    decision_facts,
+    is_swarm_id,
+    names_in,
+    names_of_swarms,
+)
 from frontends.cli.options import between
 from frontends.cli.work.memories import parsed
 from frontends.text.times import duration_text
 from mesh.protocol.commands import DEADLINE_FOR_PEOPLE_S
 from wire.errors import FailureKind, NoQuorum, NotRunning, UsageError, ZenmeshError
 from zenmesh import Client
+from zenmesh.client.session import without_none
 
 GRACE_S = 30.0  # extra wait after the deadline; a proposal that is still open then has no quorum
 _WAIT_S = 30.0  # the timeout of one long poll; the node responds as soon as the proposal is decided
@@ -37,6 +45,7 @@ class SubmittedProposal:
     proposal: str
     height: int
     deadline_s: int
+    adopts_rules: int | None = None
 
     @classmethod
     def of(
@@ -52,11 +61,16 @@ class SubmittedProposal:
         client = node_of(home, credentials)
         fields = {"subject": subject, "action": action, "details": details, "deadline_s": deadline_s}
         taken = client.call("propose", fields)
-        return cls(client, str(taken["proposal"]), int(taken["height"]), deadline_s)
+        return cls(client, str(taken["proposal"]), int(taken["height"]), deadline_s, taken.get("adopts_rules"))
 
     def opened(self) -> dict[str, Any]:
         """Return the result to print for a proposal that is not decided yet."""
-        return {"proposal": self.proposal, "status": OPEN, "height": self.height}
+        return {
+            "proposal": self.proposal,
+            "status": OPEN,
+            "height": self.height,
+            **without_none(adopts_rules=self.adopts_rules),
+        }
 
 
 def deadline_of(typed: str | None, wait: bool) -> int:
@@ -127,6 +141,8 @@ def await_decision(asked: SubmittedProposal) -> dict[str, Any]:
 
 def print_decision(asked: SubmittedProposal, wait: bool, as_json: bool) -> int:
     """Print the current or final outcome. Return 0 if the proposal is open, or was approved and took effect."""
+    if not as_json and (note := adoption_text(asked.opened())):
+        print(note, file=sys.stderr)
     result = await_decision(asked) if wait else asked.opened()
     advice = f"Proposing does not cast your vote. To approve it, run `zenmesh vote {asked.proposal[:8]} approve`"
     return _tell(asked, result, as_json, advice)

@@ -48,6 +48,19 @@ def decision_facts(result: Result, names: Names) -> dict[str, object]:
     }
 
 
+def adoption_text(row: Result) -> str:
+    """Explain that approving a proposal also adopts newer rules. Empty if it does not."""
+    if not (rules := row.get("adopts_rules")):
+        return ""
+    from consensus.governance.state import RULES_SINCE
+
+    needed = f"zenmesh {RULES_SINCE[rules]} or newer" if rules in RULES_SINCE else "a newer zenmesh"
+    return (
+        f"Approving {row['proposal'][:_ID_SHOWN]} also adopts rules version {rules}. After that, all nodes and relays"
+        f" require {needed}."
+    )
+
+
 def _ballots(result: Result, names: Names) -> list[str] | str | None:
     if "votes" not in result:  # from an older node
         return None

@@ -13,6 +13,7 @@ from frontends.cli.console import can_ask, confirm, facts, on_terminal, say, tab
 from frontends.cli.governance.deciding import SubmittedProposal, approve, deadline_of, details_of, print_decision
 from frontends.cli.governance.decision_text import (
     Names,
+    adoption_text,
     ballot_text,
     decision_facts,
     details_of_row,
@@ -100,6 +101,8 @@ def _show_proposals(result: Result, names: Names) -> None:
     table(["proposal", *_COLUMNS, "voted", "time left"], rows)
     voted = [row for row in result["proposals"] if row.get("votes")]
     facts({shown_id(row["proposal"], short): [ballot_text(one, names) for one in row["votes"]] for row in voted})
+    for note in filter(None, map(adoption_text, result["proposals"])):
+        say(note)
     say("To vote, run `zenmesh vote PROPOSAL approve|reject|abstain`. A prefix of the ID is enough.")
 
 
@@ -127,6 +130,8 @@ def vote(
 def _show_vote(result: Result) -> None:
     kept = "saved. It will count if this node is online together with a quorum before the deadline"
     print(f"{result['choice']}: your vote on {result['proposal']} was {kept if result.get('kept') else 'cast'}.")
+    if note := adoption_text(result):
+        say(note)
 
 
 def upgrade(home: NodeOption = None, as_json: JsonOption = False, credentials: CredentialsOption = None) -> int:

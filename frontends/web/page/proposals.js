@@ -45,6 +45,8 @@ function open(proposal, status) {
             voters.map((swarm) => ballot(swarm)),
         ),
         reasons(proposal.votes?.filter((vote) => vote.reason)),
+        proposal.adopts_rules &&
+            h("p", {}, `Approving also adopts rules version ${proposal.adopts_rules}, which older nodes cannot use.`),
         status.consensus.voting &&
             !ballots.has(status.swarm) &&
             h(

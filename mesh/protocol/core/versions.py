@@ -34,7 +34,7 @@ def unsupported_version_reason(context: Context, body: ProposalBody) -> str:
     )
 
 
-def too_old_for(context: Context, rules: int) -> list[str]:
+def too_old_for(context: Context, rules: int, *, unknown_too: bool = True) -> list[str]:
     """List the other nodes, with their versions, that are not known to support rules version `rules`.
 
     A backup is listed only if it has been seen, because few members connect to it.
@@ -48,18 +48,19 @@ def too_old_for(context: Context, rules: int) -> list[str]:
                 versions[f"the backup …{backup.peer[-8:]} of {member.name}"] = version
     needed = release_number(RULES_SINCE[rules])
     old = {name: version for name, version in versions.items() if release_number(version or "") < needed}
-    return [f"{name} ({version or 'version unknown'})" for name, version in sorted(old.items())]
+    return [
+        f"{name} ({version or 'version unknown'})" for name, version in sorted(old.items()) if version or unknown_too
+    ]
 
 
-def needs_rules(context: Context, what: str, rules: int) -> str:
-    """Return instructions for upgrading to the rules version that `what` requires, or "" if it is in effect."""
-    if (version := context.chain.standing.protocol_version) >= rules:
+def needs_newer_nodes(context: Context, what: str, rules: int, *, unknown_too: bool = True) -> str:
+    """Return which nodes must be upgraded before the rules that `what` requires are adopted, or "" if none."""
+    if not (old := too_old_for(context, rules, unknown_too=unknown_too)):
         return ""
-    needed, old = f"zenmesh {RULES_SINCE[rules]} or newer", too_old_for(context, rules)
-    first = f" First upgrade and start these nodes: {', '.join(old)}." if old else ""
     return (
-        f"{what} requires rules version {rules}, but the federation uses version {version}.{first} Each voter must"
-        f" run `zenmesh federation upgrade` once. After that, all nodes and relays require {needed}"
+        f"{what} requires rules version {rules}, and therefore zenmesh {RULES_SINCE[rules]} or newer on all nodes."
+        f" First upgrade and start these nodes: {', '.join(old)}. To proceed without them, each voter must run"
+        " `zenmesh federation upgrade` once"
     )
 
 

@@ -19,7 +19,7 @@ from mesh.protocol.commands import (
 )
 from mesh.protocol.core.context import Context
 from mesh.protocol.core.service import OnCommand, Service, reply_immediately
-from mesh.protocol.governance import decisions
+from mesh.protocol.governance import decisions, deferred
 from mesh.protocol.outbox import Outbox
 from wire.time import Instant, seconds
 from zenmesh import results
@@ -47,9 +47,8 @@ class DecisionWaiters(Service):
     def chain_grew(self, now: Instant, out: Outbox) -> None:
         standing = self._context.chain.standing
         for request_id, waiter in list(self._waiters.items()):
-            if waiter.proposal in standing.outcomes or (
-                waiter.proposal in standing.open and not waiter.until_decided
-            ):
+            proposal = deferred.id_on_chain(standing, waiter.proposal)
+            if proposal in standing.outcomes or (proposal in standing.open and not waiter.until_decided):
                 del self._waiters[request_id]
                 self._context.timers.cancel(("decision", request_id))
                 out.reply(request_id, waiter.answer())
@@ -63,8 +62,12 @@ class DecisionWaiters(Service):
 
     def _ordered(self, proposal: ProposalId) -> Success:
         standing = self._context.chain.standing
-        found = standing.outcomes.get(proposal) or standing.open[proposal]
-        return Success(result=results.Proposed(proposal=proposal.hex(), height=found.height))
+        on_chain = deferred.id_on_chain(standing, proposal)
+        found = standing.outcomes.get(on_chain) or standing.open[on_chain]
+        result = results.Proposed(proposal=proposal.hex(), height=found.height)
+        if rules := decisions.rules_needed_by(self._context, proposal):
+            result["adopts_rules"] = rules
+        return Success(result=result)
 
     def _proposals(self, command: GetProposals, now: Instant, out: Outbox) -> Outcome:
         return Success(result=results.Proposals(proposals=decisions.with_votes(self._context, now)))
@@ -76,7 +79,7 @@ class DecisionWaiters(Service):
             out.reply(request_id, Success(result=results.Decisions(decisions=found)))
             return
         answer = partial(decisions.find, context, command.proposal)
-        opened = [one for one in context.chain.standing.open if one.hex().startswith(command.proposal)]
+        opened = decisions.undecided_by_prefix(context, command.proposal)
         if not command.wait_s or len(opened) != 1:
             out.reply(request_id, answer())
         elif len(self._waiters) >= MAX_WAITERS:
@@ -93,7 +96,8 @@ class DecisionWaiters(Service):
 
     def _give_up(self, request_id: int, now: Instant, out: Outbox) -> None:
         waiter = self._waiters.pop(request_id)
-        entry = self._context.chain.standing.open.get(waiter.proposal)
+        standing = self._context.chain.standing
+        entry = standing.open.get(deferred.id_on_chain(standing, waiter.proposal))
         early = entry is not None and entry.proposal.body.deadline_ms > self._context.chain_ms(now)
         what = "decided" if waiter.until_decided else "on the chain yet"
         why = "too few members have voted so far" if early else "too few members were reachable before the timeout"

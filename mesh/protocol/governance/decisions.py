@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from consensus.governance.actions import excluded_voter
 from consensus.governance.proposals import BallotBody, Proposal, ProposalId
-from consensus.governance.state import OpenProposal
+from consensus.governance.state import CUSTOM_ACTIONS, OpenProposal
 from consensus.governance.state import Outcome as Decision
 from consensus.governance.tally import Status, count
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Success
 from mesh.protocol.core.context import Context
-from mesh.protocol.governance import proofs
+from mesh.protocol.governance import deferred, proofs
 from mesh.protocol.governance.ballots import cast_on
 from wire.ids import SwarmId
 from wire.time import Instant
@@ -36,13 +36,38 @@ def decided(context: Context, since: int = 0, limit: int | None = None) -> list[
 
 
 def outcome_of(context: Context, proposal: ProposalId) -> Success:
-    return Success(result=outcome_row(context, context.chain.standing.outcomes[proposal]))
+    standing = context.chain.standing
+    return Success(result=outcome_row(context, standing.outcomes[deferred.id_on_chain(standing, proposal)]))
+
+
+def outcomes_by_prefix(context: Context, prefix: str) -> list[Decision]:
+    """Return the outcomes with this ID prefix. A failed adoption also matches the ID of its deferred proposal."""
+
+    def matches(outcome: Decision) -> bool:
+        failed = outcome.status is not Status.APPROVED
+        ids = outcome.proposal.id, *([deferred.public_id(outcome.proposal)] if failed else [])
+        return any(one.hex().startswith(prefix) for one in ids)
+
+    return list(filter(matches, context.chain.standing.outcomes.values())) if prefix else []
+
+
+def adopted_rules(context: Context, proposal: Proposal) -> int | None:
+    """Return the newer rules version that an adoption would put into effect. None for any other proposal."""
+    is_newer = context.chain.standing.protocol_version < CUSTOM_ACTIONS
+    return CUSTOM_ACTIONS if is_newer and deferred.is_adoption(proposal) else None
+
+
+def rules_needed_by(context: Context, proposal: ProposalId) -> int | None:
+    """Like `adopted_rules`, but for the public ID of an open proposal."""
+    standing = context.chain.standing
+    entry = standing.open.get(deferred.id_on_chain(standing, proposal))
+    return None if entry is None else adopted_rules(context, entry.proposal)
 
 
 def find(context: Context, beginning: str) -> Outcome:
     """Find a decision by ID prefix. The result includes a proof that anyone with the genesis can verify."""
     standing = context.chain.standing
-    found = [proposal for proposal in standing.outcomes if proposal.hex().startswith(beginning)]
+    found = [outcome.proposal.id for outcome in outcomes_by_prefix(context, beginning)]
     if len(found) == 1 and standing.outcomes[found[0]].height < context.chain.first:
         message = (
             "cannot prove this decision: this node synced from a checkpoint and has no blocks before height"
@@ -53,11 +78,18 @@ def find(context: Context, beginning: str) -> Outcome:
         return Success(result=proofs.document(context.chain, found[0]))
     if found:
         message = f"the ID prefix {beginning!r} matches {len(found)} decisions: specify a longer prefix"
-    elif any(proposal.hex().startswith(beginning) for proposal in standing.open):
+    elif undecided_by_prefix(context, beginning):
         message = f"proposal {beginning!r} has not been decided yet: see `zenmesh proposals`"
     else:
         message = f"no stored decision has an ID starting with {beginning!r}: run `zenmesh decisions` to list them"
     return Failure(kind=FailureKind.USAGE, message=message)
+
+
+def undecided_by_prefix(context: Context, prefix: str) -> list[ProposalId]:
+    """Return the IDs with this prefix of the proposals that are open or deferred."""
+    chain = context.chain
+    ids = {*chain.standing.open, *deferred.undecided_ids(chain.standing, chain.time_ms)}
+    return sorted(one for one in ids if one.hex().startswith(prefix))
 
 
 def question(context: Context, proposal: Proposal) -> dict[str, object]:
@@ -66,7 +98,8 @@ def question(context: Context, proposal: Proposal) -> dict[str, object]:
         "federation_id": context.federation.hex(),
         "swarm": context.me.name,
         "proposer": proofs.name_of(context.chain, proposal.proposer),
-        **proofs.proposal_facts(proposal),
+        **proofs.proposal_facts(deferred.deferred_by(context, proposal) or proposal),
+        **({"adopts_rules": rules} if (rules := adopted_rules(context, proposal)) else {}),
     }
 
 
@@ -79,9 +112,12 @@ def yet_to_vote(context: Context, entry: OpenProposal) -> list[str]:
 
 
 def _open_row(context: Context, entry: OpenProposal, now: Instant) -> results.OpenProposal:
-    chain, facts = context.chain, proofs.proposal_facts(entry.proposal)
+    chain, facts = (
+        context.chain,
+        proofs.proposal_facts(deferred.deferred_by(context, entry.proposal) or entry.proposal),
+    )
     tally = count(entry.ballots, chain.validators(), excluded_voter(entry.proposal.body))
-    return {
+    row: results.OpenProposal = {
         "proposer": proofs.name_of(chain, entry.proposal.proposer),
         "proposal": facts["proposal"],
         "proposer_id": facts["proposer_id"],
@@ -97,6 +133,9 @@ def _open_row(context: Context, entry: OpenProposal, now: Instant) -> results.Op
         "tally": proofs.tally_facts(tally),
         "left_s": max(0, facts["deadline_ms"] - context.chain_ms(now)) / 1000,
     }
+    if rules := adopted_rules(context, entry.proposal):
+        row["adopts_rules"] = rules
+    return row
 
 
 def _open_votes(context: Context, entry: OpenProposal) -> list[results.Ballot]:

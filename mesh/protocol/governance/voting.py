@@ -7,11 +7,15 @@ ordered. A queen either votes automatically according to its `VotingPolicy`, or 
 A ballot is persisted before it is sent. There is only one per proposal and term: a retry sends the same bytes, even
 after a restart. A queen that cannot vote now votes once it can. It votes only on proposals that are open or valid for
 the next block, because any other may already be closed, with no remaining record of this queen's vote.
+
+A custom action that needs newer rules is proposed in two steps, as `deferred.py` describes.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
 from typing import Literal
 
 from msgspec.structs import replace
@@ -19,6 +23,7 @@ from msgspec.structs import replace
 from consensus.blocks import BallotTx, ProposalTx, decode_tx, encode_tx
 from consensus.governance.actions import (
     AllocateAgents,
+    SetProtocolVersion,
     SetWeight,
     check_details,
     encode_details,
@@ -41,7 +46,7 @@ from consensus.governance.proposals import (
     seal_ballot,
     seal_proposal,
 )
-from consensus.governance.state import CUSTOM_ACTIONS, NON_VOTERS, RULES_SINCE
+from consensus.governance.state import CUSTOM_ACTIONS, NON_VOTERS, RULES_SINCE, OpenProposal
 from consensus.governance.tally import Status
 from consensus.membership import Member, MemberState
 from mesh.protocol.commands import Failure, FailureKind, Outcome, Propose, Success, Vote, not_now
@@ -51,12 +56,13 @@ from mesh.protocol.core.notices import VotesWait, VotingChanged
 from mesh.protocol.core.reachability import quorum_loss, reach, remain_a_quorum
 from mesh.protocol.core.roll_call import after_roll_call
 from mesh.protocol.core.service import OnCommand, OnNotice, Service, reply_immediately
-from mesh.protocol.core.versions import needs_rules, old_rules, too_old_for, unsupported_version_reason
+from mesh.protocol.core.versions import needs_newer_nodes, old_rules, too_old_for, unsupported_version_reason
 from mesh.protocol.effects import Conclude, Deliberate, RecordKind
-from mesh.protocol.governance import decisions
+from mesh.protocol.governance import decisions, deferred
 from mesh.protocol.governance.decision_waiters import DecisionWaiters
 from mesh.protocol.governance.proofs import choice_name
 from mesh.protocol.governance.replica_driver import Reach, ReplicaDriver
+from mesh.protocol.governance.swarm_names import with_swarm_ids
 from mesh.protocol.governance.write_policy import with_positions
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.replication.own_log_check import FORGOTTEN
@@ -69,10 +75,13 @@ from zenmesh.codes import Code, Coded
 
 Secrets = Callable[[int], bytes]  # returns that many unpredictable bytes
 Mark = Callable[[ProposalBody], ProposalId]
+Callback = Callable[[Instant, Outbox], None]
 
 MAX_HEARD = 1024  # proposals that are not on the chain yet
 MAX_SHOWN = 8  # open proposals in `status`
 NOTIFY_AFTER = seconds(40)  # long enough for a hook to vote, and limits how many notifications a member can cause
+LOG_POLL = seconds(0.05)  # the first interval between checks for a deferred proposal in its proposer's log
+LOG_TIMEOUT = seconds(15)
 
 
 class Voting(Service):
@@ -96,7 +105,7 @@ class Voting(Service):
         self._secrets = secrets
         self._heard: dict[ProposalId, Proposal] = {}  # not on the chain yet
         self._ballots: dict[ProposalId, bytes] = {}  # ours, as transactions
-        self._left: dict[ProposalId, None] = {}  # proposals left to the operator
+        self._left: dict[ProposalId, ProposalId] = {}  # proposals left to the operator, and the IDs shown to it
         self._untold: set[ProposalId] = set()  # proposals that the operator has not been notified of
         self._will_tell = False
         self._seen: tuple[int, bool] = (-1, False)  # the chain's height, and whether we could vote there
@@ -114,11 +123,14 @@ class Voting(Service):
                 "details": row["details"],
                 "waits_for": row["waits_for"],
                 "left_s": row["left_s"],
-                "own_vote": self._own_part(ProposalId.fromhex(row["proposal"])),
+                "own_vote": self._own_part(entry.proposal.id),
             }
-            for row in decisions.open_proposals(self._context, now)
+            for row, entry in self._open_rows(now)
             if row["left_s"]
         ]
+        for row in rows:
+            if rules := decisions.rules_needed_by(self._context, ProposalId.fromhex(row["proposal"])):
+                row["adopts_rules"] = rules
         return {"proposals": sorted(rows, key=lambda row: row["own_vote"] != "due")[:MAX_SHOWN]}
 
     def notices(self) -> Mapping[type, OnNotice]:
@@ -178,20 +190,67 @@ class Voting(Service):
         reason = self._no_vote()
         if not reason and command.action == "admit":
             reason = quorum_loss(self._context, now)
-        if not reason and command.subject == Subject.CUSTOM:
-            reason = needs_rules(self._context, "a custom action", CUSTOM_ACTIONS)
+        chain = self._context.chain
+        needs_adoption = command.subject == Subject.CUSTOM and chain.standing.protocol_version < CUSTOM_ACTIONS
+        if not reason and needs_adoption:
+            reason = needs_newer_nodes(self._context, "a custom action", CUSTOM_ACTIONS)
         if reason:
             self._fail(request_id, FailureKind.REJECTED, f"cannot create the proposal: {reason}", out)
             return
         try:
             subject = Subject(command.subject)
-            opened = self.open(subject, command.action, command.details, command.deadline_s, now, out)
+            if needs_adoption:
+                self._defer(request_id, command, now, out)
+                return
+            details = command.details if subject is Subject.CUSTOM else with_swarm_ids(chain, command.details)
+            opened = self.open(subject, command.action, details, command.deadline_s, now, out)
         except (UsageError, ValueError) as error:
             self._fail(request_id, FailureKind.USAGE, f"cannot create the proposal: {error}", out)
         except (RemoteError, Overloaded) as error:
             self._fail(request_id, FailureKind.REJECTED, f"cannot create the proposal: {error}", out)
         else:
             self._waiters.promise(request_id, opened, command, now)
+
+    def _defer(self, request_id: int, command: Propose, now: Instant, out: Outbox) -> None:
+        """Publish a custom action in this swarm's log, and then propose the rules that it needs."""
+        context = self._context
+        body = self._draft(Subject.CUSTOM, command.action, command.details, command.deadline_s, now)
+        body = replace(body, proposal=body.proposal[: -len(deferred.ID_SUFFIX)] + deferred.ID_SUFFIX)
+        adoption = replace(
+            body,
+            proposal=deferred.paired_id(body.proposal),
+            subject=Subject.FEDERATION_POLICY,
+            action=deferred.ADOPTION,
+            details=encode_details(SetProtocolVersion(version=CUSTOM_ACTIONS)),
+        )
+        is_published = partial(deferred.is_published, context, body.proposal)
+
+        def propose_rules(then: Instant, out: Outbox) -> None:
+            try:
+                if not is_published():
+                    raise Overloaded("this node cannot write to its log now: see `zenmesh status`")
+                self._submit(adoption, then, out)
+            except (RemoteError, Overloaded) as error:
+                out.notify(deferred.log_entry(body.proposal, None))
+                self._fail(request_id, FailureKind.REJECTED, f"cannot create the proposal: {error}", out)
+            else:
+                self._waiters.promise(request_id, body.proposal, command, then)
+
+        out.notify(deferred.log_entry(body.proposal, seal_proposal(body, context.me.queen_key)))
+        self._await_log(request_id, is_published, propose_rules, now, out)
+
+    def _await_log(
+        self, key: object, is_ready: Callable[[], object], then: Callback, now: Instant, out: Outbox
+    ) -> None:
+        """Call `then` once `is_ready` returns a true value, or after `LOG_TIMEOUT`."""
+
+        def check(at: Instant, out: Outbox) -> None:
+            if is_ready() or at - now >= LOG_TIMEOUT:
+                then(at, out)
+            else:
+                self._context.timers.set(("deferred", key), at + max(LOG_POLL, (at - now) // 4), check)
+
+        check(now, out)
 
     def open(
         self,
@@ -208,9 +267,18 @@ class Voting(Service):
         Raises UsageError if the details are invalid for the action, RemoteError if no later block can include the
         proposal, or Overloaded if too many transactions are pending.
         """
+        body = self._draft(subject, action, details, deadline_s, now)
+        if mark is not None:
+            body = replace(body, proposal=mark(body))
+        self._submit(body, now, out)
+        return body.proposal
+
+    def _draft(
+        self, subject: Subject, action: str, details: Mapping[str, object], deadline_s: int, now: Instant
+    ) -> ProposalBody:
         context = self._context
         created_ms = context.chain_ms(now)
-        body = ProposalBody(
+        return ProposalBody(
             federation=context.federation,
             proposal=self._secrets(16),
             proposer=context.me.swarm,
@@ -221,19 +289,28 @@ class Voting(Service):
             created_ms=created_ms,
             deadline_ms=created_ms + deadline_s * 1_000,
         )
-        if mark is not None:
-            body = replace(body, proposal=mark(body))
+
+    def _submit(self, body: ProposalBody, now: Instant, out: Outbox) -> None:
+        context = self._context
         raw = seal_proposal(body, context.me.queen_key)
         transaction = encode_tx(ProposalTx(raw))
-        context.chain.check_transaction(transaction, created_ms)
+        context.chain.check_transaction(transaction, context.chain_ms(now))
         self._driver.submit(transaction, now, out, Reach.ALL)
-        out.trace(TraceKind.PROPOSAL, proposal=body.proposal.hex(), action=action, step="proposed")
+        out.trace(TraceKind.PROPOSAL, proposal=body.proposal.hex(), action=body.action, step="proposed")
         self._consider(Proposal(body, raw), now, out)
-        return body.proposal
 
     def _on_vote(self, request_id: int, command: Vote, now: Instant, out: Outbox) -> None:
         handle = reply_immediately(self.vote)
-        (handle if command.keep else after_roll_call(self._context, handle))(request_id, command, now, out)
+        handle = handle if command.keep else after_roll_call(self._context, handle)
+
+        def is_readable() -> bool:
+            return all(
+                deferred.deferred_by(self._context, one)
+                for one in self._known()
+                if deferred.is_adoption(one) and deferred.public_id(one).hex().startswith(command.proposal)
+            )
+
+        self._await_log(request_id, is_readable, partial(handle, request_id, command), now, out)
 
     def vote(self, command: Vote, now: Instant, out: Outbox) -> Outcome:
         """Cast the operator's vote on an open proposal. Repeating the same vote resends the ballot."""
@@ -249,7 +326,7 @@ class Voting(Service):
             choice = choice_named(command.choice)
             if (decided := self._decided_so(command.proposal, choice)) is not None:
                 return Success(result=_voted(decided, choice, command))
-            proposal = self._find_open(command.proposal)
+            proposal, shown = self._find_open(command.proposal)
         except UsageError as error:
             return Failure(kind=FailureKind.USAGE, message=f"no vote was cast: {error}")
         said = self._own_choice(proposal.id)
@@ -264,18 +341,19 @@ class Voting(Service):
             reason = "a swarm cannot vote on its own expulsion"
         try:
             if not reason and choice is Choice.APPROVE:
-                reason = unsupported_version_reason(self._context, proposal.body) or self._ends_quorum(
-                    proposal.body, now
-                )
+                reason = self._why_not_approvable(proposal, shown) or self._ends_quorum(proposal.body, now)
             if not reason and said is None:
-                self._cast(proposal, choice, command.reason, now, out)
+                self._cast(proposal, shown, choice, command.reason, now, out)
             elif not reason:
+                self._store_deferred_ballot(proposal, shown, choice, command.reason, out)
                 self._repeat(proposal.id, now, out)
         except (RemoteError, Overloaded) as error:
             reason = str(error)
         if reason:
             return Failure(kind=FailureKind.REJECTED, message=f"no vote was cast: {reason}")
-        result = _voted(proposal.id, choice, command)
+        result = _voted(shown.id, choice, command)
+        if rules := decisions.adopted_rules(self._context, proposal):
+            result["adopts_rules"] = rules
         if command.keep:
             result["kept"] = bool(no_quorum)
         return Success(result=result)
@@ -356,8 +434,37 @@ class Voting(Service):
                 self._consider(proposal, now, out)
             else:
                 self._forget(proposal.id, out)  # it expired before it was ordered
+                if deferred.is_adoption(proposal):
+                    self._discard_deferred(deferred.public_id(proposal), out)
         for proposal_id in [one for one in (*self._ballots, *self._left) if one in standing.outcomes]:
             self._forget(proposal_id, out)
+        self._follow_adoptions(now, out)
+
+    def _follow_adoptions(self, now: Instant, out: Outbox) -> None:
+        """Submit the deferred proposals whose rules were adopted, and clean up after the other decided adoptions."""
+        context, standing = self._context, self._context.chain.standing
+        due = deferred.awaiting_submission(standing, context.chain.time_ms)
+        for adoption in [one.proposal for one in standing.outcomes.values() if deferred.is_adoption(one.proposal)]:
+            id_ = deferred.public_id(adoption)
+            if adoption in due:
+                is_readable = partial(deferred.deferred_by, context, adoption)
+                self._await_log(id_, is_readable, partial(self._submit_deferred, adoption), now, out)
+            else:
+                self._discard_deferred(id_, out)
+
+    def _discard_deferred(self, proposal: ProposalId, out: Outbox) -> None:
+        """Remove a deferred proposal from this swarm's log, and drop the stored ballot unless it can still count."""
+        if proposal not in self._context.chain.standing.open and proposal not in self._heard:
+            self._ballots.pop(proposal, None)
+        if deferred.is_published(self._context, proposal):
+            out.notify(deferred.log_entry(proposal, None))
+
+    def _submit_deferred(self, adoption: Proposal, now: Instant, out: Outbox) -> None:
+        proposal = deferred.deferred_by(self._context, adoption)
+        if proposal is not None and self._driver.voting and self._votable(proposal, now):
+            with suppress(RemoteError, Overloaded):  # it is submitted again after the next block
+                self._driver.submit(encode_tx(ProposalTx(proposal.raw)), now, out, Reach.ALL)
+                self._consider(proposal, now, out)
 
     # helpers
 
@@ -383,17 +490,21 @@ class Voting(Service):
     def _forget(self, proposal: ProposalId, out: Outbox) -> None:
         """Drop a proposal that is decided or can no longer be ordered."""
         if proposal in self._left:
-            out.add(Conclude(proposal=proposal.hex()))
+            out.add(Conclude(proposal=self._left[proposal].hex()))
         for known in (self._heard, self._ballots, self._left):
             known.pop(proposal, None)
         self._untold.discard(proposal)
 
-    def _find_open(self, beginning: str) -> Proposal:
-        """Return the open proposal with this ID prefix. Raises UsageError."""
-        found = [proposal for proposal in self._known() if beginning and proposal.id.hex().startswith(beginning)]
+    def _find_open(self, beginning: str) -> tuple[Proposal, Proposal]:
+        """Return the open proposal with this ID prefix, and the one that the user means. Raises UsageError.
+
+        The two differ only if the prefix is that of a deferred proposal.
+        """
+        pairs = [(one, one) for one in self._known()]
+        pairs += [(one, shown) for one in self._known() if (shown := deferred.deferred_by(self._context, one))]
+        found = [(one, shown) for one, shown in pairs if beginning and shown.id.hex().startswith(beginning)]
         if not found:
-            outcomes = self._context.chain.standing.outcomes
-            decided = [o.status.value for key, o in outcomes.items() if beginning and key.hex().startswith(beginning)]
+            decided = [outcome.status.value for outcome in decisions.outcomes_by_prefix(self._context, beginning)]
             also = f" (it is {decided[0]})" if len(decided) == 1 else ""
             raise UsageError(f"no open proposal has an ID starting with {beginning!r}{also}: see `zenmesh proposals`")
         if len(found) > 1:
@@ -405,9 +516,16 @@ class Voting(Service):
     def _decided_so(self, beginning: str, choice: Choice) -> ProposalId | None:
         """Return the proposal with this ID prefix if it is already decided and its outcome matches `choice`."""
         wanted = {Choice.APPROVE: Status.APPROVED, Choice.REJECT: Status.REJECTED}.get(choice)
-        outcomes = self._context.chain.standing.outcomes
-        found = [key for key in outcomes if beginning and key.hex().startswith(beginning)]
-        return found[0] if len(found) == 1 and outcomes[found[0]].status is wanted else None
+        found = decisions.outcomes_by_prefix(self._context, beginning)
+        return found[0].proposal.id if len(found) == 1 and found[0].status is wanted else None
+
+    def _why_not_approvable(self, proposal: Proposal, shown: Proposal) -> str:
+        """Return why approving would stop this node, or a node that joined after a proposal was deferred."""
+        context = self._context
+        reason = unsupported_version_reason(context, proposal.body)
+        if not reason and shown is not proposal and decisions.adopted_rules(context, proposal):
+            return needs_newer_nodes(context, "a custom action", CUSTOM_ACTIONS, unknown_too=False)
+        return reason
 
     def _own_choice(self, proposal: ProposalId) -> Choice | None:
         """Return this queen's vote, from the chain or from its own disk."""
@@ -448,11 +566,15 @@ class Voting(Service):
         return "kept" if proposal in self._ballots else "due"
 
     def _tell_operator(self, now: Instant, out: Outbox) -> None:
-        due = {proposal.hex() for proposal in self._untold if self._own_part(proposal) == "due"}
+        due = {proposal for proposal in self._untold if self._own_part(proposal) == "due"}
         self._untold.intersection_update(self._heard)
         self._will_tell = False
-        if rows := [row for row in decisions.open_proposals(self._context, now) if row["proposal"] in due]:
+        if rows := [row for row, entry in self._open_rows(now) if entry.proposal.id in due]:
             out.notify(VotesWait(rows))
+
+    def _open_rows(self, now: Instant) -> list[tuple[results.OpenProposal, OpenProposal]]:
+        entries = self._context.chain.standing.open.values()
+        return list(zip(decisions.open_proposals(self._context, now), entries, strict=True))
 
     def _no_vote(self) -> str:
         """Return why this swarm cannot vote, or "" if it can."""
@@ -477,20 +599,31 @@ class Voting(Service):
             if len(self._heard) >= MAX_HEARD:
                 del self._heard[next(iter(self._heard))]
             self._heard[proposal.id] = proposal
-        if not self._driver.voting:
+        if deferred.is_adoption(proposal) and proposal.id not in self._left:
+            is_readable = partial(deferred.deferred_by, self._context, proposal)
+            self._await_log(proposal.id, is_readable, partial(self._decide, proposal), now, out)
+        else:
+            self._decide(proposal, now, out)
+
+    def _decide(self, proposal: Proposal, now: Instant, out: Outbox) -> None:
+        standing = self._context.chain.standing
+        if not self._driver.voting or not (proposal.id in standing.open or proposal.id in self._heard):
             return
-        choice, reason = self._policy_on(proposal.body), "by policy"
+        shown = deferred.deferred_by(self._context, proposal) or proposal
+        choice, reason = self._policy_on(shown.body), "by policy"
+        if choice is Choice.APPROVE and decisions.adopted_rules(self._context, proposal):
+            choice = self._context.config.voting.rules.get(deferred.ADOPTION, choice)
         if choice is None:
             choice, reason = self._answered(proposal), "the same answer as on an equal proposal"
         try:
-            if choice is Choice.APPROVE and unsupported_version_reason(self._context, proposal.body):
+            if choice is Choice.APPROVE and self._why_not_approvable(proposal, shown):
                 choice = None
             if self._own_choice(proposal.id) is not None:
                 self._repeat(proposal.id, now, out)
             elif choice is not None:
-                self._cast(proposal, choice, reason, now, out)
+                self._cast(proposal, shown, choice, reason, now, out)
             elif proposal.id not in self._left:
-                self._left[proposal.id] = None
+                self._left[proposal.id] = shown.id
                 out.add(Deliberate(proposal=decisions.question(self._context, proposal)))
                 self._untold.add(proposal.id)
             if proposal.id in self._untold and proposal.id in standing.open and not self._will_tell:
@@ -521,13 +654,17 @@ class Voting(Service):
         """Return this queen's vote on an identical open proposal.
         Operators who admit a swarm at the same time each make a proposal. Without this, none would get enough votes.
         """
-        if proposal.body.subject is not Subject.FEDERATION_POLICY:
+        if proposal.body.subject is not Subject.FEDERATION_POLICY or deferred.is_adoption(proposal):
             return None  # two identical allocations are still separate requests
         asked = proposal.body.action, proposal.body.details
         for voted in self._ballots:
             entry = self._context.chain.standing.open.get(voted)
             equal = self._heard.get(voted) if entry is None else entry.proposal
-            if equal is not None and (equal.body.action, equal.body.details) == asked:
+            if (
+                equal is not None
+                and not deferred.is_adoption(equal)
+                and (equal.body.action, equal.body.details) == asked
+            ):
                 return self._own_choice(voted)
         return None
 
@@ -544,8 +681,27 @@ class Voting(Service):
             return False
         return True
 
-    def _cast(self, proposal: Proposal, choice: Choice, reason: str, now: Instant, out: Outbox) -> None:
+    def _cast(
+        self, proposal: Proposal, shown: Proposal, choice: Choice, reason: str, now: Instant, out: Outbox
+    ) -> None:
         """Sign a ballot, persist it, and submit it. If it is refused, nothing is persisted or sent."""
+        transaction, sending = self._sign_ballot(proposal, choice, reason), Outbox()
+        self._driver.submit(transaction, now, sending)
+        out.persist(RecordKind.BALLOT, transaction)
+        self._store_deferred_ballot(proposal, shown, choice, reason, out)
+        out.extend(sending)
+        self._ballots[proposal.id] = transaction
+        out.trace(TraceKind.PROPOSAL, proposal=proposal.id.hex(), action=proposal.body.action, step=choice.name)
+
+    def _store_deferred_ballot(
+        self, proposal: Proposal, shown: Proposal, choice: Choice, reason: str, out: Outbox
+    ) -> None:
+        """If `shown` is deferred, persist a ballot on it. `_repeat` submits that once the rules are adopted."""
+        if shown is not proposal and shown.id not in self._ballots:
+            self._ballots[shown.id] = self._sign_ballot(shown, choice, reason)
+            out.persist(RecordKind.BALLOT, self._ballots[shown.id])
+
+    def _sign_ballot(self, proposal: Proposal, choice: Choice, reason: str) -> bytes:
         context = self._context
         voter = self._driver.replica.validators.validator(context.me.swarm)
         body = BallotBody(
@@ -558,13 +714,7 @@ class Voting(Service):
             weight=voter.weight if voter else 0,
             reasoning=reason.encode()[:MAX_REASONING].decode(errors="ignore"),
         )
-        transaction = encode_tx(BallotTx(seal_ballot(body, context.me.queen_key)))
-        sending = Outbox()
-        self._driver.submit(transaction, now, sending)
-        out.persist(RecordKind.BALLOT, transaction)
-        out.extend(sending)
-        self._ballots[proposal.id] = transaction
-        out.trace(TraceKind.PROPOSAL, proposal=proposal.id.hex(), action=proposal.body.action, step=choice.name)
+        return encode_tx(BallotTx(seal_ballot(body, context.me.queen_key)))
 
     def _repeat(self, proposal: ProposalId, now: Instant, out: Outbox) -> None:
         """Submit our ballot again unless the chain has it. A restart may have kept it from being sent."""
