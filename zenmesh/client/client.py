@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
@@ -34,7 +35,7 @@ from zenmesh.codes import Coded
 from zenmesh.common.coded_rows import warnings_in
 from zenmesh.common.waiting import Deadline
 from zenmesh.conversation.settings import restricted
-from zenmesh.errors import MessagesMissed, NoQuorum, UsageError
+from zenmesh.errors import MessagesMissed, NoQuorum, Rejected, UsageError
 from zenmesh.project.command_text import check_commands
 
 if TYPE_CHECKING:
@@ -55,6 +56,9 @@ def _log(warning: str) -> None:
     import logging
 
     logging.getLogger("zenmesh").warning("%s", printable(warning))
+
+
+_LEASE_POLL_S = 2  # short, so that an interrupted program is unlikely to be granted a lease later
 
 
 class Client:
@@ -507,14 +511,27 @@ class Client:
         budget: float | None = None,
         to: str | None = None,
         context: str | None = None,
+        priority: results.Priority = "normal",
+        wait_s: float = 0,
     ) -> list[results.Lease]:
         """Lease up to `count` agents of the given type for `duration_s` seconds, and return the granted leases.
 
         You may receive fewer than you requested. `budget` caps the hourly price, `to` selects the lending swarm, and
         `context` is a note for the lender. To run a task on a leased agent, pass the lease ID to `submit` as `lease`.
+
+        If no agent is free, this waits for up to `wait_s` seconds, and then raises `Rejected`. Waiting requests are
+        served in order of `priority`, which is also the default priority of tasks that you submit to the lease.
         """
         fields = without_none(type=type, count=count, duration_s=duration_s, budget=budget, swarm=to, context=context)
-        return list(self.call("lease/request", fields)["leases"])
+        fields |= {} if priority == "normal" else {"priority": priority}  # older nodes reject these two fields
+        deadline = Deadline(wait_s, "no agent became free")
+        while True:
+            poll_s = math.ceil(min(_LEASE_POLL_S, deadline.left_s))
+            try:
+                return list(self.call("lease/request", fields | without_none(wait_s=poll_s or None))["leases"])
+            except Rejected as error:
+                if error.retry_after_s is None or deadline.left_s <= 0:
+                    raise
 
     def release(self, lease: str) -> results.Lease:
         """End the lease with the given ID, returning the agent to its lender. Return the updated lease."""
@@ -619,8 +636,8 @@ class Client:
     ) -> str:
         """Submit a proposal for the federation to vote on, and return the proposal ID.
 
-        `details` contains the parameters of `action`, and must refer to swarms by ID. `deadline_s` is the voting
-        period in seconds. Use `decision` to wait for the outcome. For example:
+        `details` contains the parameters of `action`, which can specify swarms by name or ID. `deadline_s` is the
+        voting period in seconds. Use `decision` to wait for the outcome. For example:
         `propose("CUSTOM", "deploy", {"version": "v2"})`.
         """
         fields = {"subject": subject, "action": action, "details": dict(details), "deadline_s": deadline_s}

@@ -12,8 +12,10 @@ from frontends.cli.console import say, table
 from frontends.cli.options import CredentialsOption, JsonOption, NodeOption, between
 from frontends.cli.work.all_agents import show_all_agents, show_policy
 from frontends.cli.work.bookings import release_booking_by_prefix, show_bookings, show_negotiation
+from frontends.cli.work.task_options import priority_of
 from frontends.text.times import duration_text
 from frontends.text.turns import commit_text
+from wire.errors import UsageError
 from zenmesh.codes import Code
 from zenmesh.common.checker import CHECKER
 from zenmesh.common.coded_rows import field_code
@@ -71,6 +73,17 @@ def request(
     context: Annotated[
         str | None, typer.Option("--context", metavar="TEXT", help="Tell the lender what the agents are for.")
     ] = None,
+    priority: Annotated[
+        str,
+        typer.Option(
+            "--priority",
+            metavar="P",
+            help="The priority of the request and its lease: low, normal, high or critical.",
+        ),
+    ] = "normal",
+    wait: Annotated[
+        str | None, typer.Option("--wait", metavar="DURATION", help="If no agent is free, wait up to this long.")
+    ] = None,
 ) -> None:
     """Lease agents now, or book them for later.
 
@@ -78,9 +91,15 @@ def request(
     """
     duration_s = round(between("--for", duration, "1s", "30d"))
     within_s = 0 if within is None else round(between("--within", within, "0s", "30d"))
+    wait_s = 0 if wait is None else between("--wait", wait, "0s", "30d")
+    level, is_booking = priority_of(priority), at is not None or within is not None or dry_run
+    if is_booking and (level != "normal" or wait is not None):
+        raise UsageError("--priority and --wait cannot be used with --at, --within or --dry-run")
     node = node_of(home, credentials)
-    if at is None and within is None and not dry_run:
-        held = node.lease(type_, count, duration_s=duration_s, budget=budget, to=to, context=context)
+    if not is_booking:
+        held = node.lease(
+            type_, count, duration_s=duration_s, budget=budget, to=to, context=context, priority=level, wait_s=wait_s
+        )
         print_result({"leases": held}, as_json, lambda result: _show_held(result["leases"]))
         return
     answers = node.book(

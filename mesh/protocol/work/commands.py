@@ -461,9 +461,16 @@ class RequestAgents(ServiceOperation):
     """Only lease from this swarm. If null, lease from any lender."""
     context: str = ""
     """What the agents are for. The lender can read this."""
+    priority: Priority = Priority.NORMAL
+    """The request's priority while it waits for an agent, and the default priority of tasks on the leases."""
+    wait_s: Wait = 0
+    """How long to wait if no agent is free, in seconds."""
 
     def __post_init__(self) -> None:
         _check_context(self.context)
+
+    def patience_s(self) -> float:
+        return float(self.wait_s)
 
 
 @operation("lease/release")

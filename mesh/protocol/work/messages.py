@@ -171,7 +171,7 @@ class LeaseRequest(Struct, frozen=True, array_like=True):
     duration_s: Seconds
     budget_milli: Natural | None = None  # the maximum cost of an agent
     decision: Bytes16 | None = None  # the proposal with which the queens allocated the agents to the sender
-    priority: Annotated[int, Meta(ge=0, le=255)] = 1  # of the task, as an index into PRIORITIES
+    priority: Annotated[int, Meta(ge=0, le=255)] = 1  # of the task or request, as an index into PRIORITIES
     conversation: Conversation = ""  # the agent is for the next turn of this conversation
     context: Purpose = b""
 

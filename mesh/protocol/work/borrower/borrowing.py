@@ -372,10 +372,22 @@ class Borrowing(Service):
             out.persist(RecordKind.LEASE, cbor.encode_struct(msgspec.structs.replace(borrowed.held, ends_ms=0)))
             borrowed.held = None
 
-    def hold(self, borrowed: BorrowedLease, now: Instant, out: Outbox, decision: ProposalId | None = None) -> None:
+    def hold(
+        self,
+        borrowed: BorrowedLease,
+        now: Instant,
+        out: Outbox,
+        decision: ProposalId | None = None,
+        priority: int = 1,
+    ) -> None:
         """Keep a lease that the user requested, and persist it so that it survives a restart."""
         ends_ms = self._context.wall_ms(now) + borrowed.lease.duration_s * 1000
         borrowed.held = HeldLease(
-            lease=borrowed.lease, lender=borrowed.lender, type=borrowed.type, ends_ms=ends_ms, decision=decision
+            lease=borrowed.lease,
+            lender=borrowed.lender,
+            type=borrowed.type,
+            ends_ms=ends_ms,
+            decision=decision,
+            priority=priority,
         )
         out.persist(RecordKind.LEASE, cbor.encode_struct(borrowed.held))

@@ -62,6 +62,7 @@ class HeldLease(Struct, frozen=True, array_like=True, kw_only=True):
     type: str
     ends_ms: Natural
     decision: Bytes16 | None = None  # the decision that allocated it to this swarm
+    priority: Natural = 1  # from the request, as an index into PRIORITIES
 
 
 @dataclass(slots=True, eq=False)
@@ -87,6 +88,11 @@ class BorrowedLease:
     @property
     def runs(self) -> list[str]:
         return [self.run, *self.ahead] if self.run else []
+
+    @property
+    def priority(self) -> int:
+        """The priority with which the user or the queens requested the lease."""
+        return 1 if self.held is None else self.held.priority
 
     def drop(self, run: str) -> None:
         self.returnable.discard(run)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import partial
 
 from msgspec import Struct
 
@@ -20,10 +21,10 @@ from mesh.protocol.work.borrower.lease import BorrowedLease, Request
 from mesh.protocol.work.borrower.negotiation.wording import offer_text
 from mesh.protocol.work.borrower.notices import AgentsMayBeFree, Declined, Granted, LeaseLost, OffersChanged
 from mesh.protocol.work.borrower.offers import ReceivedOffers, Requirements, milli
-from mesh.protocol.work.commands import ReleaseAgent, RequestAgents
+from mesh.protocol.work.commands import PRIORITIES, ReleaseAgent, RequestAgents
 from mesh.protocol.work.priorities import lease_priority
 from wire.ids import PeerId, SwarmId
-from wire.time import Instant
+from wire.time import Instant, seconds
 from zenmesh import results
 
 
@@ -33,6 +34,7 @@ class _Order:
 
     request_id: int
     operation: RequestAgents
+    until: Instant  # it waits for a free agent until this time
     asked: list[PeerId] = field(default_factory=list)
     got: list[BorrowedLease] = field(default_factory=list)
     refusals: list[str] = field(default_factory=list)
@@ -42,7 +44,9 @@ class _Order:
     @property
     def want(self) -> Requirements:
         wanted = self.operation
-        return Requirements("", wanted.type, milli(wanted.budget), wanted.swarm)
+        return Requirements(
+            "", wanted.type, milli(wanted.budget), wanted.swarm, priority=PRIORITIES.index(wanted.priority)
+        )
 
 
 class Reservations(Service):
@@ -54,6 +58,7 @@ class Reservations(Service):
         self._borrowing = borrowing
         self._requests = borrowing.requests
         self._orders: dict[int, _Order] = {}  # by request ID, while waiting for a lender's answer
+        self._waiting: dict[int, _Order] = {}  # by request ID, while waiting for a free agent
         self._followed = directive_table()  # the decisions seen at the last check
         # Allocations to this swarm, and their end times.
         self._given: dict[ProposalId, tuple[AllocateAgents, int]] = {}
@@ -65,16 +70,26 @@ class Reservations(Service):
         return {
             Granted: self._granted,
             Declined: self._declined,
-            OffersChanged: lambda notice, now, out: self.chain_grew(now, out),
+            OffersChanged: self._offers_changed,
             LeaseLost: lambda notice, now, out: self.chain_grew(now, out),  # the queens may have allocated it
         }
+
+    def _offers_changed(self, notice: OffersChanged, now: Instant, out: Outbox) -> None:
+        self.chain_grew(now, out)
+        for order in sorted(self._waiting.values(), key=lambda order: (-order.want.priority, order.request_id)):
+            self._ask_again(order, now, out)
+
+    def _ask_again(self, order: _Order, now: Instant, out: Outbox) -> None:
+        del self._waiting[order.request_id]
+        self._context.timers.cancel(("lease order", order.request_id))
+        self._ask_next(_Order(order.request_id, order.operation, order.until), now, out)
 
     def _granted(self, notice: Granted, now: Instant, out: Outbox) -> None:
         request = notice.request
         if request.for_task:
             return
         for borrowed in notice.leases:
-            self._borrowing.hold(borrowed, now, out, request.decision)
+            self._borrowing.hold(borrowed, now, out, request.decision, request.want.priority)
         if request.command is None:
             out.notify(AgentsMayBeFree())
         else:
@@ -114,7 +129,9 @@ class Reservations(Service):
             for proposal, given in self._given.items()
             if proposal in directives and given[1] > context.chain.time_ms
         }
-        for proposal, (details, ends_ms) in self._given.items():
+        for proposal, (details, ends_ms) in sorted(
+            self._given.items(), key=lambda row: -PRIORITIES.index(row[1][0].priority)
+        ):
             lender = context.chain.member(SwarmId(bytes.fromhex(details.lender)))
             left_ms = ends_ms - context.chain_ms(now)
             held = sum(
@@ -123,9 +140,8 @@ class Reservations(Service):
             asked = self._requests.asks_by(proposal)
             offered = lender is not None and self._offers.of(lender.peer, details.agent_type) is not None
             if lender is not None and offered and left_ms >= 1000 and held < details.count and not asked:
-                request = Request(
-                    lender.peer, Requirements("", details.agent_type), now, details.count - held, decision=proposal
-                )
+                want = Requirements("", details.agent_type, priority=PRIORITIES.index(details.priority))
+                request = Request(lender.peer, want, now, details.count - held, decision=proposal)
                 self._requests.send(request, left_ms // 1000, now, out)
 
     # commands
@@ -138,7 +154,7 @@ class Reservations(Service):
         return self._borrowing.bookings.rows(now)
 
     def _row(self, borrowed: BorrowedLease) -> results.Lease:
-        priority = lease_priority(self._context.chain, borrowed.lease.id)
+        priority = lease_priority(self._context.chain, borrowed.lease.id, borrowed.priority)
         return {
             "lease": borrowed.lease.id.hex(),
             "type": borrowed.type,
@@ -156,7 +172,7 @@ class Reservations(Service):
             out.reply(request_id, refusal)
         else:
             self._borrowing.release_spare(now, out)
-            self._ask_next(_Order(request_id, operation), now, out)
+            self._ask_next(_Order(request_id, operation, now + seconds(operation.wait_s)), now, out)
 
     def _ask_next(self, order: _Order, now: Instant, out: Outbox) -> None:
         """Ask the next lender for the missing agents. After the last lender, answer with those obtained."""
@@ -177,6 +193,10 @@ class Reservations(Service):
             self._orders[order.request_id] = order
             request = Request(peer, order.want, now, missing, order.request_id, context=wanted.context)
             self._requests.send(request, wanted.duration_s, now, out)
+            return
+        if not order.got and now < order.until and (order.waits_s or not order.refusals):
+            self._waiting[order.request_id] = order
+            self._context.timers.set(("lease order", order.request_id), order.until, partial(self._ask_again, order))
             return
         outcome: Outcome = Success(result=results.HeldLeases(leases=list(map(self._row, order.got))))
         if not order.got:

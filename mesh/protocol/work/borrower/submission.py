@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from msgspec import Raw
 from msgspec.structs import replace
 
+from consensus.governance.actions import Priority
 from mesh.protocol.agent_io import Ability, Project
 from mesh.protocol.archive_io import Search
 from mesh.protocol.commands import Failure, FailureKind
@@ -293,7 +294,10 @@ class Submission(Service):
         """Return a task with only the settings specified in the request, before inheritance."""
         wall_ms = self._context.wall_ms(now)
         held = None if options.lease is None else self._tasks.borrowing.find_held(options.lease)
-        decided = None if held is None else lease_priority(self._context.chain, held.lease.id)
+        priority = options.priority
+        if held is not None:
+            priority = PRIORITIES[held.priority] if priority is Priority.NORMAL else priority
+            priority = lease_priority(self._context.chain, held.lease.id) or priority
         named = (swarm_named(self._context.chain, name) for name in _names(options))
         draft = Task(
             id="",
@@ -302,7 +306,7 @@ class Submission(Service):
             type=options.type or "",
             input=b"",
             submitted_ms=wall_ms,
-            priority=PRIORITIES.index(decided or options.priority),
+            priority=PRIORITIES.index(priority),
             files=_root(options.files),
             want_files=options.want_files or options.repo,
             repo=options.repo,

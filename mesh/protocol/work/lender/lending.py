@@ -44,6 +44,7 @@ from mesh.protocol.core.service import Inbound, OnNotice, Service
 from mesh.protocol.effects import Instruct
 from mesh.protocol.outbox import Outbox
 from mesh.protocol.peers.links import Link
+from mesh.protocol.work.commands import PRIORITIES
 from mesh.protocol.work.lender.availability import DRAINING_REASON
 from mesh.protocol.work.lender.entitlement import Entitlement
 from mesh.protocol.work.lender.negotiation.bookings import LentBookings
@@ -223,7 +224,7 @@ class Lending(Service):
         return [self._lease_row(lent, now) for lent in self._roster.leases.values() if lent.borrower != me]
 
     def _lease_row(self, lent: LentLease, now: Instant) -> results.Lease:
-        priority = lease_priority(self._context.chain, lent.lease.id)
+        priority = lease_priority(self._context.chain, lent.lease.id, lent.priority)
         return {
             "lease": lent.lease.id.hex(),
             "type": lent.agent.pool.type,
@@ -321,6 +322,7 @@ class Lending(Service):
         )
         lent = self._lent(lease, agent, peer, now)
         lent.decision, lent.budget_milli = request.decision, request.budget_milli
+        lent.priority = min(request.priority, len(PRIORITIES) - 1)
         lent.context = request.context.decode(errors="replace")
         if booking is not None:
             lent.booking = booking.id

@@ -50,7 +50,7 @@ class OwnOffers:
         self._entitlement = entitlement
         self._availability = availability
         self._told: dict[PeerId, tuple[Instant, AgentOffers]] = {}
-        self._waiting: dict[PeerId, dict[str, int]] = {}  # the priority of its request for each type
+        self._waiting: dict[PeerId, dict[str, int]] = {}  # the highest priority of its requests for each type
         # by type: the waiting peers that were notified since the last grant
         self._invited: dict[str, dict[PeerId, None]] = {}
         self._passed_over: Counter[tuple[PeerId, str]] = Counter()
@@ -76,7 +76,8 @@ class OwnOffers:
 
     def waits(self, peer: PeerId, request: LeaseRequest) -> None:
         """Record a request that found all agents busy."""
-        self._waiting.setdefault(peer, {})[request.type] = min(request.priority, len(PRIORITIES) - 1)
+        waiting = self._waiting.setdefault(peer, {})
+        waiting[request.type] = max(waiting.get(request.type, 0), min(request.priority, len(PRIORITIES) - 1))
 
     def served(self, peer: PeerId, type_: str) -> None:
         """Record a grant, and raise the rank of the borrowers that lost, so that the nearest does not always win."""

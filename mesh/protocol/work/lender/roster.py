@@ -105,6 +105,7 @@ class LentLease:
     booking: bytes | None = None  # the booking that it was granted for
     yields: Instant | None = None  # from this time a booking may claim its agent; a run continues until then
     context: str = ""  # from the lease request
+    priority: int = 1  # from the lease request, as an index into PRIORITIES
 
     @property
     def promised(self) -> Instant:

@@ -155,7 +155,7 @@ class Calendar:
                 got[booking.id] += 1
                 self._aside.append(agent)
 
-    def _rank(self, agent: Agent, booking: Booking, now: Instant) -> tuple[int, int]:
+    def _rank(self, agent: Agent, booking: Booking, now: Instant) -> tuple[int, ...]:
         """Return a sort key. Agents leased to another swarm come last, ordered by when their promised time ends."""
         if (lent := agent.loan) is None:
             return 1, bool(agent.problem)
@@ -164,7 +164,9 @@ class Calendar:
             return 0, 0
         if lent.promised <= now and lent.run is None:
             return 2, 0
-        return (3, self._entitlement.lease_priority(lent)) if lent.promised <= now else (4, lent.promised)
+        if lent.promised <= now:
+            return 3, self._entitlement.lease_priority(lent), lent.priority
+        return 4, lent.promised
 
     def claimable(self, peer: PeerId, type_: str) -> list[Agent]:
         """Return the agents that are set aside for the swarm of `peer`, and that it does not have yet."""
