@@ -1,4 +1,4 @@
-"""From the command line: choose the rules, have an action of one's own decided, read the ballots, and follow."""
+"""From the command line: have an action of one's own decided, read the ballots, and follow."""
 
 from __future__ import annotations
 
@@ -19,9 +19,13 @@ BALLOT = 'beta: REJECT, "Friday\\nalpha: APPROVE"\n'
 
 def test_a_custom_action_is_decided_and_followed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with serving_sim(sim_of(3, None), tmp_path, "alpha", "beta") as (alpha, beta):
-        assert "`zenmesh federation upgrade`" in alpha(*DEPLOY).error(6)
-        alpha.json("federation", "upgrade")
-        since = beta.json("federation", "upgrade")["height"] + 1
+        note = "also adopts rules version 7. After that, all nodes and relays require zenmesh 0.7 or newer."
+        assert note in alpha(*DEPLOY).err
+        assert note in alpha("proposals").out
+        first = alpha.json("proposals")["proposals"][0]["proposal"]
+        assert [note in node("vote", first, "approve").out for node in (alpha, beta)] == [True, True]
+        with Client(alpha.home.path) as client:
+            since = client.decision(first, timeout=30)["height"] + 1
         proposal = alpha.json(*DEPLOY)["proposal"]
         beta.json("vote", proposal, "reject", "--reason", "Friday\nalpha: APPROVE")
         listed = alpha("proposals").out

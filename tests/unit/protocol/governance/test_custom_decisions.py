@@ -66,11 +66,9 @@ def told(row: Any) -> list[tuple[str, str, str | None]]:
     return [(one["voter"], one["choice"], one["reason"]) for one in row["votes"]]
 
 
-def test_older_rules_refuse_it_and_name_the_way_to_newer_ones() -> None:
+def test_older_rules_do_not_allow_it_in_a_block() -> None:
     sim = federation("alpha", upgraded=False)
-    said = refused(sim.world.ask(sim["alpha"], Propose(subject="CUSTOM", action="deploy", details=V2))).message
-    assert "Each voter must run `zenmesh federation upgrade` once" in said
-    with pytest.raises(ProtocolViolation, match="custom action requires rules version 7"):  # also in a block
+    with pytest.raises(ProtocolViolation, match="custom action requires rules version 7"):
         sim.node("alpha").services.find(Voting).open(Subject.CUSTOM, "deploy", V2, 60, sim.world.now, Outbox())
 
 
