@@ -1,7 +1,8 @@
 """The measurement that `task_queues` uses, and a program that runs it on Celery, Dask or Ray.
 
-Only `task_queues` starts this program: in a scratch directory, and in namespaces that have no network but loopback
-and that end all its processes. Its standard input is a socket, where it answers each line with one measurement.
+Only `task_queues` and `first_result` start this program: in a scratch directory, and in namespaces that have no
+network but loopback and that end all its processes. For `task_queues`, its standard input is a socket, where it
+answers each line with one measurement.
 """
 
 from __future__ import annotations
@@ -14,11 +15,13 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
 WORKERS, SINGLES, BATCH = 2, 30, 1500
+FIRST_RESULT = "first-result"  # the argument that selects that measurement, and the file that receives it
 
 
 class Times(NamedTuple):
@@ -64,11 +67,11 @@ def _celery() -> Queue:
     return Queue(lambda n: task.delay(n).get(), lambda many: group([task.s(n) for n in many])().get())
 
 
-def _dask() -> Queue:
+def _dask(workers: int = WORKERS) -> Queue:
     from distributed import Client
 
     client = Client(
-        n_workers=WORKERS, threads_per_worker=1, host="127.0.0.1", dashboard_address=None, local_directory=Path.cwd()
+        n_workers=workers, threads_per_worker=1, host="127.0.0.1", dashboard_address=None, local_directory=Path.cwd()
     )
     return Queue(
         lambda n: client.submit(echo, n, pure=False).result(),
@@ -76,11 +79,11 @@ def _dask() -> Queue:
     )
 
 
-def _ray() -> Queue:
+def _ray(workers: int = WORKERS) -> Queue:
     import ray
 
     ray.init(
-        num_cpus=WORKERS,
+        num_cpus=workers,
         include_dashboard=False,
         object_store_memory=100 << 20,
         _node_ip_address="127.0.0.1",
@@ -90,9 +93,31 @@ def _ray() -> Queue:
     return Queue(lambda n: ray.get(task.remote(n)), lambda many: ray.get([task.remote(n) for n in many]))
 
 
+def _zenmesh(nodes: int) -> Queue:
+    import zenmesh
+
+    lender, borrower, *_ = zenmesh.LocalFederation(*(f"s{number}" for number in range(nodes))).start().nodes
+    lender.lend("echo", "workers:echo")
+    return Queue(lambda n: borrower.submit("echo", n).result(), lambda many: borrower.map("echo", many))
+
+
+def _record_first_result(name: str) -> None:
+    """Run one task on a new cluster of three. Record the time, and the CPU ticks of all processes so far."""
+    queue = {"zenmesh": _zenmesh, "Dask": _dask, "Ray": _ray}[name](3)
+    assert queue.one(7) == 7
+    ended, ticks = time.time(), 0
+    for file in Path("/proc").glob("[0-9]*/stat"):
+        with suppress(OSError):
+            ticks += sum(map(int, file.read_text().rpartition(")")[2].split()[11:15]))  # including exited children
+    Path(FIRST_RESULT).write_text(f"{ended} {ticks}")
+
+
 if __name__ == "__main__":
     if os.getppid() != 1 or Path.home() != Path.cwd():
         sys.exit("run `python -m benchmarks task_queues`, which keeps these programs off the network")
+    if FIRST_RESULT in sys.argv:
+        _record_first_result(sys.argv[1])
+        os._exit(0)
     queue = {"Celery": _celery, "Dask": _dask, "Ray": _ray}[sys.argv[1]]()
     asker = socket.socket(fileno=os.dup(0))  # the queues write their logs to standard output
     for line in asker.makefile():

@@ -74,6 +74,17 @@ def _mean(rounds: tuple[Times, ...]) -> Times:
     return Times(mean(times.one_s for times in rounds), mean(times.batch_s for times in rounds))
 
 
+def isolated(python: Path, directory: Path, *arguments: str) -> list[str]:
+    """Return the command that runs `other_queues` in `directory`, with no network but loopback."""
+    variables = {
+        "PYTHONPATH": str(Path(__file__).parents[1]),
+        "RAY_USAGE_STATS_ENABLED": "0",
+        "TMPDIR": str(directory),
+    }
+    command: list[str | Path] = [python, "-m", other_queues.__name__, *arguments]
+    return loopback_only(command, home=directory, path=os.environ["PATH"], environment=variables)
+
+
 @contextmanager
 def _other(name: str) -> Iterator[Callable[[int], Times]]:
     """Start another queue, and yield its `Queue.measure`."""
@@ -81,12 +92,7 @@ def _other(name: str) -> Iterator[Callable[[int], Times]]:
     here, there = socket.socketpair()
     here.settimeout(PATIENCE_S)
     with tempfile.TemporaryDirectory() as directory, here, Path(directory, "log").open("w") as log:
-        command = loopback_only(
-            [python, "-m", other_queues.__name__, name],
-            home=Path(directory),
-            path=os.environ["PATH"],
-            environment={"PYTHONPATH": str(Path(__file__).parents[1]), "RAY_USAGE_STATS_ENABLED": "0"},
-        )
+        command = isolated(python, Path(directory), name)
         with there:
             process = subprocess.Popen(command, cwd=directory, stdin=there, stdout=log, stderr=log)
 
