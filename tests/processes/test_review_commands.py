@@ -198,7 +198,7 @@ def test_a_chat_sends_no_files_and_its_turn_keeps_its_base_through_a_crash(nodes
     typed(alice, "lend", "small", "--to", "bob", "--works-on", repo, *agent)
     bob.wait_until(lambda _: "small" in [row["type"] for row in bob.call("agents")["offers"]], "the offer")
     with Terminal(bob, repository(tmp_path / "his", {"his.py": ""}), "chat", "--type", "small") as chat:
-        chat.shows("None of your files are sent")
+        chat.shows("None of your files")
         chat.enter("$ test -e begun || { printf '\\0' > data; touch begun; sleep 600; }; echo '# two' >> orders.py")
         wait_for_file(alice, "begun")
         alice.kill()

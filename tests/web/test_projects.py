@@ -120,7 +120,7 @@ def test_a_plan_waits_for_a_change_that_is_sent_back_and_then_accepted(scene: Sc
     bob.open("plans")
     bob.page.get_by_role("link", name="field", exact=True).click()
     expect(bob.step("api").locator(".badge")).to_have_text("in review")
-    expect(bob.step("client")).to_contain_text("waiting for alice")
+    expect(bob.step("client")).to_contain_text("waits for alice")
 
     alice.open("memory")
     alice.page.locator("#banner").get_by_role("link").click()
@@ -191,7 +191,7 @@ def test_plan_graph_shows_dependencies_and_reasons_and_can_be_cancelled(scene: S
     }
     scene.run_plan("größe", steps)
     bob.open("plans/größe")
-    for name, text in {"stopped": "it depends on", "stays": "running", "last": "it is waiting for"}.items():
+    for name, text in {"stopped": "it needs", "stays": "running", "last": "it waits for"}.items():
         expect(bob.step(name)).to_contain_text(text)
     expect(bob.step("fails")).to_contain_text(MARKUP)
     expect(bob.page.locator(".graph .arrow")).to_have_count(5)
