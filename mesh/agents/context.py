@@ -1,4 +1,4 @@
-"""The context of agents: `Host` for all, `PoolContext` for one pool, `AgentContext` for one agent.
+"""The resources that agents use: `Host` per node, `PoolContext` per pool, and `AgentContext` per agent.
 
     agents/NAME/                   the agent's directories (`workspaces/workspace.py`)
     agents/NAME.log
@@ -115,7 +115,8 @@ class Host:
     def clean_up(self, recovering: Container[str] = ()) -> None:
         """Remove the files that tasks left before the node restarted, including those of removed pools. This blocks.
 
-        The agents in `recovering` save the work of an interrupted run themselves.
+        Agents listed in `recovering` are skipped if they have an interrupted run, because they save that run's work
+        themselves.
         """
         self.workspaces.load()
         self.images.load()
@@ -258,7 +259,7 @@ class AgentContext:
         self.setup = replace(self.setup, image=root)
 
     def leave_image(self) -> None:
-        """Start all later processes on the lender's system, without any project settings."""
+        """Stop using the project's image and settings, so that new processes run on the lender's system."""
         self.host.images.release(self.name)
         self.setup = self.shared.setup
 

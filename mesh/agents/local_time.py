@@ -19,7 +19,7 @@ def local_time(now_s: int) -> LocalTime:
 
 
 def _shift(seconds: range) -> tuple[int, int]:
-    """Return the first second in the range with the same UTC offset as the last second, and that offset."""
+    """Return the second within `seconds` at which the UTC offset changes, and the new offset."""
     offset_s = _offset_s(seconds[-1])
     return seconds[bisect_left(seconds, True, key=lambda at_s: _offset_s(at_s) == offset_s)], offset_s
 

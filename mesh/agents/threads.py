@@ -18,7 +18,7 @@ _limiter: ContextVar[trio.CapacityLimiter | None] = ContextVar("limiter", defaul
 
 
 async def in_thread(work: Callable[..., Result], *arguments: object) -> Result:
-    """Run slow file operations in a thread. On cancellation, as when the node exits, the thread is abandoned."""
+    """Run a slow file operation in a thread. If cancelled, for example at shutdown, the thread is abandoned."""
     call, limiter = partial(work, *arguments), _limiter.get()
     return await trio.to_thread.run_sync(call, abandon_on_cancel=True, limiter=limiter)  # type: ignore[call-arg]
 

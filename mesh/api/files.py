@@ -5,7 +5,7 @@
     POST /v1/files/get       a name                 →  the chunk
 
 `missing-ahead` and `put-ahead` let a local client upload speculatively, before it knows that it will send a task.
-Like fetched chunks, theirs have no owner, so any deletion also removes them.
+Like chunks fetched from peers, chunks uploaded this way have no owner, so any deletion also removes them.
 
 Clients read and write directories themselves (`zenmesh.files`): the node may run as another user.
 """

@@ -1,4 +1,4 @@
-"""The tables of the control API: paths to operations, and failures to HTTP status codes.
+"""Routing for the control API: maps paths to operations, and failures to HTTP status codes.
 
     POST /v1/<operation>   JSON object of the operation's fields  →  {"ok": true, "result": {…}}
     GET  /v1/<operation>   read-only operations, without fields       {"ok": false, "error": {kind, code, message, …}}

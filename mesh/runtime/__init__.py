@@ -1,1 +1,1 @@
-"""Runs the pure node on real sockets, disks and clocks. This is the only package that uses libp2p."""
+"""Runs the node's pure state machine on real sockets, disks and clocks. Only this package uses libp2p."""

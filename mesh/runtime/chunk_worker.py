@@ -40,7 +40,7 @@ _RECENT = 8  # how many recently served directories have their chunk lists cache
 
 
 class ChunkWorker:
-    """Executes the node's chunk store orders in a few threads. Unreferenced chunks may use up to `room` bytes."""
+    """Executes the node's chunk store orders in a thread pool. Unreferenced chunks may use up to `room` bytes."""
 
     def __init__(
         self, store: ChunkStore, report: Callable[[msgspec.Struct], None], idle_s: float = IDLE_S, room: int = 0

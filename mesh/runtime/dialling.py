@@ -47,7 +47,10 @@ _turn: ContextVar[trio.Lock | None] = ContextVar("turn", default=None)  # shared
 
 
 async def overlapping(attempts: Iterable[Callable[[], Awaitable[bool]]], pause: float = STAGGER_S) -> bool:
-    """Start `attempts` at most `pause` apart. The first success cancels the others. Return True if one succeeded."""
+    """Run `attempts` concurrently, starting each when the previous one fails or `pause` seconds have passed.
+
+    The first attempt to succeed cancels the others. Return True if one succeeded.
+    """
     turn = _turn.get() or trio.Lock()
     _turn.set(turn)
     async with trio.open_nursery() as nursery:

@@ -63,12 +63,12 @@ class _Answer(msgspec.Struct):
 
 
 class Hook:
-    """Asks the program, and votes as it says.
+    """Runs the voting hook on each proposal, and casts the vote that it returns.
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(hook.run)
-        hook.ask(proposal)                  # at any time; never waits, never raises
-        hook.conclude(proposal_id)          # the same; the proposal is decided, so its program ends
+        hook.ask(proposal)                  # never blocks or raises
+        hook.conclude(proposal_id)          # never blocks or raises; kills the hook of a decided proposal
     """
 
     def __init__(self, config: HookConfig, execute: Execute) -> None:

@@ -1,4 +1,4 @@
-"""Converts the IP addresses in multiaddrs with the C library. multiaddr's own codecs load 1 MB of netaddr."""
+"""multiaddr codecs for IP addresses that use the C library. multiaddr's own codecs import 1 MB of netaddr."""
 
 from __future__ import annotations
 

@@ -72,7 +72,7 @@ _SLOW = frozenset((SaveFile, Settle, Joined))  # the loop waits for these effect
 
 
 class Network(Protocol):
-    """The loop's interface to the network. Sending never raises because of the peer."""
+    """The node loop's interface to the network. A peer's behaviour can never make a send raise."""
 
     async def receive(self) -> NetworkEvent: ...
     def deliver_directly(self, take: Callable[[NetworkEvent], bool]) -> None: ...
@@ -265,7 +265,7 @@ class NodeLoop:
         return None if deadline is None else max(deadline, self._timers_from)
 
     async def _carry_out(self, effects: list[Effect]) -> None:
-        """Execute effects in order, each one only after the records before it are durable."""
+        """Execute effects in order. Each effect waits until all records that precede it are durable."""
         for commit in commits(effects):
             if commit.compact is not None:
                 await self._disk.compact(dict(commit.compact.snapshots))
@@ -333,7 +333,7 @@ class NodeLoop:
                 raise Halted(reason)
 
     def _remember(self, event: InEvent) -> None:
-        """Remember the current links and addresses, for the node that replaces the joiner."""
+        """Track the current links and addresses, so they can be replayed to the node that replaces the joiner."""
         match event:
             case AddressesChanged():
                 self._addresses = event

@@ -4,7 +4,7 @@
         network.dial(peer, ("/ip4/192.0.2.1/tcp/4150",))
         event = await network.receive()           # PeerUp, MessageReceived, GossipReceived, DialFailed, …
 
-Everything that sends is a plain call which returns immediately and never fails because of the peer. A message that
+The methods that send are synchronous, return immediately, and never fail because of the peer. A message that
 cannot be sent is dropped or closes the link, depending on the policy of its lane (send queue), and the node is
 notified by an event. Strict limits apply to every peer until the node trusts it.
 """
@@ -472,9 +472,7 @@ class Libp2pNetwork:
         await first(places, lambda place: swarm._dial_addr_single_attempt(Multiaddr(place), target))
 
     def _lacks(self, peer: PeerId, address: str) -> bool:
-        """Return True if connecting to `address` would add a link to `peer`, or replace a relayed link with a direct
-        one.
-        """
+        """Return True if `peer` has no link, or if its link is relayed and `address` is direct."""
         link = self._links.get(peer)
         return link is None or (link.carried and carrier_of(address) is None)
 

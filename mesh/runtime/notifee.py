@@ -1,4 +1,4 @@
-"""Translates libp2p's connection events for the network, and finds the remote addresses."""
+"""Forwards libp2p's connection events to the network, and extracts each connection's remote address."""
 
 from __future__ import annotations
 

@@ -62,7 +62,7 @@ _SHORT = (Channel.MESH, Channel.PRIORITY)  # the channels whose frames may take 
 
 @dataclass(slots=True)
 class Bucket:
-    """One link's rate limits across all channels: bytes and messages for a non-member, messages for a member."""
+    """One link's rate limits, shared by all its channels. Non-members are limited in bytes as well as messages."""
 
     stranger: Tokens = field(default_factory=lambda: Tokens(burst=STRANGER_BURST, rate=STRANGER_BYTES_S))
     visit: Tokens = field(default_factory=lambda: Tokens(burst=STRANGER_MESSAGES, rate=STRANGER_MESSAGES_S))

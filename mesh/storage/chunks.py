@@ -98,9 +98,7 @@ class ChunkStore:
             self._used = dict.fromkeys(filter(None, map(_name_of, fs.names(directory))), self._opened)
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Pickle the store as a read-only copy that supports only `get`, since only one store may own the
-        directory.
-        """
+        """Pickle the store as a read-only copy that supports only `get`. Only one store may own a directory."""
         return partial(ChunkStore, read_only=True), (self._directory,)
 
     def __contains__(self, name: bytes) -> bool:
@@ -283,7 +281,7 @@ class ChunkStore:
                 raise
 
     def _give_up(self, names: list[bytes]) -> None:
-        """Drop chunks that may not be durable: a failed write or fsync leaves the disk's state unknown."""
+        """Discard chunks after a failed write or fsync, since it is unknown whether they reached the disk."""
         for name in names:
             self._used.pop(name, None)
             handle = self._handles.pop(name, None)

@@ -168,9 +168,7 @@ class _Earlier:
         self._bases = {name: root for name, root in roots.items() if name in chosen or not root.origin}
 
     def _compare(self, entries: Sequence[Entry], *, is_git: bool) -> tuple[list[bytes], dict[bytes, list[Slice]]]:
-        """Return the earlier pages that `entries` replace, and the earlier slices that each of their chunks
-        replaces.
-        """
+        """Return the earlier pages that `entries` replace, and the earlier slices that each chunk replaces."""
         found = {entry.path: place for entry in entries if (place := self._find(entry.path, is_git=is_git))}
         pages = [page for page, _ in Counter(page for page, _ in found.values()).most_common(2)]
         others = [old for page in pages for old in self._page(page).values() if old.path not in found]

@@ -1,4 +1,4 @@
-"""Tracks slow disk syncs. The node blocks on each sync, so a slow disk looks like a network problem."""
+"""Tracks slow disk syncs. The node blocks on each sync, so to its peers a slow disk looks like a network problem."""
 
 from __future__ import annotations
 

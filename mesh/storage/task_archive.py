@@ -103,7 +103,7 @@ _CONDITIONS = {
 
 
 class SqliteArchive:
-    """The archive in one file. One thread may read while another writes."""
+    """The task archive, stored in one SQLite file. One thread may read while another writes."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

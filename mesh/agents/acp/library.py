@@ -14,8 +14,8 @@ from importlib.util import find_spec, module_from_spec
 def import_acp_lean() -> None:
     """Import `acp` with models that have no descriptions, and that build their validators on first use.
 
-    The models inherit their settings from one private class. That must be changed before the package's `__init__`
-    runs, which defines them all.
+    The models inherit their settings from one private base class. Its settings must be changed before the package's
+    `__init__` runs, because `__init__` defines all the models.
     """
     spec = None if "acp" in sys.modules else find_spec("acp")
     if spec is None or spec.loader is None:

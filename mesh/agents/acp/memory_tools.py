@@ -22,7 +22,7 @@ Json = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Tool:
-    """A tool. `run` takes the arguments by name, returns text for the model, and raises ZenmeshError."""
+    """A tool for the model. `run` takes keyword arguments, returns text, and may raise ZenmeshError."""
 
     description: str
     required: Json  # the JSON schema of each argument

@@ -15,7 +15,7 @@ _CHANGING = ("edit", "delete", "move", "execute")
 
 
 def proposed_plan(call: schema.ToolCallUpdate, dialect: Dialect = PLAIN_ACP) -> str | None:
-    """Return the plan that this call proposes: "" if the agent wrote none, None for any other kind of call."""
+    """Return the plan that a tool call proposes, which may be empty, or None if the call is not a plan proposal."""
     if call.kind == "switch_mode":
         plan = call.raw_input.get("plan") if isinstance(call.raw_input, dict) else None
         return plan.strip()[:MAX_PLAN] if isinstance(plan, str) else ""

@@ -51,7 +51,7 @@ class Agent:
         return self.dialect.rewinds
 
     def may(self, ability: Ability) -> bool:
-        """Return False if the preset does not declare this ability, regardless of what the agent advertises."""
+        """Return True if the agent's preset declares this ability. What the agent itself advertises is ignored."""
         return ability in declared_by(self.preset)
 
     def variables(self, model: str) -> dict[str, str]:

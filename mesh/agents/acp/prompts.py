@@ -78,7 +78,7 @@ async def new_session(
     servers: Sequence[McpServer] = (),
     dialect: Dialect = PLAIN_ACP,
 ) -> schema.NewSessionResponse:
-    """Open a session with a preset title, so that the agent does not ask a model to generate one."""
+    """Open a session with a fixed title, so that the agent does not ask a model to generate one."""
     session = await connection.new_session(cwd=work, mcp_servers=[*servers], **dialect.session_meta)
     if can.title is not None:
         with suppress(acp.RequestError):

@@ -16,7 +16,7 @@ _NAME = re.compile(r"[A-Za-z][A-Za-z0-9_.:-]{0,63}")
 
 
 class Form:
-    """An agent's form: a flat JSON schema. Any answer may be free text."""
+    """A form that an agent asks the user to fill in, as a flat JSON schema. Every field accepts free text."""
 
     def __init__(self, message: str, form: Json) -> None:
         self._message = message
@@ -62,7 +62,9 @@ class Form:
         return [(name, texts) for name, texts in given if texts]
 
     def _text(self, field: Json) -> str:
-        """Return a field's question. A form with a single field may use the form's message instead."""
+        """Return the question for a field: its description, its title in a multi-field form, or the form's
+        message.
+        """
         title = field.get("title", "") if len(self._fields) > 1 else ""
         return str(field.get("description") or title or self._message)
 

@@ -1,4 +1,4 @@
-"""The vendor's agent with one open session. The process is reused if the next turn continues the last one."""
+"""An ACP session with a vendor's agent. The agent's process is reused when a turn continues the previous one."""
 
 from __future__ import annotations
 
@@ -148,7 +148,7 @@ class Session:
         return await self.listener.permit(tool_call, options)
 
     async def create_elicitation(self, message: str, mode: object, **meta: Any) -> dict[str, Any]:
-        """Pass the agent's form to the borrower. An agent may also ask without waiting for the answer."""
+        """Pass the agent's form to the borrower, and return the reply. The agent may keep working in the meantime."""
         form = getattr(mode, "requested_schema", None)
         if self.listener is None or form is None or not self.agent.may(Ability.QUESTIONS):
             return {"action": "decline"}

@@ -1,4 +1,4 @@
-"""Turn the updates of an ACP session into task events, and into the answer of the turn."""
+"""Converts the updates of an ACP session into task events and the turn's final answer."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ class Transcript:
             self.warning = "; ".join(filter(None, (self.warning, sentence)))
 
     def emit(self, event: Event) -> None:
-        """Show an event of the dialogue. A plan that is too long for one event is first shown as text lines."""
+        """Emit a dialogue event. A plan that is too long for one event is also shown in full as text lines."""
         if isinstance(event, Question | Plan):
             self._end_line()
             self._new_message = True

@@ -347,7 +347,7 @@ class _Turn:
     # requests from the agent
 
     async def update(self, update: object) -> None:
-        """Handle a session update. When the agent starts a tool call, retry the messages that it refused."""
+        """Handle a session update. When a tool call starts, retry any steering messages that the agent refused."""
         await self._transcript.session_update(update)
         if isinstance(update, schema.ToolCallStart) and self._session.steers and not self._may_steer:
             self._may_steer = True
@@ -419,7 +419,10 @@ class _Turn:
         self._borrower.notify()
 
     def _add_reply(self, reply: Reply | None, text: str) -> None:
-        """Queue `text` as the message for a reply. If `text` is empty, mark the reply as delivered immediately."""
+        """Queue `text` as the message that delivers `reply` to the agent.
+
+        If it is empty, mark `reply` as delivered.
+        """
         words = Message(reply.id if reply else "", text, is_reply=True)
         self._borrower.waiting.insert(0, words)
         if not text:

@@ -32,9 +32,7 @@ class Billing:
         self._cached_share = 0.0
 
     def most(self, upstream: Upstream) -> Usage:
-        """Return the worst-case usage to reserve for a request: its maximum input and output, at the highest
-        price.
-        """
+        """Return the worst-case usage to reserve for a request: maximum input and output, at the top price."""
         if not upstream.most_tokens:
             return NO_USAGE
         prompt, price = upstream.size.prompt, self._prices.of(upstream.model, upstream.tier)
@@ -44,7 +42,7 @@ class Billing:
         return max(priced(fresh, price), written, key=lambda usage: usage.micro_usd)
 
     def cost(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> Usage:
-        """Return the usage of an accepted request. If it was `cut` (interrupted), estimate the unseen output too."""
+        """Return the usage of an accepted request. If it was interrupted (`cut`), unreceived output is estimated."""
         return sum((part for _, part in self.by_model(upstream, meter, took_s, cut=cut)), NO_USAGE)
 
     def by_model(self, upstream: Upstream, meter: Meter, took_s: float, *, cut: bool) -> list[tuple[str, Usage]]:

@@ -29,7 +29,7 @@ _PROXY_SCHEMES = {"http": "http", "https": "https", "socks": "socks5h", "socks5"
 
 @cache
 def client_for(url: str, proxy: str | None = None) -> httpx.AsyncClient:
-    """Return the shared client for a server. By default it uses the proxy for model servers. Raises ValueError."""
+    """Return the shared HTTP client for `url`. `proxy` defaults to `proxy_for(url)`. Raises ValueError."""
     tls = tls_context() if url.startswith("https:") else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     proxy = proxy_for(url) if proxy is None else proxy
     return httpx.AsyncClient(

@@ -140,7 +140,7 @@ class Gateway:
             await trio.sleep(RESTART_S)
 
     def expect(self, run: str, *, comes: bool = True) -> None:
-        """Keep the process running for `run`, until the run is closed or `comes` is set to False."""
+        """Keep the gateway process running for an upcoming `run`. Pass `comes=False` if the run is withdrawn."""
         (self._expected.add if comes and uses_gateway(self._pool) else self._expected.discard)(run)
         self._need_changed.set()
 

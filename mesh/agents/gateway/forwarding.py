@@ -79,7 +79,10 @@ class Forwarded:
 
 
 async def join(near: trio.abc.Stream, far: trio.abc.Stream, unread: bytes) -> None:
-    """Copy in both directions until the host stops sending. `unread` was already received from `near`."""
+    """Relay data between the agent (`near`) and the host (`far`) until the host stops sending.
+
+    `unread` is data that was already received from the agent.
+    """
 
     async def upwards(scope: trio.CancelScope) -> None:
         await _copy(near, far, unread)

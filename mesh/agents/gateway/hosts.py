@@ -62,7 +62,7 @@ class TlsVerificationFailed(Refused):
 
 
 class NotAllowed(Refused):
-    """A request for a host that is not allowed. `lacks` is the entry of `allow_hosts` that would allow it."""
+    """Raised for a host that is not allowed. `lacks` is the `allow_hosts` entry that would allow it."""
 
     def __init__(self, message: str, host: str, port: int) -> None:
         super().__init__(message, 403)
@@ -78,7 +78,7 @@ class Far(NamedTuple):
 
 
 class Proxy:
-    """The proxy of one run. `on_refused` is called once for each refused host that has a well-formed name."""
+    """The HTTP proxy for one run. `on_refused` is called once for each refused host with a well-formed name."""
 
     def __init__(
         self,

@@ -13,7 +13,10 @@ SOCKET = "socket"  # the socket's file name in a run's directory
 
 
 class UpstreamError(msgspec.Struct, frozen=True, kw_only=True):
-    """Why a run could not use its model. The borrower reads `reason`; only the lender reads `words` and `remedy`."""
+    """The reason why a run could not use its model.
+
+    The borrower sees `reason`. Only the lender sees the server's message (`words`) and the `remedy`.
+    """
 
     reason: str
     limit: bool = False  # True if the run reached a spending limit, False if the lender's key or server is at fault
@@ -49,7 +52,10 @@ class PrivateIndex(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):
-    """A run's access rights. It has no model if `api` is empty, and may use every model if `models` is empty."""
+    """What a run may access through the gateway.
+
+    If `api` is empty, the run has no model. If `models` is empty, it may use any model.
+    """
 
     api: str = ""
     url: str = ""

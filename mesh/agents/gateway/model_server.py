@@ -1,4 +1,4 @@
-"""Send a run's requests to the model server, and find out why it refuses one."""
+"""Sends a run's requests to the model server, and diagnoses or works around rejected requests."""
 
 from __future__ import annotations
 

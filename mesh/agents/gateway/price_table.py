@@ -22,7 +22,7 @@ Rates = list[float] | None  # dollars for a million tokens of input, output, cac
 
 
 def use_table(directory: str = "") -> None:
-    """Prefer the table in `directory`, if there is one. Call this before `prices` is imported."""
+    """Use the price table in `directory`, if one is given. Call this before `prices` is imported."""
     if directory and (path := os.path.expanduser(directory)) not in sys.path:
         sys.path.insert(0, path)
 

@@ -1,4 +1,4 @@
-"""The gateway process: one Unix socket for each run, from the node's `Open` to its `Close`."""
+"""The gateway process. It serves one Unix socket per run, between the node's `Open` and `Close` orders."""
 
 from __future__ import annotations
 

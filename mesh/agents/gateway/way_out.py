@@ -134,7 +134,10 @@ async def answering(address: str) -> AsyncIterator[None]:
 
 
 async def secured(stream: trio.abc.Stream, host: str, tls: ssl.SSLContext) -> trio.abc.Stream | str:
-    """Start TLS. If the handshake or the verification of `host` fails, close the stream and return the reason."""
+    """Start TLS on `stream`, and return the TLS stream.
+
+    If the handshake or the verification of `host` fails, close the stream and return the reason as a string.
+    """
     secure = trio.SSLStream(stream, tls, server_hostname=host, https_compatible=True)
     try:
         with trio.fail_after(PROXY_S):

@@ -123,7 +123,7 @@ def _options(order: StartActor) -> dict[str, object]:
 
 
 def _copy_to_node(handle: Any, node: socket.socket) -> None:
-    """Copy the worker's output to the node in whole frames, so that `Lost` can follow at any time."""
+    """Copy the worker's output to the node in whole frames, so that a `Lost` frame can be appended at any time."""
     received = bytearray()
     with node, suppress(OSError):
         try:

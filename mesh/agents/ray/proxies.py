@@ -37,7 +37,7 @@ class GatewayProxy(Gateway):
     async def open(
         self, run: str, directory: Path, *, on_trouble: Callable[[UpstreamError], object], **_: object
     ) -> None:
-        """Have the node open its gateway, and put a socket into `directory`. Raises OSError."""
+        """Ask the node to open its gateway, and create a socket for it in `directory`. Raises OSError."""
         scope = trio.CancelScope()
         self._open[run] = scope, on_trouble
         try:

@@ -1,4 +1,7 @@
-"""The process that runs one agent on a Ray worker, with the same runtime as a node. Descriptor 3 is its channel."""
+"""The process that runs one agent on a Ray worker, using the same runtime as a node.
+
+Its channel to the node is file descriptor 3.
+"""
 
 from __future__ import annotations
 

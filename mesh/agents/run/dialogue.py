@@ -373,7 +373,7 @@ class Dialogue:
             self._context.report(progress)
 
     async def _report_progress_later(self) -> None:
-        """Report the latest progress after a delay, so that a silent agent does not show a stale value."""
+        """Report the latest progress after the rate limit's delay, so that the agent's last update is not lost."""
         await trio.sleep_until(self._told_at + PROGRESS_S)
         self._report_progress()
 

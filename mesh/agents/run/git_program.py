@@ -154,7 +154,7 @@ def _adjust_index(history: Record) -> None:
 
 
 def _import_commits(commits: list[Record], base: str) -> dict[str, str]:
-    """Recreate the commits, and return each one's new ID. An ID stays the same if nothing has changed."""
+    """Recreate `commits`, and map each old commit ID to the new one. Unchanged commits keep their IDs."""
     marks: dict[str, str] = {}
     base_tree = _git("rev-parse", f"{base}^{{tree}}")
 

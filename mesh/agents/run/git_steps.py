@@ -106,7 +106,7 @@ class GitSteps:
         self._collected, self._repository = last._collected, last._repository
 
     async def collect(self) -> None:
-        """Update the git data for `pack_changes`. The agent may still be running. Never raises."""
+        """Update the git data that `pack_changes` reads. This is safe while the agent runs, and never raises."""
         task = self._context.workspace.task
         async with self._lock:
             # A borrower on an older version neither sends nor fetches git data.

@@ -310,9 +310,7 @@ class LinesAgent:
             await self._drain(dialogue)
 
     async def _serve_behind_services(self, dialogue: Dialogue, run: Run, value: bytes) -> None:
-        """Give the process its only run without waiting for `ready`, so that limits apply while the services
-        start.
-        """
+        """Send the process its only run before it is ready, so that limits apply while the services start."""
         dialogue.say("start", resume=run.resumed, agent=self.context.name)
         await self._give(run, dialogue, value)
         if dialogue.ready is None and dialogue.ended and dialogue.ended.status == script.FAILED:

@@ -6,8 +6,8 @@
         run.live.write("stdout", data)         # output, in pieces of any size
     run.live.emit(Wait(what="model"))          # any typed event
 
-A command with an outcome can also be shown as a tool call: emit `ToolStart`, then `ToolEnd` with the same `call`. The
-cost needs no call: the borrower derives that event from the usage that it records.
+A command with an outcome can also be shown as a tool call: emit `ToolStart`, then `ToolEnd` with the same `call`.
+Cost events are not emitted here, because the borrower derives them from the usage that it records.
 """
 
 from __future__ import annotations

@@ -320,7 +320,7 @@ class Run:
                 self.cannot_begin(error)
 
     async def open(self) -> bool:
-        """Prepare everything that the agent needs. Return False, with the outcome set, if the run cannot start."""
+        """Prepare everything that the agent needs. If the run cannot start, set its outcome and return False."""
         order, context = self.order, self._context
         context.workspace.owner = order.owner
         if self.talk.refusal:
@@ -470,7 +470,7 @@ class Run:
         return order
 
     async def _receive(self) -> Start:
-        """Fill the directories from the borrower's files and the cache, and return which kind of start that is."""
+        """Populate the directories from the borrower's files and the cache. Return FRESH or INTERRUPTED."""
         order = self.order
         await self._files.receive()
         if order.repo and order.files and not await self._git.restore(order.files, order.changes):

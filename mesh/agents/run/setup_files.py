@@ -71,7 +71,7 @@ def unmatched(project: Project, paths: Iterable[bytes]) -> list[str]:
 
 
 def digests(directory: Path, paths: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
-    """Return each of `paths` that is a file or a symlink, with the hash of its contents. This blocks."""
+    """Return (path, content hash) for each of `paths` that is a file or a symlink. This blocks."""
     return [(path, digest) for path, digest, _ in _read_all(directory, paths)]
 
 

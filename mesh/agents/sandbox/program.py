@@ -71,12 +71,12 @@ _FIXED = ("/agent", "/task", "/out", "/home/agent")  # in the order of `View`
 
 
 def keeps_process(pool: Pool) -> bool:
-    """Return True if the pool reuses one process, and its working directory, across tasks."""
+    """Return True if the pool's agents reuse the same process and working directory across tasks."""
     return pool.mode is Mode.LINES and not pool.runs_code
 
 
 def write_shared_files(shared: Path) -> None:
-    """Write the files that sandboxes mount: hosts, accounts, the files of presets, and a link to `zenmesh`."""
+    """Write the files that all sandboxes mount: hosts, accounts, preset settings, and a symlink to `zenmesh`."""
     (shared / "python").mkdir(mode=0o700, parents=True, exist_ok=True)
     texts = {shared / "hosts": f"127.0.0.1 localhost {socket.gethostname()}\n::1 localhost ip6-localhost\n"}
     for name, preset in PRESETS.items():

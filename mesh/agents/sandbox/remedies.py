@@ -46,7 +46,7 @@ def how_to_install(package: str) -> str:
 
 
 def sandbox_remedy(problem: str, root: Path = Path("/"), *, is_installed: bool = True, reloads: bool = True) -> str:
-    """Return advice for fixing `problem`, an error from bubblewrap. Set `reloads` if a node is already running."""
+    """Return advice for fixing the bubblewrap error `problem`. With `reloads`, it ends with `zenmesh reload`."""
     if sys.platform != "linux":
         return (
             "sandboxing is not supported on this system: run the node in a Linux virtual machine, or as a dedicated"

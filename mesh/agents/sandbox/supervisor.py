@@ -240,9 +240,9 @@ class _Sandbox(_Tree):
 
 
 class _Activity:
-    """Detects whether an agent has used CPU time.
+    """Detects whether an agent has used any CPU time.
 
-    CPU clocks count nanoseconds, and are far cheaper to read than /proc.
+    It reads the processes' CPU clocks, which have nanosecond resolution and are far cheaper to read than /proc.
     """
 
     def __init__(self, tree: _Tree) -> None:

@@ -45,7 +45,7 @@ _VENV_HOME = re.compile(r"^home *= *(/.*)$", re.MULTILINE)
 
 @dataclass(slots=True)
 class ToolMounts:
-    """The mounts that tools need in the sandbox. `links` are created there, each with its target."""
+    """The mounts that tools need in the sandbox. `links` maps each symlink to create to its target."""
 
     readable: list[str] = field(default_factory=list)
     links: dict[Path, Path] = field(default_factory=dict)

@@ -41,7 +41,7 @@ Work = Callable[[], Awaitable[object]]
 
 
 class Limit(NamedTuple):
-    """A space limit, shared by all entries that return an equal `Limit`."""
+    """A cache space limit. Entries with equal `Limit` values count against the same limit."""
 
     of: Hashable
     entries: float = math.inf

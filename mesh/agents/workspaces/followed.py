@@ -1,4 +1,4 @@
-"""Provides the files of a pool with `knows` and `follow`: the last fetched commit instead of the working tree."""
+"""Provides the files for a pool with `knows` and `follow`, from the last fetched commit, not the working tree."""
 
 from __future__ import annotations
 

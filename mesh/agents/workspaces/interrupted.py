@@ -1,8 +1,9 @@
-"""The saved state of interrupted tasks, as entries of the cache. Their next attempt on this node resumes from it.
+"""Caches the saved state of interrupted tasks, so that a task's next attempt on this node can resume from it.
 
     AGENT.ATTEMPT/state/  AGENT.ATTEMPT/out/  AGENT.ATTEMPT/owner
 
-Each agent keeps at most one attempt, for an hour. `out` is kept too, since `state` may say that a file is written.
+Each agent keeps at most one attempt, for an hour. `out` is kept along with `state`, because the state may record
+that an output file has already been written.
 """
 
 from __future__ import annotations

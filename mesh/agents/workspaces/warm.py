@@ -1,10 +1,10 @@
-"""The conversations that are *warm*: their agent's process lives on, paused, with its workspace in place.
+"""Tracks *warm* conversations, whose agent process stays paused between turns with its workspace in place.
 
     turn ends ──pause──► files and history are packed ──► warm ──the next turn of this checkpoint──► resumed
                                                             └──anything else──► killed; the workspace is kept
 
-A warm agent is free: the node may give it any task. `run/lines.py` pauses and ends the process. This module lets the
-rest of the node recall it.
+A warm agent is still available: the node may give it any task. `run/lines.py` pauses and stops the process. This
+module lets the rest of the node *recall* a workspace, which makes its agent stop the process and cache the files.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from mesh.agents.workspaces.kept_workspaces import Key
 
 @dataclass(eq=False)
 class Hold:
-    """A workspace that is still in an agent's directories. `wake` notifies that agent of a recall."""
+    """A workspace that a warm agent keeps in its directories. `wake` tells the agent to release it."""
 
     key: Key
     wake: Callable[[], None]

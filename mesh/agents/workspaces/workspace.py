@@ -158,7 +158,7 @@ class Workspace:
         move_out(self.state, installed, self.kept / "home")
 
     def save_baseline(self) -> None:
-        """Record which files are still as the borrower sent them, for the process that resumes the run."""
+        """Record which files are unchanged since the borrower sent them, for the process that resumes the run."""
         if not self._baseline_file.exists():  # if it exists, no process has run since it was saved
             self._baseline_file.write_bytes(self.baseline.dump(self.task))
 
@@ -255,7 +255,10 @@ class Workspace:
             files.restore(state, self._store, self.state)
 
     def receive_to_keep(self, sent: bytes, used: Path | None, was_filtered: bool = False) -> int | None:
-        """Fill `task` with a repository, and write `inventory`. Return its size, or None if it cannot be kept."""
+        """Write a repository to `task`, and its `inventory` for caching.
+
+        Return its size, or None if not cacheable.
+        """
         self.baseline, size = trees.write(sent, self._store, self.task, used, self.inventory, was_filtered)
         return size
 
@@ -311,7 +314,7 @@ class Workspace:
         return files.snapshot(directory, self._store, tell, caps)
 
     def untouched(self) -> Untouched:
-        """Return an empty record of the untouched paths in `task`, which `disk_usage` can fill."""
+        """Return an empty record of the untouched paths in `task`, for `disk_usage` to fill in."""
         return Untouched(self.baseline.stamps, os.fsencode(self.task.name) + b"/")
 
     def disk_usage(self, untouched: Untouched | None = None) -> int:

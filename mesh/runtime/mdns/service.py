@@ -211,9 +211,7 @@ class Mdns:
             self._queue(codec.build_types_response(), link)
 
     def _response(self, link: Link, query: Query | None = None, ttl_s: int = codec.TTL_S) -> bytes | None:
-        """Build this node's response for the interface `link`, or return None if it has no address to announce
-        there.
-        """
+        """Build this node's response for the interface `link`, or return None if it has no address there."""
         advertisement = self._told
         if advertisement is None:
             return None

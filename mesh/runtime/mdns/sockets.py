@@ -44,7 +44,7 @@ _NOT_AVAILABLE = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
 
 @dataclass(frozen=True, slots=True, kw_only=True, order=True)
 class Link:
-    """A network interface for one IP version, on which packets can be sent. `address` is the IPv4 source."""
+    """A network interface on which mDNS can send, for one IP version. `address` is its IPv4 source address."""
 
     index: int
     version: int

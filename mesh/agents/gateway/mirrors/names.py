@@ -65,12 +65,12 @@ def mirrors_in(indexes: Iterable[str]) -> dict[str, str]:
 
 
 def public_hosts(kind: str) -> tuple[str, ...]:
-    """Return the hosts that a task need not reach if its pool has a mirror of this kind. Raises ZenmeshError."""
+    """Return the public hosts that a mirror of this kind replaces. Raises ZenmeshError."""
     return *intercepted_hosts(kind), *_NOT_ASKED.get(kind, ())
 
 
 def replaced_by(indexes: Iterable[str]) -> list[str]:
-    """Return the hosts that a task need not reach if its pool has these `indexes`. Raises ZenmeshError."""
+    """Return the public hosts that the mirrors in `indexes` replace. Raises ZenmeshError."""
     mirrors = (index for index in indexes if index.startswith("go=") or mirrors_in([index]))
     return [host for index in mirrors for host in public_hosts(index.partition("=")[0])]
 

@@ -131,7 +131,7 @@ def _link(file: _File) -> str:
 
 
 def _is_of(file: _File, name: str, version: str) -> bool:
-    """Return True if `file` belongs to this version. 1.2 and 1.2.0 are the same."""
+    """Return True if `file` belongs to `version`, treating versions such as 1.2 and 1.2.0 as equal."""
     own = _ENDING.sub("", file.filename[len(name) + 1 :])
     return len({re.sub(r"(\.0)+\Z", "", one.lower()) for one in (own, version)}) == 1
 

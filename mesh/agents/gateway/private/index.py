@@ -110,9 +110,10 @@ class Index:
         return self.url.copy_with(raw_path=(path + ".metadata" * (file != target) + mark + query).encode())
 
     def note(self, page: httpx.URL, link: str) -> httpx.URL | None:
-        """Allow the token to be sent to a link found on a page, if the link is on this host. Return the link's URL.
+        """Allow the token to be sent to a link that was found on `page`, and return the link's URL.
 
-        A page on another host may only link to URLs under this index's address.
+        Return None if the link is not on this index's host. If the page itself is on another host, the link must also
+        be under this index's URL.
         """
         with suppress(httpx.InvalidURL, ValueError):
             if self.is_here(url := page.join(link)) and (address_of(page) == self.address or self.closeness(url)):

@@ -57,7 +57,10 @@ class Kind(NamedTuple):
 
 
 def _python_pages(path: str) -> Iterator[str]:
-    """Yield the likely names of a file's package. In `a-2b-1.0.tar.gz`, either digit may begin the version."""
+    """Yield the possible package pages for a Python file.
+
+    There may be several, because the version's start can be ambiguous, as in `a-2b-1.0.tar.gz`.
+    """
     if found := _PYTHON_FILE.search(unquote(path)):
         ends = [version.start() for version in re.finditer(r"-v?\d", found[1])]
         for end in [*ends, None][:MAX_NAMES]:

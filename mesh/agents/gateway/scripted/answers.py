@@ -25,7 +25,7 @@ _STOPS = {  # the stop reason for each flaw, in the APIs Messages, Chat, Respons
 
 @dataclass(frozen=True)
 class Say:
-    """Answer with text, which ends the turn. `flaw` is "cut" or "blocked" for an answer that the model stopped."""
+    """A scripted text answer, which ends the turn. `flaw` is "cut" or "blocked" to simulate an aborted answer."""
 
     text: str
     flaw: str = ""
@@ -41,7 +41,7 @@ class Call:
 
 @dataclass(frozen=True)
 class Raw:
-    """Answer with this HTTP response. `parts` is streamed; if it raises ConnectionError, the response is cut off."""
+    """A scripted raw HTTP response. `parts` is streamed, and can raise ConnectionError to truncate the response."""
 
     status: int
     parts: Iterable[bytes] = (b'{"error": {"message": "scripted failure"}}',)
