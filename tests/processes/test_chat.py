@@ -186,7 +186,7 @@ def test_a_conversation_stays_on_its_branch_is_rewound_and_is_committed(bob: Hom
         chat.enter("/rewind")
         chat.shows("❯ 1. a pear")
         chat.press(ENTER)
-        chat.shows("Rewound 1 turn, and restored 1 file")
+        chat.shows("Rewound 1 turn and restored 1 file")
         chat.shows("\n  Rewound the conversation to the end of task")
         assert chat.text.count("› /rewind") == 1
         answer = turn(chat, bob, "$ test ! -e pear")["result"]
