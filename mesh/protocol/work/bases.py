@@ -1,4 +1,4 @@
-"""Tracks the directories recently exchanged with each peer. Only these may be the bases of a delta.
+"""Tracks the directories recently exchanged with each peer, which are the only allowed bases for a delta.
 
 A delta's size, and whether it can be unpacked, leak information about its bases. Sender and receiver therefore use
 only directories that the other side has already seen.
@@ -15,13 +15,14 @@ from wire import cbor
 from wire.ids import PeerId
 
 KEPT = 24  # roots of each kind, for one peer
-USED = 16  # how many of them a sender uses; fewer, because the receiver's list has a slightly different order
+USED = 16  # roots that a sender uses; fewer than KEPT, because the receiver's order differs slightly
 
 
 class _Shared(Struct, frozen=True, array_like=True):
-    """The body of a BASES record, written in snapshots and on clean shutdown.
+    """The body of a BASES record, which lists the delta bases for one peer.
 
-    After a crash, whole chunks are sent.
+    It is written only in snapshots and on clean shutdown. Bases lost in a crash only cause whole chunks to be sent
+    instead of deltas.
     """
 
     peer: PeerId
@@ -29,7 +30,11 @@ class _Shared(Struct, frozen=True, array_like=True):
 
 
 class Bases:
-    """The delta bases for each peer. A user's directories have their own quota, so checkpoints cannot evict them."""
+    """The delta bases for each peer.
+
+    A user's directories and checkpoints are limited separately, so that checkpoints cannot evict the user's
+    directories.
+    """
 
     def __init__(self) -> None:
         self._roots: dict[PeerId, dict[bytes, bool]] = {}  # the newest first, and whether each has an origin
@@ -39,7 +44,7 @@ class Bases:
         self._roots[peer] = {one: roots[one] for one in self.of(peer)}
 
     def of(self, peer: PeerId, most: int = KEPT) -> tuple[bytes, ...]:
-        """Return up to `most` roots of each kind, the newest first."""
+        """Return the delta bases for a peer, newest first: up to `most` roots with an origin, and `most` without."""
         found, counts = [], [0, 0]
         for root, has_origin in self._roots.get(peer, {}).items():
             counts[has_origin] += 1

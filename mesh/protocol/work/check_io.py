@@ -11,11 +11,14 @@ from zenmesh.common.checker import CHECKER as CHECKER
 
 
 class StartChecker(msgspec.Struct, frozen=True, kw_only=True):
-    """Start the built-in pool. Ends with `CheckerStarted`."""
+    """An order to start the built-in pool. It is answered by `CheckerStarted`."""
 
 
 class CheckerStarted(msgspec.Struct, frozen=True, kw_only=True):
-    """The built-in pool has started, or `problem` explains why this machine has no closed sandbox."""
+    """The answer to `StartChecker`.
+
+    If the pool could not start, `problem` explains why no closed sandbox is available.
+    """
 
     problem: str = ""
 
@@ -26,16 +29,19 @@ class Size(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
     files: int = 0
     added: int = 0  # lines
     removed: int = 0
-    added_to_tests: int = 0  # a part of `added`
-    test_files: int = 0  # tests and their settings: a part of `files`
-    deleted_tests: int = 0  # a part of `test_files`
-    tests: tuple[str, ...] = ()  # the first few of their paths
-    unreadable_files: int = 0  # a part of `files`: a reader cannot judge them by their diff
-    unreadable: tuple[str, ...] = ()  # a description of each of the first few
+    added_to_tests: int = 0  # included in `added`
+    test_files: int = 0  # tests and test configuration; included in `files`
+    deleted_tests: int = 0  # included in `test_files`
+    tests: tuple[str, ...] = ()  # the paths of the first few test files
+    unreadable_files: int = 0  # files that cannot be reviewed from their diff; included in `files`
+    unreadable: tuple[str, ...] = ()  # descriptions of the first few unreadable files
 
 
 class MeasureResult(msgspec.Struct, frozen=True, kw_only=True):
-    """Compare a result with the changes `start` of the files `sent`. Ends with `ResultMeasured`."""
+    """An order to measure how a result differs from its starting point. It is answered by `ResultMeasured`.
+
+    The starting point is the files `sent` with the changes `start` applied.
+    """
 
     task: str  # the task that compares the results
     attempt: str
@@ -46,7 +52,10 @@ class MeasureResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ResultMeasured(msgspec.Struct, frozen=True, kw_only=True):
-    """The size of a result and the changes to check, or an error. A second root omits any changes to tests."""
+    """The answer to `MeasureResult`: the size of the result and the changes to check, or an error.
+
+    If `changes` has a second root, that root contains the same changes without the changes to tests.
+    """
 
     task: str
     attempt: str

@@ -27,7 +27,7 @@ class Verdict(StrEnum):
 
 
 class Candidate(Struct, array_like=True, kw_only=True):
-    """One result in a comparison. The record outlives the tasks that it refers to."""
+    """One result in a comparison. This record is kept even after the tasks that it refers to are removed."""
 
     task: str
     type: str
@@ -46,15 +46,24 @@ class Candidate(Struct, array_like=True, kw_only=True):
 
     @property
     def rank(self) -> tuple[int, ...]:
-        """The sort key; the lowest wins. Added test lines do not count, but changing only tests ranks lower."""
+        """The candidate's sort key; the lowest wins.
+
+        Smaller changes rank better, not counting lines added to tests. A change that touches only tests ranks below
+        one that also changes other files.
+        """
         size = self.size or Size()
-        needs_own_tests = self.verdict is Verdict.OWN_TESTS if self.check else size.test_files > 0  # or a guess
+        # Without a local check, guess from whether tests were changed.
+        needs_own_tests = self.verdict is Verdict.OWN_TESTS if self.check else size.test_files > 0
         doubts = size.unreadable_files > 0, needs_own_tests, size.deleted_tests > 0, size.files == size.test_files
         return *doubts, size.added + size.removed - size.added_to_tests, size.files, self.usage.micro_usd
 
 
 class Comparison(Struct, array_like=True, kw_only=True):
-    """The state of a comparison. With `best_of`, the task creates its candidates; otherwise they were given."""
+    """The state of a comparison between task results.
+
+    If `best_of` is set, the comparing task starts its own attempts as candidates. Otherwise the candidates are
+    existing tasks that the user specified.
+    """
 
     best_of: Natural = 0
     types: tuple[str, ...] = ()
@@ -74,7 +83,7 @@ class Comparison(Struct, array_like=True, kw_only=True):
 
     @property
     def could_not_check(self) -> bool:
-        """Return True if the check could run on none of the results, probably because the sandbox lacks a tool."""
+        """True if the check could not run on any of the results, probably because the sandbox lacks a tool."""
         verdicts = {one.verdict for one in self.candidates} - {Verdict.UNCHANGED, Verdict.NO_RESULT}
         return verdicts == {Verdict.NOT_RUN}
 

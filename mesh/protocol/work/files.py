@@ -16,7 +16,7 @@ Arrived = Callable[[str, Instant, Outbox], None]
 
 
 class Files(Protocol):
-    """Transfers directories, each named by the root hash of its manifest."""
+    """Transfers directories between nodes. A directory is identified by the root hash of its manifest."""
 
     def fetch(
         self, root: bytes, peer: PeerId, done: Arrived, now: Instant, out: Outbox, limit: int = MAX_SIZE
@@ -25,19 +25,29 @@ class Files(Protocol):
         ...
 
     def offer(self, root: bytes, peer: PeerId) -> None:
-        """Let `peer` fetch the directory, until every such `offer` is withdrawn."""
+        """Allow `peer` to fetch the directory. Offers are counted, and each must be matched by a `withdraw`."""
         ...
 
     def withdraw(self, root: bytes, peer: PeerId, *, arrived: bool = True) -> None:
-        """Withdraw one `offer`. Unless the directory has `arrived`, no later delta may be based on it."""
+        """Undo one `offer`.
+
+        Pass `arrived=False` if the peer may not have received the directory, so that it is not used as the base of a
+        later delta.
+        """
         ...
 
     def size(self, root: bytes) -> int:
-        """Return the size of a directory's files. It is known only inside the `done` callback of `fetch`; else 0."""
+        """Return the total size of a directory's files.
+
+        The size is known only inside the `done` callback of `fetch`. At any other time, the result is 0.
+        """
         ...
 
     def permille(self, root: bytes) -> int:
-        """Estimate how much of a `fetch` is done. Chunks that were here before do not count."""
+        """Estimate the progress of a `fetch` in thousandths.
+
+        Chunks that were already stored locally are not counted.
+        """
         ...
 
     def served(self, root: bytes, peer: PeerId) -> int:
@@ -45,11 +55,14 @@ class Files(Protocol):
         ...
 
     def keep(self, owner: str, roots: Sequence[bytes]) -> None:
-        """Set the directories that `owner` needs. Others may be deleted."""
+        """Set the directories that `owner` needs. A directory that no owner needs may be deleted."""
         ...
 
     def keep_found(self, owner: str, find: Callable[[Instant], Iterable[bytes]]) -> None:
-        """Register `find`, which lists the directories that `owner` needs. If it raises StoreError, all are kept."""
+        """Register `find`, a callback that lists the directories that `owner` needs.
+
+        If the callback raises StoreError, no directories are deleted.
+        """
         ...
 
     def cache_found(self, find: Callable[[], Iterable[bytes]]) -> None:

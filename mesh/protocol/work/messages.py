@@ -16,7 +16,11 @@
       │ LEASE_RENEW, LEASE_RELEASE ──────────► │
       │ ◄────────────────────────  LEASE_STATE │
 
-A party is a node, not a swarm: a backup queen does not inherit tasks and leases. JSON values are sent as text.
+The borrower and the lender are nodes, not swarms. After a takeover, the new queen may act for the leases and runs of
+its predecessor (`mesh.protocol.work.senders`).
+
+JSON values are sent as text.
+
 `EARLIER_FIELDS` is the number of a struct's fields sent to earlier versions (`mesh.protocol.core.sendable`).
 """
 
@@ -65,7 +69,7 @@ MAX_ATTACHED = 25  # per task, in total
 MAX_ATTACHMENT = 20 * 1024 * 1024  # bytes per attachment
 MAX_WAITING_S = 30 * 60  # the total wait for answers on one lease; it does not count against a time limit
 LEASE_TTL = seconds(30)  # a lease ends this long after its last renewal
-MAX_GRANT_AGE = seconds(5)  # a lender ignores a grant with a timeout that arrives this long after its request
+MAX_GRANT_AGE = seconds(5)  # a lender ignores a grant with a timeout if it arrives this long after the request
 MAX_EFFECT_MS = 24 * 3600 * 1000  # the longest timeout of an effect
 CONVERSATION_S = 7 * 24 * 3600  # a lender keeps a conversation this long after its last turn
 # A lender keeps an unfetched result this long, because a laptop may be closed for a holiday.
@@ -149,9 +153,9 @@ class MoveOffer(Struct, frozen=True, array_like=True):
 
 
 class MoveOffers(Struct, frozen=True, array_like=True):
-    """The swarms whose work may move to the sender, and those to which its own may move.
+    """Announces which swarms' work may move to the sender, and to which swarms the sender's own work may move.
 
-    Replaces the last message.
+    Each message replaces the sender's previous one.
     """
 
     EARLIER_FIELDS = 1
@@ -161,8 +165,9 @@ class MoveOffers(Struct, frozen=True, array_like=True):
 
 
 class LeaseRequest(Struct, frozen=True, array_like=True):
-    """Requests up to `count` agents of a type. The answer repeats `correlation`; a repeated request gets the same
-    answer.
+    """Requests up to `count` agents of a type.
+
+    The answer echoes `correlation`. A repeated request receives the same answer.
     """
 
     correlation: Bytes16
@@ -179,7 +184,10 @@ class LeaseRequest(Struct, frozen=True, array_like=True):
 
 
 class Lease(Struct, frozen=True, array_like=True):
-    """A lease of one agent to one borrower. (epoch, counter) is a fencing token: lower values are refused."""
+    """A lease of one agent to one borrower.
+
+    The pair (epoch, counter) is a fencing token: a request with a lower value than the current one is refused.
+    """
 
     id: Bytes16
     agent: Name
@@ -190,8 +198,9 @@ class Lease(Struct, frozen=True, array_like=True):
 
 
 class LeaseGrant(Struct, frozen=True, array_like=True):
-    """Grants leases, possibly fewer or shorter than requested: each lease states its terms. A borrower
-    releases the leases that it does not want.
+    """Grants leases, which may be fewer or shorter than requested.
+
+    Each lease states its own terms. The borrower releases any lease that it does not want.
     """
 
     EARLIER_FIELDS = 2
@@ -202,7 +211,10 @@ class LeaseGrant(Struct, frozen=True, array_like=True):
 
 
 class Window(Struct, frozen=True, array_like=True):
-    """A number of agents for a period, at a cost. The start is relative to sending, so clocks need not agree."""
+    """A time window in which a number of agents is available at a given cost.
+
+    The start is relative to when the message is sent, so the two nodes' clocks do not need to agree.
+    """
 
     starts_in_ms: Annotated[int, Meta(ge=-2 * BOOKING_AHEAD_MS, le=2 * BOOKING_AHEAD_MS)]  # negative: it has begun
     duration_ms: Annotated[int, Meta(ge=1, le=366 * 24 * 3600 * 1000)]
@@ -211,7 +223,7 @@ class Window(Struct, frozen=True, array_like=True):
 
 
 class LeaseRefusal(Struct, frozen=True, array_like=True):
-    """Refuses a request. With `busy`, AGENT_OFFERS follows as soon as an agent is free."""
+    """Refuses a lease request. If `busy` is set, the lender sends AGENT_OFFERS as soon as an agent is free."""
 
     correlation: Bytes16
     busy: bool
@@ -226,7 +238,11 @@ class LeaseRefusal(Struct, frozen=True, array_like=True):
 
 
 class LeaseRenew(Struct, frozen=True, array_like=True):
-    """Renews a lease. `run` is the run that the borrower expects on it; the lender reports it if it is unknown."""
+    """Renews a lease.
+
+    `run` is the run that the borrower expects on the lease. If the lender does not know that run, it reports the run
+    as lost.
+    """
 
     lease: Bytes16
     run: Annotated[str, Meta(max_length=64)] = ""
@@ -254,8 +270,9 @@ class StandbyRequest(Struct, frozen=True, array_like=True):
 
 
 class BookingRequest(Struct, frozen=True, array_like=True):
-    """Asks for the first window that starts at `earliest_ms` or later. With `binding`, the lender books it under `id`
-    if it starts by `latest_ms`.
+    """Asks a lender for its first free time window that starts at `earliest_ms` or later.
+
+    If `binding` is set and the window starts by `latest_ms`, the lender also books it under `id`.
     """
 
     id: Bytes16
@@ -306,13 +323,16 @@ class Bookings(Struct, frozen=True, array_like=True):
 
 
 class BookingRelease(Struct, frozen=True, array_like=True):
-    """Releases bookings. The reply is BOOKINGS, even if the list is empty."""
+    """Releases bookings. The lender always replies with BOOKINGS, even if the list is empty."""
 
     bookings: Annotated[tuple[Bytes16, ...], Meta(max_length=MAX_BOOKINGS)]
 
 
 class Checkpoint(Struct, frozen=True, array_like=True):
-    """The work of a coding agent so far. An attempt ends with one, and the next attempt or turn starts from it."""
+    """A snapshot of a coding agent's work.
+
+    Each attempt ends with one, and the next attempt or turn starts from it.
+    """
 
     # As in `Offer`: no other coding agent can read the history.
     coding_agent: Annotated[str, Meta(min_length=1, max_length=64)]
@@ -326,7 +346,10 @@ class Checkpoint(Struct, frozen=True, array_like=True):
 
 
 class Remark(Struct, frozen=True, array_like=True):
-    """A borrower's steering message to a running coding agent. With `reply`, it answers the question or plan `id`."""
+    """A borrower's steering message to a running coding agent.
+
+    If `reply` is set, the message answers the question or plan whose ID is `id`.
+    """
 
     id: RemarkId
     text: str
@@ -369,7 +392,10 @@ class Choices(Struct, frozen=True, array_like=True):
 
 
 class TaskOrder(Struct, frozen=True, array_like=True):
-    """TASK: starts a run. `run` names this attempt; `key` is the same for all attempts."""
+    """The body of TASK, which starts a run.
+
+    `run` identifies this attempt, while `key` is the same for all attempts.
+    """
 
     lease: Bytes16
     run: Run
@@ -392,14 +418,14 @@ class TaskOrder(Struct, frozen=True, array_like=True):
     max_micro_usd: MicroUsd | None = None  # for this run
     history: bool = False  # `files` has the history of the repository
     takes_checkpoints: bool = False  # the borrower keeps the checkpoints of a coding agent
-    checkpoint: Checkpoint | None = None  # start from this. Its state replaces the one that the lender has
+    checkpoint: Checkpoint | None = None  # the checkpoint to start from; its history replaces the lender's copy
     project: Project | None = None
     choices: Choices | None = None
     remarks: Annotated[tuple[Remark, ...], Meta(max_length=MAX_REMARKS)] = ()  # all steering messages so far
     attached_s: Presence = 0
     after: After | None = None
     works_on: bool = False  # the borrower expects the agent to work on the lender's project
-    # Start from their accepted changes.
+    # The conversations whose accepted changes the agent starts from.
     builds_on: Annotated[tuple[Conversation, ...], Meta(max_length=MAX_BUILDS_ON)] = ()
     allowance: Allowance | None = None  # for the whole run, until TASK_STEER raises it
     personal: Bytes32 | None = None  # root of the borrower's personal files
@@ -411,26 +437,29 @@ class TaskOrder(Struct, frozen=True, array_like=True):
 
     @property
     def options(self) -> AgentOptions:
-        """The options for its coding agent. In the lender's own project, the borrower cannot choose the directory."""
+        """The options for the task's coding agent.
+
+        The starting directory is ignored if the agent works on the lender's own project.
+        """
         packed = self.choices.options if self.choices else b""
         start_in = self.chat.start_in if self.chat and not self.works_on else ""
         return unpack(packed, memory_prefix=self.memory_prefix, start_in=start_in or None)
 
     @property
     def attachments(self) -> list[bytes]:
-        """The roots of all files attached to its prompt and steering messages."""
+        """The root hashes of all files attached to the task's prompt and steering messages."""
         with_prompt = () if self.choices is None else self.choices.attachments
         earlier = () if self.chat is None else self.chat.attachments
         return [*earlier, *with_prompt, *(root for remark in self.remarks for root in remark.attachments)]
 
     @property
     def image(self) -> str:
-        """The image of its project. Empty if it has none."""
+        """The container image that the task's project requires, or "" if it requires none."""
         return self.project.image if self.project else ""
 
     @property
     def brings_files(self) -> bool:
-        """True if the order has files, asks for files, or has commands."""
+        """True if the order is not text-only: it sends files, asks for files back, or has project commands."""
         files = self.files or self.input_files or self.checkpoint or self.attachments or changes_of(self.after)
         return bool(files or self.want_files or self.repo or self.history or self.project or self.personal)
 
@@ -503,7 +532,7 @@ class Proposal(Struct, frozen=True, array_like=True):
 
 
 class TaskResult(Struct, frozen=True, array_like=True):
-    """A run has ended. `lost` means that the agent gave no final answer, so the borrower may try again."""
+    """Reports that a run has ended. If `lost` is set, the agent gave no final answer, and the borrower may retry."""
 
     run: Run
     value: Value | None
@@ -543,7 +572,10 @@ class TaskResult(Struct, frozen=True, array_like=True):
 
 
 class TaskAck(Struct, frozen=True, array_like=True):
-    """Lets the lender drop a result: the borrower has stored it durably, or does not need it."""
+    """Acknowledges a result so that the lender can drop it.
+
+    The borrower has stored it durably, or does not need it.
+    """
 
     run: Run
 
@@ -555,7 +587,7 @@ class TaskCancel(Struct, frozen=True, array_like=True):
 
 
 class TaskSteer(Struct, frozen=True, array_like=True):
-    """Carries all of the task's steering messages so far, in order, or a higher allowance. It is idempotent."""
+    """Sends all of a task's steering messages so far, in order, or raises its allowance. Resending it is harmless."""
 
     run: Run
     remarks: Annotated[tuple[Remark, ...], Meta(max_length=MAX_REMARKS)] = ()
@@ -579,7 +611,10 @@ DECIDED = frozenset(ReviewState) - {ReviewState.WAITING, ReviewState.ACCEPTING}
 
 
 class ReviewDecision(Struct, frozen=True, array_like=True):
-    """A review has ended. Only the first decision counts. The comment of a send-back becomes the next turn."""
+    """Reports the outcome of a review to the borrower, which acts only on the first decision that it receives.
+
+    If the change was sent back, the owner's comment becomes the prompt of the next turn.
+    """
 
     review: Bytes16
     task: Run
@@ -603,7 +638,7 @@ class DeleteCopies(Struct, frozen=True, array_like=True):
 
     request: Bytes16
     tasks: Annotated[tuple[Run, ...], Meta(max_length=MAX_DELETED)]
-    # A task outside any conversation counts as its own.
+    # A task that is not part of a conversation is listed under its own ID.
     conversations: Annotated[tuple[Run, ...], Meta(max_length=MAX_DELETED)]
 
 
@@ -616,8 +651,10 @@ class CopiesDeleted(Struct, frozen=True, array_like=True):
 
 
 class EffectRequest(Struct, frozen=True, array_like=True):
-    """EFFECT: asks permission for the once-only effect `key`, or with `done` reports it as performed. `number`
-    distinguishes a retransmission from a new request.
+    """The body of EFFECT, which asks permission to perform the once-only effect `key`.
+
+    If `done` is set, it instead reports that the effect has been performed. `number` distinguishes a retransmission
+    from a new request.
     """
 
     run: Run
@@ -633,7 +670,10 @@ class EffectRequest(Struct, frozen=True, array_like=True):
 
 
 class EffectAnswer(Struct, frozen=True, array_like=True):
-    """Grants an effect durably, or refuses it. A refusal has a value of `agent_io.Before`."""
+    """Grants or refuses an effect request. A grant is persisted before it is sent.
+
+    In a refusal, `before` is a value of `agent_io.Before` that describes the earlier attempt at the effect.
+    """
 
     run: Run
     key: EffectKey
@@ -653,8 +693,11 @@ class OutputLine(Struct, frozen=True, array_like=True):
 
 
 class TaskOutput(Struct, frozen=True, array_like=True):
-    """All lines that the borrower has not acknowledged. Each start of the run at a lender opens a new `stream`, whose
-    lines count from 0. A gap before `first` means that the lender had to drop lines."""
+    """Carries all of a run's output lines that the borrower has not acknowledged.
+
+    Each time the run starts at a lender, it opens a new `stream` whose lines are numbered from 0. If `first` is
+    higher than the borrower expects, the lender had to drop lines.
+    """
 
     run: Run
     stream: Natural
@@ -671,7 +714,7 @@ class OutputAck(Struct, frozen=True, array_like=True):
 
 
 class TaskCall(Struct, frozen=True, array_like=True):
-    """The agent calls an operation of the borrower's node. A repeated call has the same `number`."""
+    """Forwards an agent's call to an operation on the borrower's node. A retransmission has the same `number`."""
 
     run: Run
     number: Natural
@@ -695,8 +738,8 @@ class CallAnswer(Struct, frozen=True, array_like=True):
 class TaskMoved(Struct, frozen=True, array_like=True):
     """Tells the borrower that a run, or the conversation whose last turn it was, has moved to the sender.
 
-    The highest `epoch` for a run wins. The new lender sends it, because the old one may be offline when the borrower
-    returns.
+    If several such messages arrive for a run, the highest `epoch` wins. The message comes from the new lender,
+    because the old lender may be offline when the borrower reconnects.
     """
 
     permit: SealedPermit

@@ -23,7 +23,7 @@ ByModel = tuple[tuple[str, Usage], ...]
 
 
 class MonthAccount(Struct, frozen=True, array_like=True, order=True):
-    """The key of a total. `swarm` is the other party, or this swarm for its work on its own agents."""
+    """The key of a monthly total. `swarm` is the other swarm involved, or this swarm if it used its own agents."""
 
     month: Natural  # since January of the year 0
     lent: bool
@@ -47,7 +47,10 @@ class _Line(NamedTuple):
 
 
 class MonthlyUsage:
-    """Stores the newest months that have usage. It keeps a fixed number, so a clock jump cannot delete a year."""
+    """Stores usage totals for the most recent months that have any usage.
+
+    Retention is by number of months rather than by age, so a clock that jumps ahead cannot delete the history.
+    """
 
     def __init__(self) -> None:
         self._months: dict[int, dict[MonthAccount, MonthTotal]] = {}
@@ -63,7 +66,11 @@ class MonthlyUsage:
         return sum(self._models(account).values(), NO_USAGE)
 
     def add(self, account: MonthAccount, name: str, more: Usage, by_model: ByModel, out: Outbox) -> None:
-        """Record the usage `more`. It is attributed to an unknown model unless `by_model` adds up to it."""
+        """Add the usage `more` to a monthly total.
+
+        `by_model` breaks the usage down by model. If it does not add up to `more`, all of the usage is attributed to
+        an unknown model.
+        """
         models, adds_up = self._models(account), sum((part for _, part in by_model), NO_USAGE) == more
         for model, part in by_model if adds_up else ((UNKNOWN, more),):
             key = model if model in models or len(models) < MAX_MODELS else UNKNOWN
@@ -94,7 +101,10 @@ class MonthlyUsage:
 
 
 def month_of(day: int) -> int:
-    """Return the month of a day since 1970. Years begin in March here, which puts each leap day at an end."""
+    """Convert a day number (days since 1970) to a month number (months since January of the year 0).
+
+    The calculation counts years from March, so that each leap day falls at the end of a year.
+    """
     century, quarters = divmod(4 * (day + 719_468) + 3, 146_097)
     year, quarters = divmod(quarters | 3, 1461)
     return 12 * (100 * century + year) + (5 * (quarters // 4) + 2) // 153 + 2

@@ -15,7 +15,7 @@ PLACEHOLDERS = ("{title}", "{message}")
 
 
 class Notify(msgspec.Struct, frozen=True, kw_only=True):
-    """Notify the owner that something has ended or needs attention. This order has no reply.
+    """An order to notify the owner that something has ended or needs attention. It has no reply.
 
     `title` and `message` become a program's arguments, and a desktop may interpret them as markup. They therefore
     begin with text written by zenmesh, and contain no text from another swarm or an agent, except validated names.
@@ -26,9 +26,10 @@ class Notify(msgspec.Struct, frozen=True, kw_only=True):
     document: bytes  # JSON text for the program's standard input
 
     def arguments(self, command: Sequence[str]) -> list[str]:
-        """Substitute arguments that are exactly a placeholder.
+        """Return `command` with its placeholders replaced by the title and the message.
 
-        Substrings are left alone: they may be in a shell script.
+        Only an argument that is exactly a placeholder is replaced. A placeholder inside a longer argument is left
+        alone, because that argument may be a shell script.
         """
         texts = dict(zip(PLACEHOLDERS, (self.title, self.message), strict=True))
         return [texts.get(word, word) for word in command]
@@ -41,7 +42,7 @@ class NotifyConfigured(msgspec.Struct, frozen=True):
 
 
 def notification(event: Occasion, title: str, message: str, details: Mapping[str, object]) -> Notify:
-    """Return the order for an event. `details` is the row of its task, plan or review."""
+    """Build the `Notify` order for an event. `details` is the API result row of the event's task, plan or review."""
     title, message = clean(f"zenmesh: {title}"), clean(message)
     document = msgspec.json.encode({**details, "event": event, "title": title, "message": message}, enc_hook=plain)
     return Notify(title=title, message=message, document=document)

@@ -1,4 +1,7 @@
-"""Encodes an agent's options as a map of those that are set, so that a new option changes no record layout."""
+"""Encodes an agent's options as a map of only those that are set.
+
+Adding a new option therefore does not change the layout of any record or message.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ Packed = Annotated[bytes, Meta(max_length=MAX_PACKED)]
 
 
 def pack(options: AgentOptions) -> bytes:
-    """Encode the options that are set, except for `UNPACKED`. Empty if there are none."""
+    """Encode the options that are set, except those in `UNPACKED`. Return empty bytes if there are none."""
     chosen = {}
     for name in NAMES:
         value = getattr(options, name)

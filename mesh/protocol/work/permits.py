@@ -3,8 +3,9 @@
 A permit is passed along with its run from lender to lender. The source and the destination of a move both check it,
 so the borrower does not need to be online.
 
-A node that is asked to accept a run sees the permit even if it refuses. The permit therefore contains the hash of a
-secret token, which is sent only in TASK and MOVE_HANDOFF. Presenting it proves that a lender handed the run over.
+A node that is asked to accept a run sees the permit even if it refuses, so holding a permit proves nothing. The
+permit therefore contains the hash of a secret token, which is sent only in TASK and MOVE_HANDOFF. Presenting the
+token proves that a node was actually given the run.
 """
 
 from __future__ import annotations
@@ -90,7 +91,10 @@ def permit_for(
 def with_permit(
     context: Context, order: TaskOrder, type_: str, swarms: Sequence[str], budget_milli: int | None, now: Instant
 ) -> TaskOrder:
-    """Sign a complete order. `swarms` lists the names or IDs from `--to`; empty allows any member."""
+    """Return a complete order with a signed permit and a run token added.
+
+    `swarms` lists the names or IDs from `--to`. If it is empty, any member may run the task.
+    """
     ids = tuple(swarm_named(context.chain, name) for name in swarms) or None
     token = blake2b(order.run.encode(), key=_secret(context.me.queen_key), digest_size=32).digest()
     order = msgspec.structs.replace(order, token=token)
@@ -100,7 +104,10 @@ def with_permit(
 
 
 def open_permit(context: Context, sealed: bytes, borrower: PeerId) -> Permit | None:
-    """Return the permit if `borrower` signed it, else None. No peer is penalized: lenders only forward permits."""
+    """Return the permit if `borrower` signed it, otherwise None.
+
+    An invalid permit is not held against the sender, because lenders only forward permits.
+    """
     try:
         return read_permit(sealed, context.federation, _keys_of(context, borrower), context.verify)
     except RemoteError:
@@ -116,7 +123,11 @@ def read_permit(sealed: bytes, federation: bytes, signers: Sequence[bytes], veri
 
 
 def shown_by(context: Context, peer: PeerId, moved: TaskMoved) -> Permit | None:
-    """Return the permit of a TASK_MOVED if this node signed it, it admits the sender, and the token matches."""
+    """Validate a TASK_MOVED message, and return its permit or None.
+
+    The permit must be signed by this node and allow the sender's swarm, and the message must contain the matching
+    token.
+    """
     permit = open_permit(context, moved.permit, context.me.peer)
     if permit is None or not permit.is_token(moved.token):
         return None
@@ -125,7 +136,10 @@ def shown_by(context: Context, peer: PeerId, moved: TaskMoved) -> Permit | None:
 
 @lru_cache(maxsize=1)
 def _secret(key: SigningKey) -> bytes:
-    """Return the key for run tokens: a signature that is never sent, so that nobody else can compute a token."""
+    """Return the secret key from which run tokens are derived.
+
+    The key is a signature by this node that is never sent, so no other node can compute a token.
+    """
     return key.sign(_TOKEN_DOMAIN)
 
 
@@ -150,7 +164,10 @@ def _digest(order: TaskOrder) -> bytes:
 
 
 def _signed_choices(choices: Choices) -> list[object]:
-    """Return the fields that a permit covers. Without packed options, older nodes compute the same digest."""
+    """Return the fields of `choices` that a permit's digest covers.
+
+    Packed options are included only if present, so that older nodes compute the same digest for tasks without them.
+    """
     signed: list[object] = [choices.model, choices.effort, choices.plan, choices.attachments]
     if choices.options:
         signed.append(choices.options)

@@ -10,9 +10,10 @@ SHOWN = 8  # the characters of a lease ID that `zenmesh leases` shows
 
 
 def lease_priority(chain: Chain, lease: bytes, requested: int = 1) -> Priority | None:
-    """Return a lease's decided priority, or else its `requested` one, an index into `PRIORITIES`, unless normal.
+    """Return the priority that the queens decided for a lease, falling back to the `requested` priority.
 
-    The decision may specify the full ID or the displayed prefix.
+    `requested` is an index into `PRIORITIES`. The result is None if there is no decision and the requested priority
+    is normal. A decision may specify either the full lease ID or the prefix that `zenmesh leases` shows.
     """
     decided = chain.standing.priorities
     keys = (("lease", target) for target in (lease.hex(), lease.hex()[:SHOWN]))

@@ -15,7 +15,7 @@ class NotifyReview(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Based(msgspec.Struct, frozen=True):
-    """The files `root` that a change starts from, and the base of its project."""
+    """The starting point of a change: the root hash of its files, and the project's repository and base branch."""
 
     repo: str
     branch: str  # empty: the main branch
@@ -23,7 +23,7 @@ class Based(msgspec.Struct, frozen=True):
 
 
 class CompareBases(msgspec.Struct, frozen=True, kw_only=True):
-    """Find the changes whose base has new commits. Ends with `BasesCompared`."""
+    """An order to find the changes whose base branch has new commits. It is answered by `BasesCompared`."""
 
     request: int
     changes: tuple[Based, ...]
@@ -33,14 +33,14 @@ NO_ANSWER = "?"  # used instead of a commit if git timed out
 
 
 class BasesCompared(msgspec.Struct, frozen=True, kw_only=True):
-    """The current commit of each base that has moved, or `NO_ANSWER` if git timed out."""
+    """The answer to `CompareBases`: the current commit of each base that has moved, or `NO_ANSWER` on a timeout."""
 
     request: int
     moved: dict[Based, str] = {}
 
 
 class MakeBranch(msgspec.Struct, frozen=True, kw_only=True):
-    """Create a branch from an accepted change. Ends with `BranchMade`.
+    """An order to create a branch from an accepted change. It is answered by `BranchMade`.
 
     The order is repeated after a crash. It is idempotent: a review never gets a second branch, regardless of
     `branch`.
@@ -60,7 +60,7 @@ class MakeBranch(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BranchMade(msgspec.Struct, frozen=True, kw_only=True):
-    """The branch is written to disk, unless `error` is set."""
+    """The answer to `MakeBranch`: the branch has been written to disk, unless `error` is set."""
 
     review: str
     branch: str = ""

@@ -1,4 +1,7 @@
-"""A `lines` agent's checkpoint is its saved progress, which is valid only for attempts at the same task."""
+"""Helpers for the checkpoints of agents in `lines` mode.
+
+Such a checkpoint is the agent's saved progress, and is valid only for further attempts at the same task.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,10 @@ LINES_AGENT = "lines:"  # the prefix of `Checkpoint.coding_agent`
 
 
 def lines_agent(version: str) -> str:
-    """Return an agent's name for its checkpoints. As in a move, only the same version can resume from them."""
+    """Return the agent name to store in the checkpoints of a `lines` agent with this version.
+
+    The name includes a hash of the version because, as in a move, only the same version can resume from a checkpoint.
+    """
     return LINES_AGENT + sha256(version.encode()).hex()[:32]
 
 

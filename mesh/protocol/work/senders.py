@@ -1,11 +1,12 @@
 """The allowed senders of each work message.
 
 The connection authenticates the sender, and this table authorises it. A service registers its messages through
-`guarded`, so no handler sees a message from another sender. A refused message is not treated as a fault: it may just
-be late.
+`guarded`, so no handler sees a message from an unauthorised sender. A refused message is not treated as a fault: it
+may just be late.
 
-A queen also inherits whatever its swarm's earlier queens borrowed. The handler then receives the earlier queen as the
-sender, because leases and runs keep their names. A replaced queen is not a borrower at all.
+A queen also inherits whatever its swarm's earlier queens borrowed. For messages about inherited work, the handler
+receives the earlier queen as the sender, because leases and runs stay recorded under that node. A replaced queen is
+no longer accepted as a borrower.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from wire.types import MessageType
 
 
 class Sender(StrEnum):
-    """A party to the request, lease, run or move that a message names."""
+    """The role that a message's sender must have in the request, lease, run or move that the message refers to."""
 
     MEMBER = "any member, for itself"
     BORROWER = "any member but a replaced queen, for itself"
@@ -92,8 +93,8 @@ def guarded(
 ) -> dict[MessageType, Heard]:
     """Wrap each handler in a check of the message's sender.
 
-    `parties` defines how the service recognises each kind of sender. `otherwise` answers messages that fail the
-    check, in cases where an honest sender would resend them forever.
+    `parties` defines how the service recognises each kind of sender. `otherwise` provides handlers for messages that
+    fail the check. They are needed where an honest sender would keep resending a message until it gets an answer.
     """
 
     def guard(kind: MessageType, handle: Handle) -> Handle:

@@ -76,7 +76,7 @@ def work_services(
     archive: TaskArchive | None,
     may_be_replaced: MayBeReplaced = lambda since, now: False,
 ) -> list[Service]:
-    """Return the services for tasks and lending. Tasks may call the operations of `memory`."""
+    """Build all services for tasks and lending. `memory` has the shared memory operations that tasks may call."""
     direct, files = Direct(context), Transfers(context)
     ledger = Ledger(context)
     parts = LenderState(context, direct, files, ledger)

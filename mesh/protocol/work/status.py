@@ -1,4 +1,4 @@
-"""The commands `agents` and `leases`, which show the borrower and the lender together."""
+"""The `agents` and `leases` commands, which show this node's state as both a borrower and a lender."""
 
 from __future__ import annotations
 

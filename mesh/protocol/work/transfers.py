@@ -11,8 +11,9 @@ the path busy. A lost connection therefore wastes few chunks, and a transfer res
 reconnection or restart. Each chunk is checked against its hash before it is stored. Disk access uses orders
 (`mesh.protocol.chunk_io`).
 
-If the two nodes have exchanged directories before (`bases.py`), DELTA replaces the first CHUNK. It contains the root
-and the other new chunks, compressed against those that they replace. After a few edits, nothing else is needed.
+If the two nodes have exchanged directories before (`bases.py`), the sender replies with DELTA instead of the first
+CHUNK. A delta contains the root and the other new chunks, compressed against the chunks that they replace. If only a
+few files were edited, the delta completes the transfer.
 
 A sender serves a peer only what it offered to that peer, no faster than `PACE`.
 """
@@ -63,7 +64,8 @@ SILENCE = seconds(20)  # a missing chunk is requested again after this, while th
 LATE = seconds(2)  # with a known pace: added to the time that all requested chunks should take
 CHECK = seconds(1)  # between two checks of a transfer
 MIN_WINDOW = 2  # chunks in flight: the one arriving, and the next
-# The minimum interval between chunks for one peer. Each needs a request, and 500 a second are allowed.
+# The minimum interval between chunks sent to one peer. Each chunk needs a request, and a peer may send 500 requests a
+# second.
 PACE = seconds(1) // 400
 BURST = seconds(0.1)  # how far a sender may be ahead of its pace
 READS = 2  # concurrent chunk reads per peer
@@ -89,13 +91,13 @@ class _Fetch:
     storing: int = 0
     listing: bool = False  # the disk is being searched for missing chunks
     refused: bool = False  # the source does not have it now; it is asked again at the next check
-    takes_delta: bool = True  # only one: it may need a base that is gone
+    takes_delta: bool = True  # only one delta is accepted, because a delta may need a base that has been deleted
     root_from: PeerId | None = None
 
 
 @dataclass(slots=True)
 class _Source:
-    """Measurements of the path from one peer."""
+    """Latency and throughput measurements for the network path from one peer."""
 
     flying: int = 0  # requested chunks that have not arrived
     owed: int = 0  # like `flying`, plus the abandoned requests: their chunks may still come
@@ -104,13 +106,16 @@ class _Source:
     interval: Instant | None = None  # between two large chunks, smoothed
 
     def window(self) -> int:
-        """Return how many chunks keep the path busy: those in transit, one that arrives, and the next."""
+        """Return how many chunks to keep requested so that the network path stays busy.
+
+        This is the number that fit into one round trip, plus the chunk that is arriving and the next one.
+        """
         if not self.interval or self.shortest is None:
             return MIN_WINDOW
         return min(MAX_CHUNKS, MIN_WINDOW + self.shortest // self.interval)
 
     def silence(self) -> Instant:
-        """Return the time without a chunk after which a request or an answer counts as lost."""
+        """Return how long to wait for a chunk before assuming that the request or its answer was lost."""
         return SILENCE if self.interval is None else min(SILENCE, LATE + 2 * MAX_CHUNKS * self.interval)
 
     def arrived(self, size: int, asked: Instant, now: Instant) -> None:
@@ -334,7 +339,10 @@ class Transfers(Service):
         self._ask(link.peer, now, out)
 
     def _answered(self, link: Link, root: bytes, name: bytes, size: int, now: Instant) -> _Fetch | None:
-        """Count an answer, and return the fetch that waits for it. Raises ProtocolViolation."""
+        """Record the arrival of a requested chunk, and return the fetch that is waiting for it, if any.
+
+        Raises ProtocolViolation if the peer sent a chunk that was never requested.
+        """
         source = self._sources.get(link.peer)
         if source is None or not source.owed:
             if now < link.since + PATIENCE:  # may be a late answer to a request from before our restart
@@ -465,7 +473,7 @@ class Transfers(Service):
         self._serve(link.peer, client, now, out)
 
     def _serve(self, peer: PeerId, client: _Client, now: Instant, out: Outbox) -> None:
-        """Read the requested chunks, at most a little ahead of the pace."""
+        """Read and send a peer's requested chunks, running at most BURST ahead of the rate limit."""
         while client.queue and len(client.reading) < READS:
             if client.paced > now + BURST:
                 again = client.paced - BURST
@@ -487,7 +495,10 @@ class Transfers(Service):
         return any(client is not None and root in client.offered for client in clients)
 
     def _drop_base(self, root: bytes) -> None:
-        """Prevent deltas from leaking the rest of a directory to a peer that lost access partway through a fetch."""
+        """Stop using a directory as a delta base for peers that lost access to it partway through a fetch.
+
+        A later delta could otherwise leak the parts of the directory that those peers never received.
+        """
         for peer, client in self._clients.items():
             if root in client.served and not self._is_offered(root, peer):
                 self._bases.discard(peer, root)

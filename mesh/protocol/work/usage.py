@@ -1,8 +1,8 @@
-"""The ledger of tokens and their cost: what others spent on this node's agents, and what this node spent on theirs.
+"""The ledger of tokens and their cost, both for the agents that this node lends and for those it borrows.
 
-There is one row for each day (UTC), side, swarm and agent type. A row is written whenever it grows, so a restart
-never resets a quota. The lender counts at its gateway; the borrower trusts the lender's reports. Each amount is also
-added to its month's totals, which outlive the rows.
+There is one row for each day (UTC), side (lent or borrowed), swarm and agent type. A row is written whenever it
+grows, so a restart never resets a quota. The lender counts usage at its gateway; the borrower trusts the lender's
+reports. Each amount is also added to its month's totals, which are kept longer than the daily rows.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Account(Struct, frozen=True, array_like=True, order=True):
 
 
 class Spent(Struct, frozen=True, array_like=True):
-    """One row; the body of a USAGE record. The quotas are the pool's at that time, or 0."""
+    """The body of a USAGE record: one ledger row. The quota fields hold the pool's quotas at the time, or 0."""
 
     account: Account
     name: str
@@ -100,7 +100,10 @@ class Ledger(Service):
         return [(RecordKind.USAGE, cbor.encode_struct(row)) for row in self._rows.values()] + self._months.records()
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """Add daily usage missing from the monthly totals, after an upgrade or a crash between the writes."""
+        """At startup, add any daily usage that is missing from the monthly totals.
+
+        Usage can be missing after an upgrade, or after a crash between writing the daily and the monthly record.
+        """
         days = defaultdict[MonthAccount, list[Spent]](list)
         for account, row in self._rows.items():
             if not self._is_duplicate(account):
@@ -119,7 +122,7 @@ class Ledger(Service):
         out: Outbox,
         by_model: ByModel = (),
     ) -> None:
-        """Record tokens that `borrower` spent here."""
+        """Record tokens that `borrower` spent on this node's agents."""
         self._book(self._account(True, borrower, type_, now), borrower, more, quota, out, by_model)
 
     def borrowed(self, lender: PeerId, type_: str, more: Usage, now: Instant, out: Outbox) -> None:
@@ -147,7 +150,7 @@ class Ledger(Service):
         return not account.lent and account.swarm == self._context.me.swarm
 
     def _name(self, swarm: bytes, name: str) -> str:
-        """Return a swarm's name, plus its ID if another swarm has had that name, as after a reinstallation."""
+        """Return a swarm's display name. Its ID is added if another swarm has had that name, as after a reinstall."""
         return f"{name} ({swarm.hex()})" if ambiguity(self._context.chain, name) else name
 
     def _book(

@@ -1,4 +1,4 @@
-"""Exposes the records of all borrower services as one set, so a new service is replicated without extra code."""
+"""Presents the records of all borrower services as one set, so that a new service is replicated automatically."""
 
 from __future__ import annotations
 
@@ -46,7 +46,10 @@ class BorrowedWork:
 
 
 def _reads(service: Service, kind: RecordKind) -> bool:
-    """Return True if the service tries to read a record of this kind. An empty one is never valid."""
+    """Return True if the service handles records of this kind.
+
+    The probe restores an empty record. That is never valid, so a service that handles the kind raises RemoteError.
+    """
     try:
         return service.restore(kind, b"")
     except RemoteError:

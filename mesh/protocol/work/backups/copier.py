@@ -42,9 +42,9 @@ MayBeReplaced = Callable[[Instant, Instant], bool]  # see `QuorumContact`
 @dataclass(slots=True)
 class _Backup:
     not_after_ms: int
-    behind_since: Instant | None  # no later than the time of the first record that it is missing
+    behind_since: Instant | None  # at or before the time of the first record that the backup is missing
     away_since: Instant | None  # when it disconnected
-    newest_task: int  # it has no task of this node with a higher number
+    newest_task: int  # the highest task number that the backup can have received
     confirmed: int | None = None  # the position of its last record; None until it has a snapshot
     stream: Stream | None = None
     sent: tuple[int, Instant] = (0, 0)  # the position and send time of the parcel in flight
@@ -108,7 +108,11 @@ class Copier(Service):
             backup.away_since = now
 
     def stop(self, now: Instant, out: Outbox) -> None:
-        """Answer the waiting clients. Send the held messages only if no backup could be missing their records."""
+        """Send all held replies, so that no client is left waiting.
+
+        Held messages to lenders are sent only if this node has no backups. A backup might not have stored the records
+        that those messages depend on.
+        """
         self._held.hold_messages(self._position)
         self._held.release(-1 if self._backups else self._position, now + PATIENCE, out)
         self._held.holds = bool(self._backups)
@@ -150,7 +154,7 @@ class Copier(Service):
             backup.behind_since = None if backup.confirmed == self._position else sent
 
     def _on_removed(self, notice: TasksRemoved, now: Instant, out: Outbox) -> None:
-        """Replace the records that may quote the removed tasks."""
+        """Send each backup a new snapshot, because its current records may contain text from the removed tasks."""
         for backup in self._backups.values():
             if backup.stream is not None:
                 backup.stream.start_over()
@@ -166,7 +170,7 @@ class Copier(Service):
         return backup.not_after_ms > self._context.chain_ms(now)
 
     def _safe(self, now: Instant) -> int:
-        """Return the highest position that every awaited backup has confirmed."""
+        """Return the highest record position confirmed by all of the backups that the queen is waiting for."""
         awaited = (one.confirmed for one in self._backups.values() if self._is_awaited(one, now))
         return min((-1 if position is None else position for position in awaited), default=self._position)
 
@@ -218,4 +222,4 @@ class Copier(Service):
 
 
 def _wake(now: Instant, out: Outbox) -> None:
-    """Do nothing: `end_step` follows."""
+    """Do nothing. The timer exists only to trigger a step, so that `end_step` runs."""

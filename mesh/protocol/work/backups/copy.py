@@ -1,10 +1,10 @@
 """A backup's copy of its queen's work.
 
-Ended tasks and effects are written to the backup's own store, because there are many and nothing acts on them. All
-other records are kept here, and no service reads them until the backup takes over.
+Ended tasks and effects are written to the backup's own task store, because there are many and nothing acts on them.
+All other records are kept by `Copy`, and no service reads them until the backup takes over.
 
-Each snapshot starts a new generation of COPIED records. A generation takes effect only with its last record, so a
-crash while it is being written leaves the previous one intact.
+Each snapshot starts a new generation of COPIED records. A generation takes effect only when its last record is
+written, so a crash in the middle of a snapshot leaves the previous generation intact.
 """
 
 from __future__ import annotations
@@ -116,7 +116,10 @@ class Copy(Service):
         self._write(self._next.number + 1, [*records, (COMPLETE, b"")], out)
 
     def drop(self, ids: Iterable[str], out: Outbox) -> list[bytes]:
-        """Forget these tasks, and return their directories. A compaction erases their records."""
+        """Drop these tasks from the copy, and return the root hashes of their directories.
+
+        The tasks' records remain on disk until the next compaction.
+        """
         found = {id_: self._now.tasks[id_].roots for id_ in ids if id_ in self._now.tasks}
         self._write(self._now.number, [(DROPPED, id_.encode()) for id_ in found], out)
         return [root for roots in found.values() for root in roots]

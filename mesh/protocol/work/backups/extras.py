@@ -56,9 +56,10 @@ class Extras:
         self._tasks = tasks
 
     def take(self, parcel: Parcel, removed: Set[str], missing: Set[bytes], now: Instant, out: Outbox) -> None:
-        """Store a parcel.
+        """Merge a parcel's ended tasks and their effects into this node's store. Raises RemoteError.
 
-        A task with a `missing` directory is deferred to the next connection. Raises RemoteError.
+        Tasks in `removed` are ignored. A task that needs a directory in `missing` is skipped, and is requested again
+        on the next connection.
         """
         tasks = [cbor.decode_as(body, Task, len(body)) for kind, body in parcel.records if kind == RecordKind.TASK]
         effects = [cbor.decode_as(body, Effect) for kind, body in parcel.records if kind == RecordKind.EFFECT]
@@ -77,12 +78,19 @@ class Extras:
         out.notify(TasksHandedOver())
 
     def _is_recent(self, task: Task, now: Instant) -> bool:
-        """Return False if the task, or the request that records its removal, would already have expired here."""
+        """Return True if the task ended within this node's retention period.
+
+        An older task would already have expired on this node, or the deletion request that records its removal would
+        have.
+        """
         days = min(KEEP_DAYS, self._context.config.archive_days)
         return task.ended_ms >= self._context.wall_ms(now) - days * DAY_MS
 
     def _rank(self, extra: Task) -> tuple[bool, bool]:
-        """Sort open tasks last, and running ones last of all, so that ending one never starts work that is done."""
+        """Return a sort key that puts locally open tasks last, with running tasks at the very end.
+
+        Ending a task can start other open tasks. This order avoids starting one that the same parcel reports as done.
+        """
         own = self._store.active(extra.id)
         return own is not None, own is not None and own.state is TaskState.RUNNING
 
@@ -90,9 +98,8 @@ class Extras:
         if (known := self._store.get(extra.id)) is None:
             self._place(extra)
             self._store.keep_copy(extra, now)
-        elif (
-            extra.state is TaskState.CANCELLED and extra.code != Code.PARENT_ENDED
-        ):  # a subtask follows its parent here
+        elif extra.state is TaskState.CANCELLED and extra.code != Code.PARENT_ENDED:
+            # PARENT_ENDED is excluded because such a subtask is cancelled only if its parent also ends on this node.
             self._tasks.terminate(known, TaskState.CANCELLED, Coded(extra.code, extra.error), now, out)
         elif extra.state is TaskState.DONE and (own := self._store.whole(known)) is not None:
             if own.state is not TaskState.DONE:
@@ -102,7 +109,7 @@ class Extras:
                 self._store.save(own, now)
 
     def _place(self, turn: Task) -> None:
-        """If the conversation also continued here, order the turn before this node's own turns."""
+        """Number a transferred turn so that it precedes any turns that this node added to the same conversation."""
         if (before := self._store.get(turn.continues)) is None:
             return
         turns = self._store.search(Search(conversation=turn.conversation), COUNTED_TURNS)
@@ -137,7 +144,10 @@ class Extras:
 
 
 def _count_runs(own: Task, extra: Task) -> None:
-    """Add the task's runs at the old queen, and their usage. The last attempt remains last."""
+    """Add the runs and usage that the old queen recorded (`extra`) to this node's copy of the task (`own`).
+
+    The new runs are inserted before the last attempt of `own`, which must remain last.
+    """
     known = {(one.run, one.lender) for one in own.attempts}
     others = [one for one in extra.attempts if (one.run, one.lender) not in known]
     spent = {one.run: one.usage for one in own.attempts}
@@ -150,7 +160,7 @@ def _count_runs(own: Task, extra: Task) -> None:
                 ours.answered, ours.ended_ms, ours.cause = True, theirs.ended_ms, theirs.cause
                 if all(one.run != theirs.run for one in extra.reserved):
                     own.budget.release(theirs.run)
-    if extra.comparison:  # once it has ended, its usage is that of its attempts
+    if extra.comparison:  # the usage of an ended comparison is the total of its attempts
         own.usage += extra.usage - own.usage
         own.subtask_tokens, own.subtask_micro_usd = extra.subtask_tokens, extra.subtask_micro_usd
     else:

@@ -31,7 +31,10 @@ from zenmesh.codes import Code
 
 
 class TaskTransfer(Service):
-    """Streams ended tasks to the new queen while this node is its predecessor and backup, until none is missing."""
+    """Streams this node's ended tasks to the queen that replaced it, until that queen has them all.
+
+    The transfer runs only while this node is one of the new queen's backups.
+    """
 
     def __init__(self, context: Context, store: TaskStore, files: Files) -> None:
         self._context = context
@@ -75,7 +78,10 @@ class TaskTransfer(Service):
             self._send_next(self._parts, now, out)
 
     def _on_removed(self, notice: TasksRemoved, now: Instant, out: Outbox) -> None:
-        """Make the queen discard the parcel in flight, which may contain a removed task."""
+        """Restart the stream, so that the queen discards the parcel in flight.
+
+        That parcel may contain a removed task.
+        """
         if self.is_under_way:
             self._start_over(now, out)
 
@@ -93,7 +99,11 @@ class TaskTransfer(Service):
             self._send_next(self._parts, now, out)
 
     def _send_next(self, parts: Parts, now: Instant, out: Outbox) -> None:
-        """List all tasks, then send the oldest first: a turn must find the one that it continues."""
+        """Send the next parcel: a page of the task list or, once the list is complete, some of the requested tasks.
+
+        Tasks are sent oldest first, because the receiver needs the previous turn of a conversation to store the next
+        one.
+        """
         self._store.commit(now, out)
         self._listed = {}
         if self._page is not None:

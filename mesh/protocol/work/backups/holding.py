@@ -20,7 +20,7 @@ from wire.ids import PeerId
 from wire.time import Instant
 from wire.types import MessageType
 
-MAX_HELD = 10_000  # messages; any more are dropped, as on a full channel
+MAX_HELD = 10_000  # further messages are dropped, as on a full channel
 
 Message = tuple[PeerId, MessageType, msgspec.Struct]
 
@@ -39,7 +39,7 @@ class ToLenders(Wrapped):
 
     def __init__(self, context: Context, inner: Direct) -> None:
         super().__init__(context, inner)
-        self.holds = False  # this node is a queen with backups
+        self.holds = False  # True if this node is a queen with backups
         self._new: list[Message] = []  # the messages of the current step
         self._messages: deque[tuple[int, Message]] = deque()
         self._replies: deque[_HeldReply] = deque()

@@ -21,19 +21,19 @@ TaskId = Annotated[str, Meta(max_length=32)]
 class Parcel(Struct, frozen=True, array_like=True):
     """A batch of records that a backup stores together.
 
-    `snapshot` applies after `records` and replaces all open work.
+    If `snapshot` is present, it is applied after `records` and replaces the backup's copy of all unfinished work.
     """
 
     records: tuple[Record, ...] = ()
     snapshot: tuple[Record, ...] | None = None
-    listed: Annotated[tuple[tuple[TaskId, Natural], ...], Meta(max_length=MAX_LISTED)] = ()  # with their checksums
+    listed: Annotated[tuple[tuple[TaskId, Natural], ...], Meta(max_length=MAX_LISTED)] = ()  # task IDs and checksums
 
     def all_records(self) -> Iterable[Record]:
         return *self.records, *(self.snapshot or ())
 
 
 class WorkCopy(Struct, frozen=True, array_like=True):
-    """A part of a parcel. The parts of all parcels of a stream are numbered from 0."""
+    """One part of a parcel. Parts are numbered consecutively from 0 across all parcels in a stream."""
 
     stream: Bytes16
     number: Natural
@@ -43,7 +43,10 @@ class WorkCopy(Struct, frozen=True, array_like=True):
 
 
 class WorkCopied(Struct, frozen=True, array_like=True):
-    """Confirms a part. After the last part, the parcel and its directories are on the backup's disk."""
+    """Acknowledges one part of a parcel.
+
+    Acknowledging the last part means that the parcel and its directories are on the backup's disk.
+    """
 
     stream: Bytes16
     number: Natural

@@ -1,7 +1,8 @@
 """The backup's side of replication: stores the queen's parcels and applies its deletions.
 
 A parcel is stored and confirmed only after its directories have arrived, so the copy is always a past state of the
-queen, with all its files. A queen receives the extras of its predecessors in the same way.
+queen, with all its files. After a failover, the new queen uses the same mechanism to receive the tasks that ended at
+earlier queens (see `extras.py`).
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ LOOK_AGAIN = seconds(1)  # while extras are being removed
 
 
 class Remover(Protocol):
-    """See `Removals`."""
+    """The methods of `Removals` that the receiver uses."""
 
     def remove_copies(
         self, ids: Sequence[str], roots: Sequence[bytes], then: Call, now: Instant, out: Outbox
@@ -68,7 +69,7 @@ class _Incoming:
 
 
 class Receiver(Service):
-    """Answers WORK_COPY."""
+    """Handles WORK_COPY messages: reassembles each parcel, fetches its directories and stores it."""
 
     def __init__(
         self,
@@ -89,7 +90,7 @@ class Receiver(Service):
         self._handover = handover
         self._incoming: dict[PeerId, _Incoming] = {}
         self._removed: set[str] = set()  # the parcel in flight may still contain these tasks
-        self._is_quoted = False  # records from before the next snapshot may quote a removed task
+        self._is_quoted = False  # True if records may contain text from a removed task until the next snapshot
         self._erased = b""  # the last completed deletion request
         files.keep_found("parcel", lambda now: [root for one in self._incoming.values() for root in one.roots])
 
@@ -100,7 +101,7 @@ class Receiver(Service):
         self.unlinked(link, now, out)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Discard the extras in flight, because their sender may remove them before it reconnects."""
+        """Discard partly received extras from this peer, which may remove those tasks before it reconnects."""
         if link.peer in self._incoming and self._incoming[link.peer].extras:
             del self._incoming[link.peer]
 
@@ -161,7 +162,11 @@ class Receiver(Service):
         self._files.fetch(root, incoming.sender, partial(self._fetched, incoming, root), now, out)
 
     def _fetched(self, incoming: _Incoming, root: bytes, error: str, now: Instant, out: Outbox) -> None:
-        """Retry a failed fetch, then skip the directory: the queen may not have it, or this disk may be full."""
+        """Handle the result of a directory fetch.
+
+        A failed fetch is retried until a deadline. The directory is then skipped, because the queen may not have it,
+        or this node's disk may be full.
+        """
         if self._incoming.get(incoming.sender) is not incoming:
             return
         is_cut_off = error and not self._context.links.is_established(incoming.sender)
@@ -224,7 +229,11 @@ class Receiver(Service):
         _answer(incoming.sender, incoming.answer, out)
 
     def has_erased(self, peer: PeerId, asked: DeleteCopies, then: Call, now: Instant, out: Outbox) -> bool:
-        """Return True if no copy of the tasks is left here. Otherwise erase them, and call `then` afterwards."""
+        """Return True if this node has no replica of the tasks left to delete.
+
+        Otherwise start erasing the replicas, and call `then` when they are gone. Erasing is postponed while a task
+        transfer is in progress.
+        """
         # The previous queen sent the request to this node.
         inherited = peer == self._context.me.peer and self._has_copy(asked)
         if asked.request == self._erased or not (inherited or self._is_queen(peer)):

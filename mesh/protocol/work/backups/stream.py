@@ -1,8 +1,8 @@
 """The queen's end of a stream of parcels to one backup. Each new connection starts a new stream.
 
-The first parcel contains a snapshot of the borrower's services. Later ones contain the records written since, and a
-new snapshot whenever those exceed the size of the last one. The parcels also list the archive page by page, and carry
-the ended tasks that the backup requests. One part is in flight at a time.
+The first parcel contains a snapshot of the borrower's services. Later parcels contain the records written since then,
+and a new snapshot whenever those records exceed the size of the last snapshot. The parcels also list the archive page
+by page, and carry the ended tasks that the backup requests. Only one part of a parcel is in flight at a time.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ ENDED_AT_ONCE = 20  # requested tasks per parcel; limited because new records wa
 
 
 class Parts:
-    """Sends one parcel at a time, part by part, and offers its directories."""
+    """Sends one parcel at a time, split into parts, and lets the peer fetch the directories that it refers to."""
 
     def __init__(
         self, context: Context, peer: PeerId, store: TaskStore, files: Files, *, extras: bool = False
@@ -60,7 +60,10 @@ class Parts:
         self._send(AGAIN if self._number else FIRST_AGAIN, now, out)
 
     def confirmed(self, answer: WorkCopied, now: Instant, out: Outbox) -> bool:
-        """Send the next part. Return True if the peer has the whole parcel."""
+        """Handle an acknowledgement by sending the next part, if any.
+
+        Return True if the peer has the whole parcel.
+        """
         if answer.number != self._number or not self._unsent:
             return False
         self._number, self._unsent = self._number + 1, self._unsent[PART:]
@@ -105,7 +108,7 @@ class Stream:
 
     @property
     def is_copying(self) -> bool:
-        """True until the backup has all tasks of the archive."""
+        """True until the backup has received every archived task."""
         return self._page is not None or bool(self._wanted) or self._has_ended_tasks
 
     @property
@@ -127,7 +130,7 @@ class Stream:
         self._queue, self._queued, self._room = [], 0, 0
 
     def send_next(self, now: Instant, out: Outbox) -> None:
-        """Begin the next parcel. All changes must be committed."""
+        """Start sending the next parcel. The caller must first commit all changes to the task store."""
         snapshot = self._snapshot() if self._room <= 0 else None
         if snapshot is not None:
             self._room = max(SNAPSHOT_AFTER, sum(len(body) for _, body in snapshot))
@@ -138,7 +141,10 @@ class Stream:
         self._parts.send(parcel, now, out)
 
     def confirmed(self, answer: WorkCopied, now: Instant, out: Outbox) -> bool:
-        """Send the next part. Return True if the backup has the whole parcel."""
+        """Handle an acknowledgement by sending the next part, if any.
+
+        Return True if the backup has the whole parcel.
+        """
         if not self._parts.confirmed(answer, now, out):
             return False
         self._has_ended_tasks = False

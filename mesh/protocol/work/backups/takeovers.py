@@ -2,11 +2,11 @@
 
 - The new queen adopts its copy, and its services begin as at startup: they query the lenders for their runs.
 - The old queen keeps a copy, and cancels its tasks without notifying any lender.
-- A lender resends to the new queen whatever the old one has not acknowledged.
+- A lender resends to the new queen whatever the old queen has not acknowledged.
 
-A lender that is missing the takeover block would report the run as unknown, and a backup would report the task as
-unknown. A connection with a new queen therefore carries no work until the peer has that block. It is then treated as
-a new connection.
+A lender that has not yet received the block with the takeover would report the run as unknown, and a backup would
+report the task as unknown. No work messages are therefore exchanged with a new queen until the peer has that block.
+The connection is then treated as newly established.
 """
 
 from __future__ import annotations
@@ -140,7 +140,7 @@ class Takeovers(Service):
                 self._context.timers.set("unaware", now + ASK_AGAIN, self._look)
 
     def _is_aware(self, peer: PeerId, now: Instant, out: Outbox) -> bool:
-        """Allow work on the connection if the peer has the takeover block."""
+        """Return True if the peer is no longer waiting for the takeover block, and enable work on its connection."""
         link = self._context.links.get(peer)
         if link is not None and link.height < self._unaware[peer]:
             return False

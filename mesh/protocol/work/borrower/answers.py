@@ -49,7 +49,7 @@ class Refused(Exception):
 
 
 def refusable(handle: OnCommand) -> OnCommand:
-    """Answer with a failure if the handler raises Refused, or cannot read the archive."""
+    """Wrap a command handler so that Refused and StoreError exceptions become failure replies."""
 
     def answered(request_id: int, operation: Any, now: Instant, out: Outbox) -> None:
         try:
@@ -106,7 +106,7 @@ class Answers:
         return task.revision + (0 if group is None else group.revision)
 
     def row(self, task: Task, now: Instant, *, results: bool = True, warning: str = "") -> TaskInfo:
-        """Return a task as a row of the API. With `results`, the task must have its output loaded."""
+        """Format a task as an API result row. If `results` is true, the task's output must already be loaded."""
         live = self._store.live(task)
         kept = task.roots if self._store.has_files(task, now) else []
         reason = None if task.ended else self.reason(task)
@@ -209,11 +209,16 @@ class Answers:
         ]
         if not (reason := "; ".join(filter(None, (waits, *again)))):
             return None
-        return Coded(recognise("reason", reason), reason)  # it quotes lenders, whose offers carry no codes
+        # Derived from the text, because lenders' offers carry no codes.
+        return Coded(recognise("reason", reason), reason)
 
 
 def output_of(task: Task) -> bytes:
-    """Return the output of a fully loaded task. A result value becomes one line: its text, or else its JSON."""
+    """Return the output of a fully loaded task.
+
+    If the task returned a value, the output is that value followed by a newline: plain text for a string, JSON for
+    any other type.
+    """
     if not task.exact or task.value is None:
         return task.output or b""
     try:
@@ -292,7 +297,7 @@ def _review_row(review: Review) -> AskedReview:
 
 
 def _of_review(warning: str) -> Coded:
-    """Add a code to a review warning. The owner's node sends only the text."""
+    """Attach a warning code to a review warning. The project owner's node sends only the text, without a code."""
     is_of_check = recognise("warning", warning) == Code.UNCHECKED
     return Coded(Code.UNCHECKED if is_of_check else Code.REVIEW_NOTE, escaped(warning))
 

@@ -12,7 +12,7 @@ LAST = 1 << 32  # the checkpoint number of a final result: above all others
 
 
 class Attempt(Struct, array_like=True, kw_only=True):
-    """One run at one lender. A run that moves gets another entry."""
+    """One run at one lender. A run that migrates to another lender is recorded as a further `Attempt`."""
 
     run: str
     lender: str
@@ -24,7 +24,7 @@ class Attempt(Struct, array_like=True, kw_only=True):
     usage: Usage = NO_USAGE  # the run's total, including at earlier lenders
     answered: bool = False  # its result has been processed
     failed: bool = False  # the agent reported an error, or died
-    checkpoint: Natural = 0  # the number of this attempt's last checkpoint; LAST once its result is here
+    checkpoint: Natural = 0  # the number of this attempt's last checkpoint; LAST once its result has arrived
     unfit: bool = False  # its pool lacks what the project needs
     cause_code: str = ""
 

@@ -1,7 +1,8 @@
 """Uses, renews and ends the leases that this node holds, for its own agents and for those of other nodes.
 
-A lease expires unless it is renewed. The borrower's timeout starts when it sent the last answered renewal, and
-expires 2 s before the lender's. After this node was suspended, it asks the lender before it drops a lease.
+A lease expires unless it is renewed. The borrower measures the timeout from when it sent the last renewal that was
+answered, and gives up 2 s before the lender does. If this node was suspended, it checks with the lender before it
+drops a lease.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ from wire.types import MessageType
 
 RENEW_EVERY = seconds(10)
 LEASE_LOST = LEASE_TTL * 99 // 100 - 2 * SECOND  # measured from the sending of the last answered renewal
-REUSE = seconds(60)  # older leases are not reused, because their age shortens the next task's time
+REUSE = seconds(60)  # older leases are not reused, because too little of their duration remains
 LINGER = seconds(0.025)  # keep a lease this long after its task, if tasks arrive this close together
 SLEPT = RENEW_EVERY + seconds(3)  # a gap this long between renewals means that this node was suspended
 
@@ -119,7 +120,7 @@ class Borrowing(Service):
             self._renew(borrowed, now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Query the lender about all runs, because messages may have been lost while disconnected."""
+        """Ask a reconnected lender about all of its runs, because messages may have been lost in the meantime."""
         self._context.timers.cancel(("lender", link.peer))
         for borrowed in self.leases_of(link.peer):
             self._renew(borrowed, now, out)
@@ -130,10 +131,10 @@ class Borrowing(Service):
             self._await_link(link.peer, now)
 
     def _await_link(self, peer: PeerId, now: Instant) -> None:
-        """Give up the runs at `peer`, unless it reconnects soon."""
+        """Start a timer that treats the runs at `peer` as lost unless it reconnects within the contact window."""
 
         def gone(then: Instant, out: Outbox) -> None:
-            if self.just_woke(then):  # its network may not be up yet
+            if self.just_woke(then):  # this node's network may not be up yet
                 self._await_link(peer, then)
                 return
             for borrowed in self.leases_of(peer):
@@ -179,7 +180,11 @@ class Borrowing(Service):
         return next((borrowed for borrowed in (*held, *spare) if self.fits(borrowed, want)), None)
 
     def fits(self, loan: BorrowedLease, want: Requirements, *, asked: bool = False) -> bool:
-        """Return True if the lease may run a task with these requirements. `asked`: it was granted for this task."""
+        """Return True if the lease may run a task with these requirements.
+
+        `asked` means that the lease was requested for this task, in which case lender preferences are not checked
+        again.
+        """
         if loan.type != want.type or want.lease not in (None, loan.lease.id) or not self._direct.reaches(loan.lender):
             return False
         if not self._offers.allows(want, loan.lender, loan.lease.cost_milli):
@@ -196,7 +201,10 @@ class Borrowing(Service):
         return loan.lender != want.avoid or not others
 
     def ask(self, want: Requirements, now: Instant, out: Outbox) -> bool:
-        """Ask a lender that has a free agent; return False if none has. `Granted` or `Declined` follows."""
+        """Request a lease from a lender that has a free agent. Return False if there is no such lender.
+
+        The outcome arrives later as a `Granted` or `Declined` notice.
+        """
         self.release_spare(now, out)
         if self._ask_booked(want, now, out) or self.requests.ask(want, now, out):
             return True
@@ -233,7 +241,10 @@ class Borrowing(Service):
         loan.step(BorrowedState.BUSY, out, task=task_of(run))
 
     def adopt(self, lease: bytes, lender: PeerId, type_: str, run: str, now: Instant, out: Outbox) -> None:
-        """Track a run at `lender`, and ask for its state. Used after a restart, a broken link or a move."""
+        """Start tracking an existing run at `lender`, and ask the lender for the run's state.
+
+        This is used after a restart, a lost connection or a migration.
+        """
         borrowed = self._leases.get(lease)
         if borrowed is None:
             unknown = Lease(id=lease, agent="-", epoch=0, counter=0, cost_milli=0, duration_s=1)
@@ -289,7 +300,10 @@ class Borrowing(Service):
             self._context.timers.cancel("spare lease")
 
     def release(self, loan: BorrowedLease, now: Instant, out: Outbox, others_wait: bool = False) -> None:
-        """Release a lease. Count its agent as free again, unless other borrowers wait for it."""
+        """Release a lease.
+
+        Unless `others_wait` says that other borrowers are queued, count the agent as free again.
+        """
         self._forget(loan, "released", out)
         self._direct.send(loan.lender, MessageType.LEASE_RELEASE, LeaseRelease(lease=loan.lease.id), now, out)
         if not others_wait:
@@ -321,7 +335,10 @@ class Borrowing(Service):
     # renewing a lease
 
     def just_woke(self, now: Instant) -> bool:
-        """Return True if this node was suspended within the last lease period, as an overdue renewal shows."""
+        """Return True if this node was suspended within the last lease period.
+
+        A suspension is detected from an overdue renewal, and resets the timeouts of all leases.
+        """
         if any(now - borrowed.asked > SLEPT for borrowed in self._leases.values()):
             self._woke = now
             for borrowed in self._leases.values():

@@ -28,7 +28,8 @@ def chat_of(task: Task, checked_tree: str | None, store: TaskStore, now: Instant
     if checks_only or not task.continues or (last := _whole(task.continues, store)) is None:
         return plain
     unheard = list(islice(_unheard(last, store, now), _SEARCHED))[::-1]
-    del unheard[1 : 1 - MAX_UNHEARD]  # the first is the request, and the others mostly say "try again"
+    # Keep the original request and the newest prompts; the rest are mostly "try again".
+    del unheard[1 : 1 - MAX_UNHEARD]
     chat = replace(plain, unheard=tuple(unheard), passed=_passed(last, task, checked_tree))
     size = len(task.input + task.news) + sum(len(cbor.encode_struct(one)) for one in (chat, *task.remarks))
     if size > MAX_VALUE or len(chat.attachments) + len(task.order(0).attachments) > MAX_ATTACHED:
@@ -47,7 +48,10 @@ def _whole(id_: str, store: TaskStore) -> Task | None:
 
 
 def _unheard(task: Task | None, store: TaskStore, now: Instant) -> Iterator[SteeringMessage]:
-    """Yield the prompts that no model has answered, newest first. The adapter drops any that its agent received."""
+    """Yield the earlier prompts that no model has answered, newest first.
+
+    Some of them may have reached the agent anyway. The agent's adapter filters out those duplicates.
+    """
     if task is not None and task.prompt == CHECK and task.check is not None and task.check.exit_status:
         yield SteeringMessage(
             task.id, f"I have run the project's check, and it failed. Its output:\n{task.check.output}"
@@ -59,9 +63,9 @@ def _unheard(task: Task | None, store: TaskStore, now: Instant) -> Iterator[Stee
 
 
 def _passed(last: Task, task: Task, tree: str | None) -> Check | None:
-    """Return the last turn's check if it passed with the same commands.
+    """Return the last turn's check result if it passed and the project's commands have not changed.
 
-    The tree ID may differ, with the files sent.
+    If `tree` is given, it replaces the tree ID in the result, because that ID depends on which files are sent.
     """
     if (check := last.check) is None or check.exit_status or check.tree is None or last.project != task.project:
         return None

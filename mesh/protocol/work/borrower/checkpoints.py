@@ -1,9 +1,10 @@
 """Receives the checkpoints that arrive in the middle of a turn, or after the task has ended.
 
-A late checkpoint must not replace a newer one. So a task accepts a checkpoint only if it comes from the last lender
-of the task's last attempt, and has a higher number than those before it (`Task.takes`). A later turn is another task,
-with its own copy of the checkpoint that it starts from. A late checkpoint updates that copy only before the turn's
-first attempt.
+A late checkpoint must not replace a newer one. A task therefore accepts a checkpoint only if it comes from the last
+lender of the task's last attempt, and has a higher number than the earlier checkpoints (`Turn.takes`).
+
+The next turn is a separate task, with its own copy of the checkpoint that it starts from. A late checkpoint updates
+that copy only if the turn's first attempt has not started.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class Checkpoints:
         self._files = files
         self._store = store
         self._tasks = tasks
-        # by run, and whether it is the run's final checkpoint
+        # The roots being fetched, keyed by run ID and whether the checkpoint is the run's final one.
         self._fetching: dict[tuple[str, bool], list[bytes]] = {}
         files.keep_found("checkpoints", lambda now: [root for roots in self._fetching.values() for root in roots])
 
@@ -46,7 +47,7 @@ class Checkpoints:
         self._take(peer, run, number, checkpoint.roots, keep, None, now, out)
 
     def of_ended(self, peer: PeerId, result: TaskResult, acknowledge: Call, now: Instant, out: Outbox) -> None:
-        """Fetch and save the last checkpoint of a task that was cancelled, or passed its deadline, while it ran."""
+        """Fetch and save the last checkpoint of a task that was cancelled or timed out while it was running."""
         roots = [] if result.checkpoint is None else result.checkpoint.roots
         self._take(peer, result.run, LAST, roots, lambda task: task.turn.keep_work(result), acknowledge, now, out)
 
@@ -81,6 +82,9 @@ class Checkpoints:
             fetch(roots, "", now, out)
 
     def _taker(self, peer: PeerId, run: str, number: int) -> Task | None:
-        """Return the task if it accepts this checkpoint. Reloads it, because it may be archived during a transfer."""
+        """Return the run's task if it accepts this checkpoint, or None.
+
+        The task is looked up on every call, because it may be archived while the checkpoint is being fetched.
+        """
         found = self._store.get(task_of(run))
         return self._store.whole(found) if found is not None and found.turn.takes(peer, run, number) else None

@@ -1,7 +1,7 @@
 """Derives a task from its parent: a next turn, an attempt, a check or a subtask.
 
 `zenmesh.common.settings` defines which settings each kind inherits. No other code copies a setting between tasks. A
-retry is the same task, so `Task.order` gives it the remaining budget.
+retry is not a derived task: it reuses the same task, and `Task.order` gives it the remaining budget.
 """
 
 from __future__ import annotations
@@ -25,9 +25,10 @@ _BLANK = Task(id="", number=0, key="", type="", input=b"", submitted_ms=0)
 
 
 def derive(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
-    """Complete a new task, which has only its own settings, with what it inherits. Raises Refused.
+    """Fill in the settings that a new task inherits from `parent`. Raises Refused.
 
-    `among` is the number of tasks that share the parent's limits.
+    On entry, `task` has only its explicitly specified settings. `among` is the number of tasks that share the
+    parent's limits.
     """
     if kind in TURNS:
         _join_conversation(task, parent)
@@ -45,13 +46,19 @@ def derive(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
 
 
 def derive_replacement(task: Task, last: Task) -> None:
-    """Complete the first turn of a conversation that replaces `last`'s, inheriting its settings and budget."""
+    """Set up the first turn of a new conversation that replaces an old one.
+
+    The turn inherits its settings and budget from `last`, the old conversation's last turn.
+    """
     _inherit(Derived.CHAT, task, last)
     task.budget.count_replaced(last)
 
 
 def charge_to(task: Task, asker: Task, limits: Limits) -> None:
-    """Charge a task at another project to the turn `asker`, without passing on its permissions. Raises Refused."""
+    """Charge a task that is sent to another project to the requesting turn, `asker`. Raises Refused.
+
+    The task does not inherit that turn's permissions.
+    """
     if 0 in (limits.tokens, limits.micro_usd):
         raise Refused(FailureKind.REJECTED, "cannot send a task to another project: this turn has reached its limit")
     task.charged_to, task.max_tokens, task.max_micro_usd = asker.id, limits.tokens, limits.micro_usd
@@ -68,7 +75,7 @@ def _inherit(kind: Derived, task: Task, parent: Task, among: int = 1) -> None:
 
 
 def clear_settings(task: Task) -> None:
-    """Unset all settings of a task, so that `derive` decides each."""
+    """Reset all of a task's settings to their defaults, so that `derive` determines every one of them."""
     for setting in _STORED:
         set_setting(task, setting, get_setting(_BLANK, setting))
 
@@ -88,7 +95,10 @@ def set_setting(task: Task, setting: Setting, value: Any) -> None:
 
 
 def _settings_of(task: Task, kind: Derived) -> dict[str, Any]:
-    """Return the settings that are set. A numeric default is included if it limits the derived task."""
+    """Return the task's settings that differ from their defaults.
+
+    A numeric setting that is an upper bound for the derived task is included even if it has its default value.
+    """
     return {
         setting.name: value
         for setting in _STORED
@@ -115,7 +125,7 @@ def _join_conversation(task: Task, last: Task) -> None:
 
 
 def _check_send_back(last: Task) -> None:
-    """Raise Refused unless a turn that the borrower did not ask for may follow `last`."""
+    """Raise Refused if a project owner's comment may not start another turn after `last`."""
     rules = {
         "the task is a subtask": last.parent,
         f"the task has reached its limit of {last.budget.used_up}": last.budget.used_up,

@@ -53,7 +53,7 @@ class _Watch:
 
 
 class Grants:
-    """Answers the requests for effects, and tracks their holders."""
+    """Answers agents' requests to perform once-only effects, and tracks which run holds each grant."""
 
     def __init__(self, direct: Direct, store: TaskStore, tasks: Tasks) -> None:
         self._direct = direct
@@ -62,11 +62,15 @@ class Grants:
         self._watches: dict[tuple[str, str], _Watch] = {}  # by task key and effect key
 
     def on_request(self, peer: PeerId, task: Task, request: EffectRequest, now: Instant, out: Outbox) -> None:
-        """Handle a request from the task's current run. An agent that does not poll gets no answer while it waits."""
+        """Handle an effect request from the task's current run.
+
+        If another run still holds the grant, an agent that polls is told to wait. An agent that does not poll gets no
+        answer yet.
+        """
         asking = Holder(request.run, request.number, peer, request.timeout_ms, request.sent_ms)
         effect = self._store.effect(task.key, request.key)
         if effect is None:
-            task.lost = 0  # it makes progress, so the task is not the cause of its lost attempts
+            task.lost = 0  # the task is making progress, so it did not cause its lost attempts
             effect = Effect(task_key=task.key, key=request.key, run=request.run, number=request.number, holder=asking)
             self._grant(effect, asking, now, out)
             before = ""
@@ -104,7 +108,11 @@ class Grants:
                 watch.free_by(now if self._direct.knows(peer, Feature.EXCLUSIVE_EFFECTS) else now + STOP_MARGIN)
 
     def _grant(self, effect: Effect, holder: Holder, now: Instant, out: Outbox) -> None:
-        """Store the holder. A repeated request with a timeout is stored too, so its answer waits for the backups."""
+        """Persist `holder` as the holder of the effect's grant.
+
+        A repeated request with a timeout is persisted too. That write holds back the answer until the backups have
+        stored it.
+        """
         effect = replace(effect, holder=holder)
         self._store.save_effect(effect, now, out)
         self._watches.pop((effect.task_key, effect.key), None)
@@ -127,7 +135,7 @@ class Grants:
         return Before.UNCONFIRMED if watch.free_at is None and watch.waited >= MAX_WAIT else Before.RUNNING
 
     def _watch(self, effect: Effect, now: Instant) -> _Watch:
-        """Return the timing of the effect's grant. If there is none, it starts now."""
+        """Return the timing record for the effect's grant, creating one that starts now if necessary."""
         key, watch = (effect.task_key, effect.key), self._watches.get((effect.task_key, effect.key))
         task = self._store.get(task_of((effect.holder or effect).run))
         attempt = None if task is None else task.attempt_of((effect.holder or effect).run)

@@ -45,7 +45,7 @@ class Request:
     sent: Instant
     count: int = 1
     command: int | None = None  # the request ID of the `zenmesh request` command that it serves
-    decision: ProposalId | None = None  # the decision that allocated these agents to this swarm
+    decision: ProposalId | None = None  # the governance decision that allocated these agents to this swarm
     booked: bool = False  # it asks for an agent of an open booking
     context: str = ""
 
@@ -77,7 +77,7 @@ class BorrowedLease:
     asked: Instant  # when the last renewal was sent
     run: str = ""
     held: HeldLease | None = None  # set if the user or the queens requested it: it is kept when idle
-    adopted: bool = False  # after a restart or a move, so its terms are unknown
+    adopted: bool = False  # taken over after a restart or a migration, so its terms are unknown
     in_series: bool = False  # it was requested right after another task had ended
     state: BorrowedState | None = None
     ahead: list[str] = field(default_factory=list)  # runs that wait behind `run` at the lender

@@ -28,7 +28,7 @@ _NOT_FOUND = re.compile(r": (?:([\w.+-]{1,40}): command|\d{1,9}: ([\w.+-]{1,40})
 
 
 class SavedOutput(Struct, frozen=True, array_like=True):
-    """New lines of a task, and the next line of each (run, stream); the body of an OUTPUT record."""
+    """The body of an OUTPUT record: a task's new lines, and the next expected line number for each run and stream."""
 
     task: str
     lines: tuple[Line, ...]
@@ -37,7 +37,7 @@ class SavedOutput(Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class Live:
-    """The live state of a task. Only the lines survive a restart."""
+    """The progress and output of a task that has not ended. Only the output lines survive a restart."""
 
     permille: int = 0
     note: str = ""
@@ -45,7 +45,7 @@ class Live:
     seq: int = 0  # the sequence number of the last line
     question: task_events.Question | task_events.Plan | None = None  # the open question or plan
     question_seq: int = 0
-    in_plan_mode: bool | None = None  # as the last plan, or its approval, shows
+    in_plan_mode: bool | None = None  # inferred from the last plan or plan approval
     heard: set[str] = field(default_factory=set)  # the IDs of the steering messages that have reached the agent
     attached_until: int = 0  # when the client stops counting as attached, as the lender was told
     _lines: OrderedDict[int, Line] = field(default_factory=OrderedDict)  # by seq
@@ -57,7 +57,10 @@ class Live:
     asked: dict[str, str] = field(default_factory=dict, kw_only=True)  # summaries of the agent's questions, by ID
 
     def take(self, output: TaskOutput) -> None:
-        """Add the lines that are new and valid. A lender repeats lines until they are acknowledged."""
+        """Add the valid lines from `output`, skipping duplicates.
+
+        A lender resends lines until they are acknowledged.
+        """
         stream = output.run, output.stream
         if self._next and stream not in self._next:
             self.add_event(Restart())
@@ -72,12 +75,12 @@ class Live:
             del self._next[next(iter(self._next))]
 
     def add_event(self, event: Event | str) -> None:
-        """Add an event of this node, or a notice."""
+        """Add an event that this node generated. A plain string is added as a notice."""
         kind, text = (NOTICE, event) if isinstance(event, str) else encode(event)
         self._add(Line(self.seq + 1, kind, text))
 
     def lines(self) -> tuple[Line, ...]:
-        """Return the stored lines. If older lines were dropped, a notice says so first."""
+        """Return the stored lines, preceded by a notice if older lines were dropped."""
         notice = [Line(self._dropped, NOTICE, "[earlier lines dropped]")] if self._dropped else []
         return *notice, *self._lines.values()
 
@@ -93,9 +96,10 @@ class Live:
         self.in_plan_mode = None  # the task's own record stores the plan mode
 
     def _follow_dialogue(self, line: Line) -> bool:
-        """Track open questions and delivered messages.
+        """Update the open question and the set of delivered steering messages from an event.
 
-        Return False for a message that an earlier attempt reported.
+        Return False if the event is a duplicate: it reports the delivery of a message that an earlier attempt already
+        reported.
         """
         match decode(line.kind, line.text):
             case task_events.Said(id=id_) if id_ in self.heard:
@@ -147,7 +151,7 @@ def plain_lines(lines: Iterable[Line]) -> Iterator[Line]:
 
 
 def event_rows(lines: Iterable[Line]) -> Iterator[results.TaskEvent]:
-    """Convert events to rows of the API."""
+    """Convert events to API result rows."""
     for line in lines:
         if line.kind not in KINDS:
             yield {"seq": line.seq, "kind": line.kind, "text": line.text}

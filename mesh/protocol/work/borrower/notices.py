@@ -31,7 +31,7 @@ class OffersChanged(Struct, frozen=True):
 
 
 class AgentsMayBeFree(Struct, frozen=True):
-    """Waiting tasks may get an agent now, although no offer changed."""
+    """An agent may have become available for waiting tasks, although no offer changed."""
 
 
 class ForecastChanged(Struct, frozen=True):
@@ -51,13 +51,13 @@ class TaskCompares(Struct, frozen=True):
 
 
 class CheckSubmitted(Struct, frozen=True):
-    """The user submitted a trial of a project's commands to the built-in pool, which may not be running yet."""
+    """The user submitted a trial run of a project's commands. The built-in pool that runs it may need starting."""
 
     task: Task
 
 
 class TaskCharged(Struct, frozen=True):
-    """The usage of another task, such as a draft, was added to this one. It may have ended long ago."""
+    """The usage of another task, such as a draft, was charged to `task`, which may have ended long ago."""
 
     task: Task
 
@@ -75,13 +75,13 @@ class TaskAsks(Struct, frozen=True):
 
 
 class PlanEnded(Struct, frozen=True):
-    """The last step of a plan has ended. `summary` is the plan's row in a list."""
+    """The last step of a plan has ended. `summary` is the plan's entry in the plan list."""
 
     summary: results.PlanSummary
 
 
 class Consented(Struct, frozen=True):
-    """The user has answered `text`, a question of this node."""
+    """The user has answered a confirmation question from this node. `text` is the question."""
 
     task: Task
     text: str
@@ -103,14 +103,17 @@ class LeaseLost(Struct, frozen=True):
 
 
 class LeaseMoved(Struct, frozen=True):
-    """The lender reports that the run moved to another node. `Borrowing.adopt` tracks it there."""
+    """The lender reports that a run has migrated to the node `to`.
+
+    Call `Borrowing.adopt` to track it on that node.
+    """
 
     lease: BorrowedLease
     to: PeerId
 
 
 class RunMoved(Struct, frozen=True):
-    """The run of this task has arrived at another lender."""
+    """This task's run has migrated to another lender."""
 
     task: Task
 
@@ -123,7 +126,10 @@ class Attached(Struct, frozen=True):
 
 
 class TasksRemoved(Struct, frozen=True):
-    """The user has removed these tasks. Records that quote them must be rewritten before the next compaction."""
+    """The user has removed these tasks.
+
+    Records that contain text from the tasks must be rewritten before the next compaction.
+    """
 
     tasks: frozenset[str]
 

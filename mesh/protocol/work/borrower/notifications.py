@@ -1,9 +1,11 @@
 """Notifies the node's owner when a turn, plan or review ends, and when an agent or a proposal needs a response.
 
-An agent asks questions only while a client is attached, but a notified user can come back to answer. On a node with a
-notify command, a turn that once had a client therefore stays attached until it ends. The lender limits the wait.
+An agent asks questions only while a client is attached, but a notified user can come back to answer. If the node has
+a notify command, a turn that once had a client therefore counts as attached until it ends. The lender limits how long
+the agent waits for an answer.
 
-Nothing here is persisted. A notification is sent after its cause is written, so a crash in between loses it.
+Notifications are not persisted. Each is sent after the event that caused it is written, so a crash in between loses
+the notification.
 """
 
 from __future__ import annotations
@@ -55,7 +57,8 @@ class Notifications(Service):
         self._store = store
         self._answers = answers
         self._notifies = context.config.notifies
-        self._asked: dict[str, int] = {}  # by task: how many replies it had at the last question that was notified
+        # By task: its number of replies when the user was last notified of a question.
+        self._asked: dict[str, int] = {}
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
         return {
@@ -84,7 +87,10 @@ class Notifications(Service):
             self._context.timers.set(("asks", notice.task.id), now + SETTLE, partial(self._question, notice.task))
 
     def _question(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Notify the user of an open question. The next requires a reply first, so a lender cannot flood the user."""
+        """Notify the user of an open question.
+
+        The task sends no further question notifications until the user replies, so a lender cannot flood the user.
+        """
         replies = len(task.remarks) + len(task.consents)
         if (asked := self._store.question(task)) is None or self._asked.get(task.id) == replies:
             return
@@ -135,9 +141,10 @@ class Notifications(Service):
         self._order(notification(event, f"{agent} {what}", self._message(task), row), now, out)
 
     def _message(self, task: Task) -> str:
-        """Return a task's title and the command that opens it. A change request refers to the chat that created it.
+        """Return the body of a notification: the task's title and the command that opens it.
 
-        Only the user's first prompt is quoted, because a later one may repeat text from a lender.
+        For a change request, both refer to the chat that created the request. The title is always the user's first
+        prompt, because a later prompt may repeat text from a lender.
         """
         first = None
         with suppress(StoreError):

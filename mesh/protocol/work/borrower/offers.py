@@ -1,8 +1,11 @@
-"""Tracks the offers and the recent failures of lenders, and chooses the lender for a task.
+"""Tracks lenders' offers and recent failures, and chooses the lender for a task.
 
-A lender that fails three tasks in a row is skipped while another lender finishes its tasks. After a pause it gets
-tasks again, and each further failure doubles the pause. If all lenders fail tasks, none is skipped.
-A task counts once against a lender, and against none if it also fails at a lender that works well.
+A lender that fails three tasks in a row is skipped, as long as another lender is completing tasks successfully. After
+a pause it receives tasks again, and each further failure doubles the pause. If all lenders are failing, none is
+skipped.
+
+One task counts as at most one failure per lender. If the task also fails at a lender with no recent failures, the
+task is the likely cause, and it counts against no lender.
 """
 
 from __future__ import annotations
@@ -36,8 +39,8 @@ FAILURES = 3  # in a row
 FIRST_PAUSE = seconds(10)
 LONGEST_PAUSE = seconds(160)
 OFFERS_WITHIN = seconds(3)  # after connecting; a member that lends nothing sends no offers
-UNKNOWN_LOAD = 500  # thousandths; so such a lender comes after an idle one, and before a full one
-NAMED_AT_MOST = 4  # lenders in one sentence
+UNKNOWN_LOAD = 500  # thousandths; ranks a lender with unknown load between an idle and a fully loaded one
+NAMED_AT_MOST = 4  # the maximum number of lenders named in one message
 NAMED_HAVE_LEFT = "the swarms specified with --to have left the federation"
 ONLY_OWN = "this swarm is no longer a member of the federation, so it can use only its own agents"
 
@@ -106,7 +109,7 @@ class ReceivedOffers:
             self._away[peer] = self._offers.pop(peer)
 
     def is_back(self, peer: PeerId) -> None:
-        """Discard a lender's offers from before it disconnected. It has had time to send new ones."""
+        """Discard the offers that a lender made before it disconnected, once it has had time to send new ones."""
         self._away.pop(peer, None)
 
     def refused(self, peer: PeerId, type_: str, why: str) -> None:
@@ -117,7 +120,10 @@ class ReceivedOffers:
             self._denied[peer, type_] = why
 
     def adjust(self, peer: PeerId, type_: str, change: int) -> None:
-        """Count agents as taken, or as free again, until their lender sends new offers."""
+        """Adjust the local count of a lender's free agents by `change`.
+
+        The lender's next offers overwrite the count.
+        """
         offer = self.of(peer, type_)
         if offer is not None:
             self._offers[peer][type_] = replace(offer, free=max(0, min(offer.total, offer.free + change)))
@@ -126,7 +132,10 @@ class ReceivedOffers:
         self._records[peer, type_] = _Record()
 
     def attempt_failed(self, task: Task, peer: PeerId, now: Instant) -> None:
-        """Count a failure against the lender, unless the task is the likely cause. `task` already lists it."""
+        """Count a failed attempt against the lender, unless the task itself is the likely cause.
+
+        The attempt must already be recorded in `task.attempts`.
+        """
         failed_at = Counter(PeerId(attempt.lender) for attempt in task.attempts if attempt.failed)
         if failed_at.pop(peer, 0) > 1:
             return
@@ -175,7 +184,7 @@ class ReceivedOffers:
         return allowed is not None and type_ not in allowed
 
     def without_access(self) -> list[tuple[str, str]]:
-        """Return the lenders and types of the pools that this swarm could use if their owners added it."""
+        """Return (lender name, agent type) for each pool that this swarm could use if it were granted access."""
         pools = (one for one in self._lent_to_others() if not (self.is_forbidden(one[1]) or self.of(*one)))
         return sorted({(self._context.name_of_peer(peer), type_) for peer, type_ in pools})
 
@@ -200,7 +209,7 @@ class ReceivedOffers:
         return tuple(dict.fromkeys((*want.needs, Feature.BUILDS_ON))) if builds else want.needs
 
     def works_on(self, peer: PeerId, type_: str) -> bool:
-        """Return True if the agents of this lender work on its own project."""
+        """Return True if the lender's agents of this type work on the lender's own project."""
         offer = self.of(peer, type_)
         return offer is not None and offer.works_on
 
@@ -213,7 +222,10 @@ class ReceivedOffers:
         return unmet or ("" if "..." in offer.images else lack_of(offer.images, want.image, want.type))
 
     def why_unmet(self, want: Requirements) -> str:
-        """Explain why no offered agent of the type fits the task's options. Empty if one fits, or none is offered."""
+        """Explain why none of the offered agents of this type supports the task's options.
+
+        Return an empty string if an agent supports them, or if the type is not offered at all.
+        """
         if want.works_on is False and not self.matching(want._replace(budget_milli=None)):
             others = self.matching(want._replace(works_on=True, choices=None, image="", needs=(), budget_milli=None))
             if others and not self._away_with(want):
@@ -237,9 +249,9 @@ class ReceivedOffers:
         return "; ".join(lacks)
 
     def coding_agent(self, peer: PeerId, type_: str) -> str:
-        """Return the coding agent that a lender offers under this type.
+        """Return the name of the coding agent that a lender offers under this type.
 
-        Empty for other agents and for old lenders.
+        The name is empty if the agent is not a coding agent, or if the lender's version is too old to report it.
         """
         offer = self.of(peer, type_)
         return "" if offer is None else offer.coding_agent
@@ -260,7 +272,7 @@ class ReceivedOffers:
         return "" if want.swarm or swarm in want.despite_block else self.why_distrusted(swarm)
 
     def why_blocked(self, task: Task, swarm: SwarmId | None) -> str:
-        """Return why a block prevents sending this task's messages and files to a swarm, or an empty string."""
+        """If `swarm` is blocked from receiving this task's messages and files, return the reason; otherwise ""."""
         return "" if swarm in task.despite_block else self.why_distrusted(swarm)
 
     def block_warning(self, task: Task) -> str:
@@ -272,7 +284,7 @@ class ReceivedOffers:
         return Coded(Code.BLOCKED_LENDER, text)
 
     def permitted(self, task: Task) -> tuple[bytes, ...]:
-        """Return the swarms to which a running task may move. Empty means all."""
+        """Return the swarms to which a running task may migrate. An empty tuple allows all swarms."""
         context = self._context
         wanted = [SwarmId(swarm) for swarm in task.swarms] or [context.me.swarm, *context.others()]
         allowed = [swarm for swarm in wanted if not self.why_blocked(task, swarm)]
@@ -282,7 +294,10 @@ class ReceivedOffers:
         return tuple(dict.fromkeys(filter(None, swarms)))[:MAX_SWARMS]
 
     def matching(self, want: Requirements) -> list[tuple[PeerId, Offer]]:
-        """Return the matching pools, busy or not. Pools with `works_on` count only if no other pool matches."""
+        """Return the pools that meet the requirements, whether or not they have a free agent.
+
+        Pools that work on their lender's own project (`works_on`) are returned only if no other pool matches.
+        """
         found = [
             (peer, offers[want.type])
             for peer, offers in self._offers.items()
@@ -291,7 +306,10 @@ class ReceivedOffers:
         return [row for row in found if not row[1].works_on] or found
 
     def candidates(self, want: Requirements) -> dict[PeerId, Offer]:
-        """Return the matching pools that are not paused or empty. Skip failing ones if a better one remains."""
+        """Return the matching pools that have agents and are not paused.
+
+        Lenders that have been failing are left out if a better lender is available.
+        """
         found = {peer: offer for peer, offer in self.matching(want) if offer.total and not offer.paused}
         found = {peer: offer for peer, offer in found.items() if peer not in want.failed} or found
         found = {peer: offer for peer, offer in found.items() if peer == want.prefers} or found
@@ -311,7 +329,11 @@ class ReceivedOffers:
         self._context.timers.set(("standby", kind), now + seconds(WARM_S), forget)
 
     def choose(self, want: Requirements, without: PeerId | None = None) -> PeerId | None:
-        """Choose a lender with a free agent: this node, one with a standby, or the better of two random ones."""
+        """Choose a lender with a free agent, or return None.
+
+        This node is preferred, followed by a lender that has pre-started an agent for such tasks. Otherwise two
+        lenders are picked at random, and the one with the better `terms` wins.
+        """
         found = [peer for peer, offer in self.candidates(want).items() if offer.free and peer != without]
         found = [peer for peer in found if peer != want.avoid] or found
         if self._context.me.peer in found or not found:
@@ -322,13 +344,13 @@ class ReceivedOffers:
         return min(two, key=lambda peer: self.terms(peer, want.type))
 
     def has_better(self, want: Requirements, lender: PeerId) -> bool:
-        """Return True if this node or a cheaper lender has a free agent."""
+        """Return True if `lender` is not a candidate, or if this node or a cheaper lender has a free agent."""
         me, candidates = self._context.me.peer, self.candidates(want)
         ranks = {peer: (peer != me, offer.cost_milli) for peer, offer in candidates.items()}
         return lender not in ranks or any(candidates[peer].free and ranks[peer] < ranks[lender] for peer in ranks)
 
     def terms(self, peer: PeerId, type_: str) -> tuple[int, int, int, int]:
-        """Return a lender's sort key: cost, share of the pool's busy agents, load of its machine, round-trip time."""
+        """Return a sort key for a lender: cost, fraction of busy agents, machine load and round-trip time."""
         offer, link = self._offers[peer][type_], self._context.links.get(peer)
         busy = 1000 - 1000 * offer.free // max(1, offer.total)
         load = 0 if link is None or link.swarm is None else self._context.loads.get(link.swarm)
@@ -364,14 +386,18 @@ class ReceivedOffers:
         return "; ".join(why)
 
     def _why_forbidden(self, want: Requirements) -> str:
-        """Describe the policy if it forbids the type and no local agent can run the task."""
+        """Return an explanation if the federation's policy forbids this type and no local agent can run the task."""
         me = self._context.me.peer
         if not self.is_forbidden(want.type) or (self.of(me, want.type) and self._is_named(want, me)):
             return ""
         return "" if self._context.is_out() else forbidden_text(want.type, self.allowed_types() or ())
 
     def _why_blocked(self, want: Requirements) -> str:
-        """Describe a lender of this type that is excluded by a block, unless another lender may reconnect."""
+        """Return an explanation if a lender of this type is excluded because it is blocked.
+
+        Return an empty string if another suitable lender is only disconnected, because the task can wait for that
+        lender.
+        """
         if self._away_with(want):
             return ""
         for peer, offer in self:
@@ -428,7 +454,10 @@ class ReceivedOffers:
         return why
 
     def refusal(self, want: Requirements, now: Instant) -> Failure | None:
-        """Return a failure if such a task could never run. A node that still awaits offers assumes that it can."""
+        """Return a failure if a task with these requirements could never run.
+
+        While offers are still arriving after startup, the node assumes that a suitable lender exists.
+        """
         if len(owners := [peer for peer, offer in self.matching(want) if offer.works_on]) > 1:
             message = (
                 f"the {want.type} agents of {self._names(owners)} work on different projects: choose one swarm with"
@@ -446,7 +475,7 @@ class ReceivedOffers:
         return Failure(kind=FailureKind.REJECTED, message=why or self._why_not_offered(want, named, now))
 
     def _why_no_member(self, want: Requirements, named: list[PeerId]) -> str:
-        """Return a message if this swarm, or every swarm that the task specifies, is not in the federation."""
+        """Return an error message if this swarm, or every swarm that the task specifies, is not a member."""
         late = [peer for peer, swarm in self._context.may_follow.items() if swarm in want.swarms]
         if late and not named:
             return f"{self._names(late)} must join this federation first"
@@ -457,7 +486,10 @@ class ReceivedOffers:
         return ""
 
     def _why_not_offered(self, want: Requirements, named: list[PeerId], now: Instant) -> str:
-        """Explain that the `named` members lend no such agent, what they lend instead, and how to get access."""
+        """Explain that the `named` members do not offer this agent type.
+
+        The message also lists the types that they do offer, and says how to get access.
+        """
         if (want.swarm or want.swarms) and not any(map(self._direct.reaches, named)):
             there = (
                 "its node is currently unreachable" if len(named) == 1 else "their nodes are currently unreachable"
@@ -512,7 +544,7 @@ class ReceivedOffers:
         return any(project in (one, "*") for one in offered if one)
 
     def _away_with(self, want: Requirements) -> list[PeerId]:
-        """Return the unreachable members that offered matching agents. They may come back."""
+        """Return the members that offered matching agents but are currently unreachable. They may reconnect."""
         lenders = [peer for peer, types in self._away.items() if want.type in types]
         lenders += [
             member.peer
@@ -551,7 +583,10 @@ class ReceivedOffers:
 
 
 def _kind_of(want: Requirements) -> tuple[object, ...]:
-    """Return the options that restrict the choice of lender. A task without them must not use that standby agent."""
+    """Return the requirements that restrict the choice of lender, as a key for standby agents.
+
+    A task is directed to a standby agent only if its key matches the key for which the agent was started.
+    """
     choices = want.choices or Choices()
     return want.type, want.swarms, want.keeper, choices.model, choices.effort
 

@@ -115,7 +115,11 @@ class TaskOperations(Service):
         self._answers.reply(request_id, results.TaskList(tasks=rows[::-1], next=cursor), now, out)
 
     def _at_swarm(self, text: str, search: Search, count: int) -> list[Task]:
-        """Search one lender's tasks. The archive stores only swarm names, so peer IDs resolve duplicate names."""
+        """Search for the tasks that ran at one swarm.
+
+        The archive stores only swarm names. If several swarms share the name, the results are filtered by the
+        lender's peer ID.
+        """
         chain = self._context.chain
         if (unclear := ambiguity(chain, text)) is not None:
             raise Refused(unclear.kind, unclear.message)
@@ -130,7 +134,7 @@ class TaskOperations(Service):
         return found[:count]
 
     def _lender_of(self, task: Task) -> str:
-        """Return the node of the swarm that a task's row names."""
+        """Return the peer ID of the lender that is shown as the task's swarm in API results."""
         if task.comparison and task.comparison.winner:
             task = self._store.get(task.comparison.winner.task) or task
         return next((one.lender for one in reversed(task.attempts) if one.swarm == task.at), "")

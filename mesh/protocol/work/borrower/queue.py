@@ -23,7 +23,7 @@ class Group:
     tasks: list[Task] = field(default_factory=list)
     reason: str = ""  # why they wait
     revision: int = 0  # counts the changes of `reason`, and adds to the revision of each task
-    absent: int = 0  # how long no lender that can continue their work has been reachable
+    absent: int = 0  # how long all lenders that can continue these tasks have been unreachable
 
 
 class Queue:
@@ -60,7 +60,11 @@ class Queue:
 
 
 def _rank(group: Group) -> tuple[int, bool, int]:
-    """Return a group's sort key. A task that crashed its agent is last in its priority, since it may recur."""
+    """Return a group's sort key, based on its oldest task.
+
+    A task that crashed its agent sorts last among tasks of the same priority, because it may crash the next agent
+    too.
+    """
     task = group.tasks[0]
     urgency, number = task.rank
     return urgency, bool(group.want.failed and task.lost), number

@@ -104,14 +104,17 @@ class Reports(Service):
         return task is not None and any((attempt.run, attempt.lender) == (run, peer) for attempt in task.attempts)
 
     def _held(self, peer: PeerId, run: str) -> tuple[Task, Attempt] | None:
-        """Return the fully loaded task and the run's attempt, if `peer` is the last node that got the run."""
+        """Return the run's fully loaded task and its attempt, or None unless `peer` is the run's latest lender."""
         found = self._store.get(task_of(run))
         task = None if found is None else self._store.whole(found)
         attempt = None if task is None else task.attempt_of(run)
         return (task, attempt) if task is not None and attempt is not None and attempt.lender == peer else None
 
     def _is_current(self, run: str) -> bool:
-        """Return True if this is the current run of an active task, at any lender: TASK_MOVED may be in transit."""
+        """Return True if `run` is the current run of an active task.
+
+        The lender is not checked, because the run may have migrated while its TASK_MOVED message is still in transit.
+        """
         task = self._store.active(task_of(run))
         return task is not None and task.run == run and task.on is not None
 
@@ -138,7 +141,7 @@ class Reports(Service):
         self._limit_tokens(task, now, out)
 
     def _turn_away_progress(self, peer: PeerId, progress: TaskProgress, now: Instant, out: Outbox) -> None:
-        """Cancel an unknown run that an earlier queen may have started."""
+        """Cancel an unknown run that reports progress, if an earlier queen of this swarm may have started it."""
         if self._context.speaks_for(self._context.me.peer)[1:] and not self._is_current(progress.run):
             self._direct.send(peer, MessageType.TASK_CANCEL, TaskCancel(run=progress.run), now, out)
 
@@ -167,10 +170,14 @@ class Reports(Service):
         self._ledger.borrowed(PeerId(attempt.lender), task.type, more, now, out)
 
     def _limit_tokens(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Fail tasks that have reached a shared limit. A lender can enforce a limit only for a single run."""
+        """Fail the task or an ancestor if it has reached a limit shared with its subtasks or change requests.
+
+        The borrower must check this, because a lender can enforce a limit only for a single run.
+        """
         for one in (task, *self._store.ancestors(task)):
             budget, others = one.budget, "change requests" if one.requests else "subtasks"
-            if (one.subtasks or one.requests) and budget.used_up and not one.comparison:  # attempts have their own
+            # best-of attempts have their own limits.
+            if (one.subtasks or one.requests) and budget.used_up and not one.comparison:
                 why = Coded(
                     budget.limit_code, f"the task and its {others} have reached the limit of {budget.used_up}"
                 )
@@ -267,7 +274,10 @@ class Reports(Service):
             self._resolutions.judge(task, result, partial(self._conclude, task, attempt), now, out)
 
     def _conclude(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
-        """Accept a result. If its task has ended meanwhile, only its checkpoint counts."""
+        """Accept a result whose files have been fetched.
+
+        If the task has ended in the meantime, keep only the checkpoint.
+        """
         peer = PeerId(attempt.lender)
         if task.ended:
             with suppress(StoreError):
@@ -276,7 +286,10 @@ class Reports(Service):
             self._take(task, attempt, result, now, out)
 
     def _postpone(self, task: Task, error: str, now: Instant, out: Outbox) -> None:
-        """Wait for an unreachable lender. It resends its result when it reconnects."""
+        """Postpone fetching a result's files while the lender is unreachable.
+
+        It resends the result on reconnecting.
+        """
         live = self._store.live(task)
         live.fetching, live.note = [], f"the task finished, but its files could not be fetched: {error}"
         self._tasks.changed(task, now, out)
@@ -289,12 +302,17 @@ class Reports(Service):
         self._check_lease(task, "the lease has ended", now, out)
         self._limit_tokens(task, now, out)
         if self._tasks.borrowing.find(lease) is None and not self._tasks.queue:
-            acknowledge(now, out)  # no task follows, so it shares a frame with LEASE_RELEASE
+            acknowledge(now, out)  # no task follows, so the acknowledgement shares a frame with LEASE_RELEASE
         else:
-            self._store.commit_soon(now, acknowledge)  # many results share one sync, and a frame with the next task
+            # Lets many results share one sync, and the acknowledgement share a frame with the next task.
+            self._store.commit_soon(now, acknowledge)
 
     def _check_lease(self, task: Task, why: str, now: Instant, out: Outbox) -> None:
-        """Give up the attempt if its lease has ended, because `Tasks` ignores a lost lease during a fetch."""
+        """Abandon the attempt if its lease has ended.
+
+        This is checked after a fetch, because `Tasks` ignores the loss of a lease while the result's files are being
+        fetched.
+        """
         if task.state is TaskState.RUNNING and self._tasks.borrowing.find(task.on) is None:
             self._tasks.give_up(task, why, now, out)
 
@@ -340,7 +358,10 @@ class Reports(Service):
             self._move_conversation(task, peer, now)
 
     def _expect_checkpoint(self, task: Task, peer: PeerId, moved: TaskMoved, now: Instant) -> None:
-        """Record the new lender of a run that moved before its cancel arrived, so that its checkpoint is accepted."""
+        """Record the new lender of a run that migrated before its cancellation arrived.
+
+        The task can then accept the run's last checkpoint from that lender.
+        """
         context, task.epoch = self._context, moved.epoch
         if task.admits(context.swarm_of(peer)):
             task.arrive(peer, context.name_of_peer(peer), moved.agent, task.ended_ms)
@@ -348,7 +369,10 @@ class Reports(Service):
             self._store.save(task, now)
 
     def _move_conversation(self, turn: Task, to: PeerId, now: Instant) -> None:
-        """Set the conversation's new lender in `turn`, and in its newest turn unless that is running or done."""
+        """Record that the conversation has moved to the lender `to`.
+
+        This updates `turn`, and also the conversation's newest turn unless that turn is running or done.
+        """
         was = turn.keeper
         self._tasks.relocate(turn, to, now)
         for newest in filter(
@@ -359,7 +383,11 @@ class Reports(Service):
 
 
 def _without(missing: list[bytes], result: TaskResult) -> TaskResult:
-    """Return the result without its checkpoint's history, which the lender keeps, and without `missing` changes."""
+    """Remove from a result the parts of its checkpoint that could not be fetched.
+
+    The agent's history is always removed, because the lender keeps a copy. The changes are removed only if they are
+    in `missing`.
+    """
     saved = result.checkpoint
     assert saved is not None, "only a checkpoint has other directories"
     changes = None if saved.changes in missing else saved.changes
@@ -367,7 +395,10 @@ def _without(missing: list[bytes], result: TaskResult) -> TaskResult:
 
 
 def _readable(result: TaskResult) -> TaskResult:
-    """Turn a value that is not valid JSON into an error, because rows embed values verbatim."""
+    """Return the result, converted to an error if its value is not valid JSON.
+
+    API responses embed the value verbatim, so invalid JSON would corrupt them.
+    """
     try:
         if result.value is not None:
             _check_json(result.value)
@@ -379,13 +410,16 @@ def _readable(result: TaskResult) -> TaskResult:
 
 
 def _check_json(text: bytes) -> None:
-    # the lender should have checked this; it rejects numbers that no client can read
+    # The lender should already have checked this. Decoding also rejects numbers that no client can read.
     msgspec.json.decode(text.decode())
     check_nesting(text)
 
 
 def _despite_damage(handle: Handle) -> Handle:
-    """Leave a message unanswered while the archive is unreadable. The sender will resend it."""
+    """Wrap a message handler so that it ignores StoreError.
+
+    While the archive is unreadable, the message gets no answer and its sender resends it.
+    """
 
     def tolerant(peer: PeerId, body: Any, now: Instant, out: Outbox) -> None:
         with suppress(StoreError):

@@ -1,11 +1,14 @@
 """Sends lease requests and waits for the answers.
 
-This node borrows its own agents with the same messages as any others (`mesh.protocol.core.direct`), and prefers them.
-Otherwise it asks the better of two random lenders with a free agent, and also a second lender if the first does not
-respond within 50 ms. A lender that refused because all its agents were busy sends new offers as soon as one is free.
-An open booking takes precedence over all this: only its lender is asked.
+The node prefers its own agents, which it requests with the same messages as remote agents
+(`mesh.protocol.core.direct`). If none is free, it picks two random lenders that have a free agent, and asks the one
+with the better terms (cost first, then load). If that lender does not respond within 50 ms, a second lender is asked
+too.
 
-Each request ends with one notice, `Granted` or `Declined`.
+An open booking overrides this selection: only the booking's lender is asked.
+
+A lender that refused because all its agents were busy sends new offers as soon as one is free. Each request ends with
+exactly one notice, `Granted` or `Declined`.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from wire.types import MessageType
 
 SILENT = seconds(0.05)
 REQUEST_ENDS = seconds(5)
-MAX_REQUESTS = 64  # open requests; needs a limit, since a lender may claim any number of free agents
+MAX_REQUESTS = 64  # limits the open requests, since a lender may claim to have any number of free agents
 TOLD_AT_MOST = 4  # the maximum number of busy lenders at which this node registers as waiting
 
 
@@ -72,7 +75,7 @@ class LeaseRequests(Service):
     # for tasks
 
     def ask(self, want: Requirements, now: Instant, out: Outbox) -> bool:
-        """Ask a lender that has a free agent. Return False if none has."""
+        """Request a lease from a lender that has a free agent. Return False if no request was sent."""
         refused = (PeerId(want.keeper), want.type, want.conversation) in self._waits_at
         peer = (
             None
@@ -118,16 +121,16 @@ class LeaseRequests(Service):
         self._waits_at = {row: priority for row, priority in self._waits_at.items() if row[0] != peer}
 
     def look_again(self) -> None:
-        """Forget where this node is registered as waiting, because a message may have been lost."""
+        """Forget where this node has registered as waiting, so that it registers again if a message was lost."""
         self._waits_at.clear()
         self.forecast.denied.clear()
 
     def asked_for(self) -> set[str]:
-        """Return the names of the requirements whose request has no answer yet."""
+        """Return the `Requirements.name` (the task ID) of every request that has not been answered yet."""
         return {request.want.name for request in self._requests.values()}
 
     def asks_by(self, decision: ProposalId) -> bool:
-        """Return True if a request for the agents of this decision has no answer yet."""
+        """Return True if a request for the agents that this decision allocated is still unanswered."""
         return any(request.decision == decision for request in self._requests.values())
 
     # from a request to its answer
@@ -195,5 +198,8 @@ class LeaseRequests(Service):
 
     @property
     def were_at_limit(self) -> bool:
-        """Return True if the last answer freed a slot under MAX_REQUESTS, so that `ask` may succeed again."""
+        """True if the number of open requests had reached MAX_REQUESTS before the last answer.
+
+        In that case `ask` may have failed only because of the limit, and is worth retrying.
+        """
         return len(self._requests) >= MAX_REQUESTS - 1

@@ -1,4 +1,4 @@
-"""Agents that this node holds without a task, after `zenmesh request` or an allocation by the queens."""
+"""Leases that this node holds without a task, as a result of `zenmesh request` or an allocation by the queens."""
 
 from __future__ import annotations
 
@@ -71,7 +71,8 @@ class Reservations(Service):
             Granted: self._granted,
             Declined: self._declined,
             OffersChanged: self._offers_changed,
-            LeaseLost: lambda notice, now, out: self.chain_grew(now, out),  # the queens may have allocated it
+            # The lost lease may belong to an allocation.
+            LeaseLost: lambda notice, now, out: self.chain_grew(now, out),
         }
 
     def _offers_changed(self, notice: OffersChanged, now: Instant, out: Outbox) -> None:
@@ -109,14 +110,14 @@ class Reservations(Service):
         free_ms = None if refusal is None else self._requests.forecast.free_ms(peer, refusal, now)
         if free_ms is not None:
             order.waits_s.append((free_ms - self._context.wall_ms(now)) / 1000)
-        elif refusal is None or refusal.busy:  # it did not respond, or gave no time
+        elif refusal is None or refusal.busy:  # the lender did not respond, or did not say when an agent will be free
             order.waits_s.append(0)
         if refusal is not None and (window := refusal.window) is not None and window.starts_in_ms > 0:
             why, order.offered = f"{why}, but offers {offer_text(window, window.starts_in_ms)}", True
         order.refusals.append(f"{self._context.name_of_peer(peer)}: {why}")
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Request the agents that the queens have allocated to this swarm, and that it does not hold yet."""
+        """Request any agents that the queens have allocated to this swarm and that this node has not leased yet."""
         context = self._context
         directives = context.chain.standing.directives
         for proposal in directives.since(self._followed):
@@ -175,7 +176,11 @@ class Reservations(Service):
             self._ask_next(_Order(request_id, operation, now + seconds(operation.wait_s)), now, out)
 
     def _ask_next(self, order: _Order, now: Instant, out: Outbox) -> None:
-        """Ask the next lender for the missing agents. After the last lender, answer with those obtained."""
+        """Ask the next lender for the agents that are still needed.
+
+        Once there are enough agents, or no lender is left to ask, reply to the client with the leases obtained.
+        If none was obtained and the request allows waiting, wait for a free agent instead.
+        """
         wanted, missing = order.operation, order.operation.count - len(order.got)
         others = [(peer, offer) for peer, offer in self._offers.matching(order.want) if peer not in order.asked]
         if missing > 0 and others:

@@ -1,7 +1,10 @@
 """Holds back a result until this node has verified that it resolves the task's merge conflicts.
 
-The lender's claim is not trusted, and a check may miss a conflict marker. A result with a conflict is a failed
-attempt. Nothing is stored in the meantime: the result is not acknowledged, so the lender resends it after a restart.
+The lender's report of success is not trusted, and the project's check command may miss a conflict marker. A result
+that still has a conflict counts as a failed attempt.
+
+Nothing is persisted during verification. The result is not acknowledged yet, so the lender resends it if this node
+restarts.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ class Resolutions:
         self._judged: dict[str, tuple[Task, TaskResult, Take]] = {}
 
     def judge(self, task: Task, result: TaskResult, take: Take, now: Instant, out: Outbox) -> None:
-        """Pass a result whose files have arrived to `take`, with an error if it leaves a conflict."""
+        """Check a fetched result for unresolved conflicts, then pass it to `take`, with an error if any remain."""
         given = task.combination
         is_answer = not (task.ended or result.error or result.lost)
         if not (is_answer and given and given.conflicts and given.changes and task.files):

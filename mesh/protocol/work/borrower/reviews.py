@@ -3,7 +3,8 @@
     TASK_RESULT with a proposal ──► DONE, awaiting review ──REVIEW_DECISION──► on disk ──► REVIEW_ACK
                                                                  └──sent back──► the comment starts the next turn
 
-That turn is the borrower's task, and may spend only what remains of the borrower's limits (`Submission.next_turn`).
+The turn that a comment starts is one of the borrower's tasks. It may spend only what remains of the borrower's limits
+(`Submission.next_turn`).
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ from zenmesh import results
 
 UNWANTED = "the borrower cancelled or removed the task"
 HANDED_OVER_WITHIN = 600 * SECOND  # measured from when a replaced queen connects
-MAX_EARLY = 256  # any more decisions are handled when their lenders resend them
+MAX_EARLY = 256  # further early decisions are handled when their lenders resend them
 
 
 class AskedReviews(Service):
@@ -66,7 +67,8 @@ class AskedReviews(Service):
         self._steering = steering
         self._is_dropped = is_dropped  # returns whether a task's plan no longer needs its change
         self._waiting: dict[int, TaskReview] = {}  # by request
-        self._early: dict[tuple[PeerId, bytes], ReviewDecision] = {}  # a replaced queen may have their tasks
+        # Decisions whose tasks may still be at a replaced queen.
+        self._early: dict[tuple[PeerId, bytes], ReviewDecision] = {}
 
     def messages(self) -> Mapping[MessageType, Inbound]:
         kind = MessageType.REVIEW_DECISION
@@ -85,7 +87,7 @@ class AskedReviews(Service):
         }
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Recheck the waiting requests, since the project's owner may have left the federation."""
+        """Recheck the pending `task/review` requests, because a project's owner may have left the federation."""
         self._on_news(None, now, out)
 
     # decisions of the owner
@@ -98,9 +100,10 @@ class AskedReviews(Service):
         return False
 
     def _turn_away(self, peer: PeerId, decision: ReviewDecision, now: Instant, out: Outbox) -> None:
-        """Acknowledge and drop an unexpected decision.
+        """Handle a decision about a review that this node does not know: acknowledge the decision and drop it.
 
-        If its task may still arrive, send nothing so that it is resent.
+        If a replaced queen may still transfer the task to this node, no acknowledgement is sent, so that the lender
+        resends the decision.
         """
         self._early.pop((peer, decision.review), None)
         if (is_early := self._expects_handover(now)) and len(self._early) < MAX_EARLY:
@@ -158,16 +161,22 @@ class AskedReviews(Service):
         out.notify(TaskReviewed(task.id, is_new=True))
 
     def _link(self, task: Task, turn: Task, now: Instant) -> None:
-        """Make `turn` the successor of the task's last turn. It is checked, since a lender could name any task."""
+        """Record `turn` as the successor of the task's last turn, if it is a later turn of the same conversation.
+
+        The check is needed because the lender supplies the turn's ID, and could name any task.
+        """
         last = self._store.whole(self._store.with_next_turns(task)[-1])
         if last and last.ended and turn.conversation == task.conversation and turn.number > last.number:
             last.next_turn = turn.id
             self._store.save(last, now)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
-        """End the reviews at a former member. It deletes them, so no decision will arrive."""
+        """Mark the open reviews at a departed member as expired.
+
+        The member deletes them, so no decision will arrive.
+        """
         note = f"{self._context.me.name if self._context.is_out() else departed.name} has left the federation"
-        with suppress(StoreError, Refused):  # then they still count as closed: see `_may_change`
+        with suppress(StoreError, Refused):  # on failure, `_may_change` still treats the reviews as closed
             for task in self._store.search(Search(swarm=departed.name, state=TaskState.DONE), 1 << 62):
                 if task.is_open and task.review is not None and task.review.lender in departed.peers:
                     expired = ReviewDecision(task.review.id, task.id, ReviewState.EXPIRED)
@@ -199,7 +208,7 @@ class AskedReviews(Service):
         return False
 
     def _may_change(self, turn: Task) -> bool:
-        """Return True if the turn or its review is still open. An owner who left the federation cannot decide."""
+        """Return True if the turn is still active, or its review is pending with an owner that is still a member."""
         return turn.is_open and (turn.review is None or bool(self._context.swarm_of(PeerId(turn.review.lender))))
 
     def _answer(self, request_id: int, now: Instant, out: Outbox) -> None:

@@ -29,7 +29,10 @@ def keep_result(task: Task, attempt: Attempt, result: TaskResult) -> None:
 
 
 def error_of(task: Task, result: TaskResult) -> str:
-    """Return a result's error with its code. Only the borrower can tell which option set the limit."""
+    """Return a result's error message with an error code.
+
+    The borrower assigns the code, because the lender cannot tell which option set the limit that was reached.
+    """
     if not result.error:
         return ""
     code = result.error_code or recognise("error", result.error)

@@ -1,4 +1,7 @@
-"""Asks the next turn's lender to pre-start its agent while the user is typing. Only the type is revealed."""
+"""Asks the next turn's lender to pre-start its agent while the user is typing.
+
+The request reveals only the agent type to the lender.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +56,7 @@ class TaskStandby(ServiceOperation):
 
 
 class StandbyRequests(Service):
-    """Answers `task/standby`."""
+    """Handles the `task/standby` operation."""
 
     def __init__(
         self, context: Context, direct: Direct, offers: ReceivedOffers, borrowing: Borrowing, answers: Answers
@@ -78,7 +81,8 @@ class StandbyRequests(Service):
     def _cheapest(self, want: Requirements) -> PeerId | None:
         """Choose one of the cheapest lenders with a free agent.
 
-        A task would skip a standby at a more expensive one.
+        Pre-starting an agent at a more expensive lender would be pointless, because the task would go to a cheaper
+        one.
         """
         costs = [offer.cost_milli for offer in self._offers.candidates(want).values() if offer.free]
         return self._offers.choose(want._replace(budget_milli=min(costs))) if costs else None

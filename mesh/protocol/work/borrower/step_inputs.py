@@ -1,7 +1,9 @@
 """The inputs of a plan step. Rerunning a plan reuses a step's task only if all its inputs are unchanged.
 
-The key locates the task, and covers the inputs that a task does not store in their original form. The other inputs
-are compared with the task. Limits are not inputs: they affect whether there is a result, but not its content.
+The step's key is used to find the earlier task. It is a hash of the inputs that a task does not store in their
+original form. The remaining inputs are compared with the stored task's fields.
+
+Limits are not inputs: they affect whether there is a result, but not its content.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from wire.ids import sha256
 
 
 def step_key(task: Task, text: bytes) -> str:
-    """Return the key under which a later run finds a step's task."""
+    """Return the task key for a plan step. A later run of the plan uses this key to find the step's task."""
     if task.merges:  # the name and the agent type of a merge depend on other steps
         return f"plan/{sha256(cbor.encode([task.in_plan, task.origin, task.after])).hex()}"
     asked = task.in_plan, task.name, task.type, text, task.origin, task.after, task.model, task.effort
@@ -26,7 +28,7 @@ def step_key(task: Task, text: bytes) -> str:
 
 
 def changed_inputs(old: Task, new: Task) -> list[str]:
-    """Return the names of the inputs that differ between a step's old and new task, excluding its dependencies."""
+    """Return the names of the inputs that differ between a step's old and new task. Dependencies are not compared."""
     was, now = old.project or Project(), new.project or Project()
     differs = {
         "files": new.repo and old.files != new.files,

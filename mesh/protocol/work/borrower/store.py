@@ -49,7 +49,7 @@ from zenmesh.codes import Code, Coded
 
 SAVE_WITHIN = seconds(0.05)  # the longest delay before saving a change that has not been reported
 ARCHIVE_WITHIN = seconds(0.5)
-# A longer delay while more tasks are about to end: a write costs as much as a whole small task.
+# The delay is longer while more tasks are about to end, because one write costs as much as running a small task.
 ARCHIVE_TOGETHER = seconds(10)
 MANY_RUNNING, MANY_ENDED = 3, 50  # batch writes with this many running tasks, up to this many ended ones
 ARCHIVE_AT_BYTES = 2 * MIB  # with this many bytes of results in memory, archive them without delay
@@ -58,7 +58,7 @@ EXPIRE_EVERY = seconds(3600)
 COMPACT_AFTER = 2000  # archived tasks
 DAY_MS = 24 * 3600 * 1000
 KEEP_FILES_MS = 7 * DAY_MS
-KEEP_LAST_WORK_MS = 30 * DAY_MS  # longer than a holiday
+KEEP_LAST_WORK_MS = 30 * DAY_MS  # long enough to outlast a holiday
 NEARLY_FULL = 80  # per cent of the archive filled by unfetched results
 
 Removed = Callable[[ArchiveWritten, Instant, Outbox], None]
@@ -89,9 +89,9 @@ class Archived(Struct, frozen=True, array_like=True):
 
 
 class TaskStore(Service):
-    """Stores this node's tasks, and on a backup the queen's ended tasks.
+    """Stores this node's tasks. On a backup, it also stores copies of the queen's ended tasks.
 
-    Without an archive, they stay in the journal.
+    If the node has no archive, ended tasks remain in the journal.
     """
 
     name = "tasks"
@@ -160,7 +160,7 @@ class TaskStore(Service):
             self._enter(task)
             self._note(task, now)
         if self._totals.last_number or self._effects:
-            self._write_by(now + ARCHIVE_WITHIN)  # the limits may have changed
+            self._write_by(now + ARCHIVE_WITHIN)  # the archive's size and age limits may have changed
 
     def stop(self, now: Instant, out: Outbox) -> None:
         self.commit(now, out)
@@ -198,11 +198,18 @@ class TaskStore(Service):
     # reading
 
     def load_in_memory(self) -> tuple[int, int]:
-        """Return how many tasks are waiting for an agent or a failing archive, and the bytes in memory."""
+        """Return the number of waiting tasks, and the bytes of task data in memory.
+
+        The number includes queued tasks and, while archive writes are failing, ended tasks that could not be
+        archived.
+        """
         return self._states[TaskState.QUEUED] + (len(self._unarchived) if self._error else 0), self._bytes
 
     def archive_full_message(self, *, batch: bool) -> str:
-        """Return a message if the archive is too full for a new task. Batches are refused earlier, at NEARLY_FULL."""
+        """Return an error message if the archive is too full to accept a new task, or "" if there is room.
+
+        Batches are rejected sooner than single tasks, once the archive is NEARLY_FULL.
+        """
         limit, sizes = self._context.config.archive_bytes, self._totals.sizes
         percent = 100 * (sizes[Retention.UNFETCHED] + sizes[Retention.BATCH]) // limit
         if sizes[Retention.BATCH] < limit and not (batch and percent >= NEARLY_FULL):
@@ -246,7 +253,10 @@ class TaskStore(Service):
             yield (task := parent)
 
     def get(self, id_: str) -> Task | None:
-        """Return the task with this full ID. An archived task lacks its large fields: `whole` loads them."""
+        """Return the task with this full ID, or None.
+
+        An archived task is returned without its large fields. Call `whole` to load them.
+        """
         if id_ in self._tasks or len(id_) != 32:
             return self._tasks.get(id_)
         return next(self.archived(Search(prefix=id_), 1), None)
@@ -291,7 +301,7 @@ class TaskStore(Service):
         return None if record is None else cbor.decode_as(record, Effect)
 
     def records_of(self, id_: str) -> list[tuple[RecordKind, bytes]]:
-        """Return the records of a task and its effects. There are none if it is removed or damaged."""
+        """Return the records of a task and its effects. The list is empty for a removed or unreadable task."""
         with suppress(StoreError):
             if (found := self.get(id_)) is not None and (task := self.whole(found)) is not None:
                 unarchived = (one for one in self._effects.values() if one.task_key == task.key)
@@ -306,9 +316,10 @@ class TaskStore(Service):
         return []
 
     def has_files(self, task: Task, now: Instant) -> bool:
-        """Return True while a task's files are kept. They may be large, so they expire long before its result.
+        """Return True if a task's files are still kept. Files may be large, so they expire long before the result.
 
-        A turn keeps them longer while no later turn is done, since they may be the only copy of the agent's work.
+        A turn's files are kept longer if no later turn has succeeded, because they may be the only copy of the
+        agent's work.
         """
         age_ms = self._context.wall_ms(now) - task.ended_ms
         return not task.ended or age_ms <= KEEP_FILES_MS or (age_ms <= KEEP_LAST_WORK_MS and self._is_last_work(task))
@@ -337,7 +348,8 @@ class TaskStore(Service):
     def add(self, task: Task, now: Instant) -> None:
         """Assign a number to a new task and store it."""
         member = self._context.chain.member(self._context.me.swarm)
-        # A backup stores its queen's task numbers alongside its own, so both are derived from the clock.
+        # A backup stores its queen's tasks alongside its own. Both nodes derive task numbers from the clock, so that
+        # the numbers are comparable.
         least = task.submitted_ms if member is not None and member.backups else 0
         task.number = self._number = max(self._number + 1, least)
         self._enter(task)
@@ -363,7 +375,7 @@ class TaskStore(Service):
             self._write_by(now + ARCHIVE_WITHIN)
 
     def save(self, task: Task, now: Instant) -> None:
-        """Write a task with the next commit. Its large fields must be loaded (`whole`)."""
+        """Schedule a task to be written with the next commit. Its large fields must be loaded (see `whole`)."""
         self._tasks[task.id] = self._unsaved[task.id] = task
         self._note(task, now)
         self.commit_soon(now, None)
@@ -436,7 +448,10 @@ class TaskStore(Service):
     # the archive
 
     def mark_fetched(self, task: Task, now: Instant) -> None:
-        """Mark the result as fetched. A crash may lose the mark, which only keeps the result longer."""
+        """Mark a task's result as fetched.
+
+        The mark is not persisted immediately. If a crash loses it, the result is merely kept longer.
+        """
         self._fetched[task.id] = None
         self._write_by(now + self._archive_within())
 
@@ -509,7 +524,7 @@ class TaskStore(Service):
         for id_ in removed:  # a late report changed it during the write
             del self._unarchived[id_]
             self._unsaved.pop(id_, None)
-        # Otherwise it was inherited in the meantime.
+        # A task that is active again was inherited from another queen during the write.
         ended = [task.id for task in order.tasks if self.active(task.id) is None]
         for id_ in ended:
             self._uncount(id_)
@@ -540,10 +555,13 @@ class TaskStore(Service):
 
 
 def _decoded(decoder: msgpack.Decoder[_Part], data: bytes, with_id: bytes) -> _Part:
-    """Decode part of an archived task. Errors cite the first task ID in `with_id`. Raises CorruptLog."""
+    """Decode the head or body of an archived task.
+
+    Raises CorruptLog on failure. The error names the first task ID found in the bytes `with_id`.
+    """
     try:
         return decoder.decode(data)
-    # The checksum is valid, so another version may have written it.
+    # The stored checksum was valid, so another version of zenmesh may have written the data.
     except (DecodeError, UnicodeDecodeError) as error:
         id_ = found[0].decode() if (found := re.search(rb"[0-9a-f]{32}", with_id)) else "?"
         why = f"task {id_} cannot be read ({error}): upgrade zenmesh, or remove it with `zenmesh task rm`"
@@ -567,7 +585,10 @@ def _matching(tasks: Iterable[Task], search: Search) -> list[Task]:
 
 
 def _gives_way(known: Task, copy: Task) -> bool:
-    """Return True if a copy should replace the local task. A successful result outranks any other outcome."""
+    """Return True if `copy`, received from another queen, should replace the local task `known`.
+
+    A successful result takes precedence over any other outcome.
+    """
     if known.state is not TaskState.DONE:
         return known.ended
     # A replaced queen keeps its own result until the successor has counted its runs, or if the copy is identical.
@@ -576,7 +597,7 @@ def _gives_way(known: Task, copy: Task) -> bool:
 
 
 def checksum(task: Task) -> int:
-    """Return a checksum that changes whenever an ended task does, and is the same for its copies."""
+    """Return a checksum of an ended task. It changes whenever the task does, and is equal for all replicas."""
     return zlib.crc32(_head(replace(task, copied=False)))
 
 

@@ -54,19 +54,19 @@ from zenmesh.common.keys import is_default_key
 from zenmesh.common.settings import Derived
 
 MAX_QUEUE = 10_000
-MAX_BYTES = 192 * MIB  # of inputs and results in memory; a snapshot must hold them
+MAX_BYTES = 192 * MIB  # the limit on inputs and results in memory, which must all fit in a snapshot
 MAX_BATCH_BYTES = 16 * MIB  # a batch waits when memory holds this much
-MAX_SUBTASKS = 1000  # below one task, at all levels
+MAX_SUBTASKS = 1000  # per task, counting all levels of descendants
 BY_OWNER = "review-"  # the ID prefix of the steering message with which a project's owner sends a change back
 _FAULTS = 20  # the maximum number of a plan's errors that are reported
-_FAILED_TURNS = 100  # the most failed turns in a row that are searched for a good one
+_FAILED_TURNS = 100  # the maximum number of consecutive failed turns to search for a successful one
 
 _REPEATABLE = (TaskState.FAILED, TaskState.CANCELLED)
 _CHOOSES = re.compile(rb"\s*/(model|effort) +([A-Za-z0-9][!-~]{0,127})\s*")  # a command of coding agents
 
 
 class Submission(Service):
-    """Answers `task/submit` and `task/submit-many`, also for a task that submits subtasks."""
+    """Handles `task/submit` and `task/submit-many`, both from clients and from tasks that submit subtasks."""
 
     def __init__(
         self,
@@ -113,9 +113,10 @@ class Submission(Service):
         self._answers.reply(request_id, results.TaskList(tasks=rows), now, out)
 
     def next_turn(self, last: Task, remarks: Sequence[Remark], plan: bool, now: Instant, out: Outbox) -> Task:
-        """Queue a turn that has the first message as its prompt, and the files and limits of `last`. Raises Refused.
+        """Queue the turn that follows `last`, with the first steering message as its prompt. Raises Refused.
 
-        The turn also inherits the changes of `last`, because no client is involved that could merge the user's edits.
+        The new turn inherits the files and limits of `last`. It also starts from the agent's changes in `last`,
+        because no client is involved that could merge them with the user's edits.
         """
         origin, short = self._tasks.origin(last), last.id[:8]
         saved = origin.result_files is None or (origin.checkpoint and origin.checkpoint.changes)
@@ -179,7 +180,10 @@ class Submission(Service):
     def plan_tasks(
         self, plan: str, steps: Sequence[PlanStep], max_micro_usd: int | None, now: Instant
     ) -> tuple[list[Task], list[Task]]:
-        """Return the task of each step, and those of them that are new. Nothing is queued. Raises Refused."""
+        """Build the tasks for a plan without queueing them. Raises Refused.
+
+        Returns two lists: the task for each step, and the subset that is new rather than reused from an earlier run.
+        """
         tasks: dict[str, Task] = {}
         new, faults = list[Task](), dict[str, str]()
         admitted: set[tuple[object, ...]] = set()
@@ -238,7 +242,10 @@ class Submission(Service):
     def _accept(
         self, options: TaskOptions, items: Sequence[TaskItem], parent: Task | None, now: Instant, out: Outbox
     ) -> list[tuple[Task, str]]:
-        """Return each item's task, new or found by its key, with a warning. Accepts all items or none."""
+        """Return a task and a warning for each item. The task is either new, or an existing task with the same key.
+
+        Either all items are accepted or none is.
+        """
         draft = self._draft(options, parent, now)
         new: dict[str, Task] = {}  # by key
         accepted = []
@@ -267,7 +274,10 @@ class Submission(Service):
     # parsing the request
 
     def _draft(self, options: TaskOptions, parent: Task | None, now: Instant, turn: Derived = Derived.TURN) -> Task:
-        """Return the task that `options` ask for, without its input. If they continue a task, it is a `turn`."""
+        """Build the task that `options` describe, without its input.
+
+        If the task continues a conversation, `turn` determines which settings it inherits.
+        """
         draft = self._own_settings(options, now)
         if parent is None:
             draft.despite_block = self._despite_block(draft, options)  # before it inherits any swarms
@@ -345,7 +355,7 @@ class Submission(Service):
         return draft
 
     def _relate(self, draft: Task, request: TaskSubmit, turn: Derived) -> None:
-        """Connect a task with those that it continues, replaces or is charged to."""
+        """Link a new task to the tasks that it continues, replaces or is charged to."""
         if request.continues is not None:
             derive(Derived.CHAT if request.keep_limits else turn, draft, self._answers.find(request.continues))
         elif request.settings_of is not None:
@@ -361,9 +371,9 @@ class Submission(Service):
         self._protect_open_agents(draft, parent)
 
     def _despite_block(self, draft: Task, options: TaskOptions) -> tuple[bytes, ...]:
-        """Return the blocked swarms that the user specified in this request.
+        """Return the blocked swarms that may run the task because the user explicitly specified them.
 
-        A swarm that is blocked later is excluded.
+        The exemption does not extend to a swarm that is blocked after the task is submitted.
         """
         blocked = [swarm for swarm in draft.swarms if self._offers.why_blocked(draft, SwarmId(swarm))]
         if options.despite_block is None:
@@ -383,7 +393,10 @@ class Submission(Service):
                 raise Refused(FailureKind.REJECTED, f"subtask rejected: {why}; {remedy}")
 
     def _may_use_personal(self, task: Task) -> bool:
-        """Return False if none of the offered agents reads personal files, so that they need not be sent."""
+        """Return True if an agent that may run this task could use the user's personal files.
+
+        If no such agent is offered, the files do not need to be sent.
+        """
         offers = self._offers.matching(
             Requirements("", task.type, swarms=task.swarms, despite_block=task.despite_block)
         )
@@ -413,7 +426,10 @@ class Submission(Service):
         return task
 
     def _take_command(self, task: Task) -> None:
-        """Treat the prompt "/model NAME" like `--model`. Otherwise the next turn would set the old model again."""
+        """Apply a "/model NAME" or "/effort LEVEL" prompt to the task's settings, as `--model` or `--effort` would.
+
+        Without this, the next turn would inherit the old setting and undo the command.
+        """
         if task.raw and (found := _CHOOSES.fullmatch(task.input)):
             what = Ability(found[1].decode())
             if any(offer.type == task.type and what in offer.abilities for _, offer in self._offers):
@@ -475,7 +491,7 @@ class Submission(Service):
             task.warn(Code.SETTINGS_NOTE, unused)
 
     def _find_conversation(self, task: Task, now: Instant) -> None:
-        """Give a turn the lender and the work of the turn that it continues. Raises Refused."""
+        """Set a new turn's lender and starting checkpoint from the turn that it continues. Raises Refused."""
         last = self._answers.find(task.continues)
         if last.copied and self._context.backup() is not None:
             why = "NotLeader: this node is a backup: continue the conversation on the queen's node"
@@ -509,7 +525,7 @@ class Submission(Service):
 
 
 def subtask_keys(parent: Task) -> str:
-    """Return the key prefix of a task's subtasks. It is the same in every attempt, and no other task has it."""
+    """Return the key prefix for a task's subtasks. The prefix is unique to the task, and stable across attempts."""
     return f"{sha256(parent.key.encode())[:16].hex()}/"
 
 
@@ -566,7 +582,7 @@ def _check_complete(draft: Task) -> None:
 
 
 def _handed_over(draft: Task, history: AgentHistory, parent: Task | None) -> Checkpoint:
-    """Return the checkpoint with the history that a new conversation begins with."""
+    """Return the initial checkpoint of a conversation that starts from imported agent history."""
     if not draft.repo or draft.continues or draft.after or draft.comparison or parent is not None:
         raise Refused(FailureKind.USAGE, "'handover' can only be used for a single new task with a repository")
     return Checkpoint(history.coding_agent, state=bytes.fromhex(history.root))
@@ -583,7 +599,10 @@ def _check_conversation_limit(task: Task) -> None:
 
 
 def _check_only_words(task: Task) -> None:
-    """Raise Refused if a task for a lender's project has files."""
+    """Raise Refused if a text-only task has files.
+
+    A task is text-only if it is read-only or works on a lender's project.
+    """
     if task.works_on and task.order(task.submitted_ms).brings_files:
         raise Refused(FailureKind.REJECTED, f"the agent of this conversation {TEXT_ONLY}")
     if task.read_only and (task.files or task.input_files or task.want_files or task.attachments):
@@ -594,7 +613,7 @@ def _check_only_words(task: Task) -> None:
 
 
 def _project(draft: Task, options: TaskOptions) -> Project | None:
-    """Return the request's setup and check commands. Missing ones are inherited from the last turn."""
+    """Return the request's setup and check commands. Any that it omits are inherited from the previous turn."""
     given = {name: value for name in Project.__struct_fields__ if (value := getattr(options, name)) is not None}
     if options.services is not None:
         if len({one.name for one in options.services}) < len(options.services):

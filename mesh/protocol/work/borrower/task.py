@@ -40,7 +40,8 @@ YEAR_S = 366 * 24 * 3600
 REPLACED = Coded(
     Code.QUEEN_REPLACED, "another node took over as queen, and goes on with this task if she has a copy: ask there"
 )
-ORPHANED = frozen("error", Code.PARENT_ENDED)  # an older queen reads it in a copy of the task
+# The text is frozen, because an older queen matches it in a replicated task.
+ORPHANED = frozen("error", Code.PARENT_ENDED)
 
 ENDED = (TaskState.DONE, TaskState.FAILED, TaskState.CANCELLED)
 TASKS = Transitions[TaskState](
@@ -88,7 +89,7 @@ class Task(Struct, array_like=True, kw_only=True):
     state: TaskState = TaskState.QUEUED
     attempt: Natural = 0
     run: str = ""  # the name of the last attempt; unique even if a crash lost the record of an earlier attempt
-    lost: Natural = 0  # the summed weights of the latest consecutive attempts without an answer
+    lost: Natural = 0  # the total weight of the most recent consecutive attempts that ended without a result
     lender: str = ""  # the peer that is running it, or last ran it
     at: str = ""  # the name of that lender's swarm
     agent: str = ""
@@ -125,16 +126,16 @@ class Task(Struct, array_like=True, kw_only=True):
     exact: bool = True  # the exact output can be derived from `value`
     lines: tuple[Line, ...] = ()
 
-    # its conversation
+    # the task's conversation
     conversation: str = ""  # the ID of the first turn; empty until an agent has saved its state
     continues: str = ""
     keeper: str = ""  # the peer that stores the conversation
 
-    # its calls
+    # calls through the task socket
     memory_prefix: str | None = None
     subtask_depth: Natural = 0
     parent: str = ""
-    subtasks: Natural = 0  # at all levels below it
+    subtasks: Natural = 0  # the number of descendants at all levels
     subtask_tokens: Natural = 0
 
     permille: Natural = 0  # the last progress of a task that has ended
@@ -146,8 +147,8 @@ class Task(Struct, array_like=True, kw_only=True):
     history: bool = False
 
     # the work of a coding agent, and its project's commands
-    checkpoint: Checkpoint | None = None  # the newest
-    began_with: Checkpoint | None = None  # the one that the current run was given
+    checkpoint: Checkpoint | None = None  # the newest checkpoint
+    began_with: Checkpoint | None = None  # the checkpoint that the current run started from
     project: Project | None = None
     check: Check | None = None
 
@@ -164,22 +165,22 @@ class Task(Struct, array_like=True, kw_only=True):
     remarks: tuple[Remark, ...] = ()
     heard: tuple[str, ...] = ()  # the IDs of the steering messages that reached the model; known when the task ends
     next_turn: str = ""  # the turn that received the undelivered steering messages
-    first_turn: str = ""  # an earlier turn with the same `files`; the changes of this one include its changes
+    first_turn: str = ""  # an earlier turn with the same `files`, whose changes are included in this turn's changes
     asked_ms: Natural = 0  # when its agent began to wait for an answer
     waited_ms: Natural = 0  # the total of earlier waits
 
     # the tasks that it runs after
-    name: str = ""  # its name for later tasks and for people
+    name: str = ""  # the name by which later tasks and users refer to it
     after: tuple[str, ...] = ()
     blocked: bool = False  # it is still waiting for the outcomes of `after`
-    merges: bool = False  # it needs an agent only if their changes are in conflict
-    given: After | None = None  # their outcomes, until it ends
+    merges: bool = False  # it needs an agent only if its dependencies' changes conflict
+    given: After | None = None  # the outcomes of its dependencies; cleared when it ends
     in_plan: str = ""  # the name of its plan
 
     # best of several attempts
     comparison: Comparison | None = None
     is_attempt: bool = False  # it is one of its parent's best-of attempts
-    prefers: str = ""  # the lender that an attempt waits for, for a while
+    prefers: str = ""  # the lender that a best-of attempt waits for, up to a timeout
 
     # reviews of changes to a lender's project
     works_on: bool = False  # its agent works on the lender's project, so the task stays with this lender
@@ -191,7 +192,7 @@ class Task(Struct, array_like=True, kw_only=True):
     builds_on: tuple[Proposed, ...] = ()  # the changes proposed by its direct and indirect dependencies, oldest first
     combination: Combination | None = None
 
-    # its budget
+    # the budget
     reserved: tuple[Reservation, ...] = ()
     conversation_limit: ConversationLimit | None = None
 
@@ -202,9 +203,10 @@ class Task(Struct, array_like=True, kw_only=True):
     # a turn of a chat
     checks: str = ""  # when its check runs: always, changes or never. Empty if it is not a chat turn
     start_in: str = ""
-    chat: Chat | None = None  # for its lender, until it ends
-    charged_to: str = ""  # the task whose usage includes that of this one, such as the turn that it describes
-    made_from: Bytes32 | None = None  # the user's files without the agent's changes; only a removal reads it
+    chat: Chat | None = None  # chat data for the lender; cleared when the task ends
+    charged_to: str = ""  # the task that pays for this task's usage, such as the turn that this task describes
+    # The user's files without the agent's changes; used only when the task is removed.
+    made_from: Bytes32 | None = None
     restored: bool = False  # it was open in a restored archive of the home, and may have run since
     # The swarms that were already blocked when the user specified them for this task.
     despite_block: tuple[Bytes16, ...] = ()
@@ -212,7 +214,7 @@ class Task(Struct, array_like=True, kw_only=True):
     # what needs the user's attention
     finished_ms: Natural = 0  # when its run ended at the lender, if the result arrived much later
     decided_alone: tuple[str, ...] = ()  # its agent's unanswered questions
-    read: bool = False  # a user has seen its failure or those questions
+    read: bool = False  # a user has seen its failure or its unanswered questions
     dismissed: bool = False  # the user has dismissed its reminder
 
     error_code: str = ""  # empty in records from earlier versions: use `code` instead
@@ -263,12 +265,16 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def true_end_ms(self) -> int:
-        """When the task actually finished. `ended_ms` is when this node found out, and determines retention."""
+        """When the task actually finished.
+
+        This may be earlier than `ended_ms`, which is when this node learned of the end. Retention is based on
+        `ended_ms`.
+        """
         return self.finished_ms or self.ended_ms
 
     @property
     def code(self) -> str:
-        """The code of its error, or "" if it has none."""
+        """The task's error code, or "" if it has no error."""
         if not self.error:
             return ""
         general = Code.CANCELLED if self.state is TaskState.CANCELLED else Code.FAILED
@@ -309,23 +315,23 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def rank(self) -> tuple[int, int]:
-        """Its sort key in the queue."""
+        """The task's sort key in the queue."""
         return -self.priority, self.number
 
     @property
     def askable(self) -> tuple[str, ...]:
-        """The projects that its agent may ask without the user's approval."""
+        """The projects that the task's agent may ask without the user's approval."""
         return *self.ask, *self.request_changes
 
     @property
     def calls(self) -> bool:
-        """True if its agent gets a task socket."""
+        """True if the task's agent is given a task socket for calls to the borrower."""
         asks = bool(self.askable) or self.options.project_tools
         return asks or self.memory_prefix is not None or self.subtask_depth > 0
 
     @property
     def duration_ms(self) -> int | None:
-        """The time from its submission to its deadline."""
+        """The time from the task's submission to its deadline, or None if it has no deadline."""
         return None if self.deadline_ms is None else self.deadline_ms - self.submitted_ms
 
     @duration_ms.setter
@@ -366,7 +372,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
     @property
     def choices(self) -> Choices | None:
-        """Return what the task asks of its coding agent, if anything."""
+        """The options that the task requires its coding agent to support, or None if there are none."""
         chosen = self.model, self.effort, self.plan, self.attachments, self.packed_options
         return Choices(*chosen) if any(chosen) else None
 
@@ -381,7 +387,11 @@ class Task(Struct, array_like=True, kw_only=True):
         self.start_in = options.start_in or ""
 
     def left_ms(self, wall_ms: int) -> int:
-        """Return the time until the task's deadline. A clock that was set back does not extend it."""
+        """Return the time until the task's deadline.
+
+        If the clock was set back to before the submission, the submission time is used, so the deadline is not
+        extended.
+        """
         assert self.deadline_ms is not None, "it has a deadline"
         return self.deadline_ms + self._waited_ms(wall_ms) - max(wall_ms, self.submitted_ms)
 
@@ -398,7 +408,7 @@ class Task(Struct, array_like=True, kw_only=True):
         return swarm is not None and (not self.swarms or swarm in self.swarms)
 
     def may_use_key(self, key: str) -> bool:
-        """Return True if its agent may read and write this key of the shared memory."""
+        """Return True if the task's agent may read and write this shared memory key."""
         return self.memory_prefix is not None and key.startswith(self.memory_prefix)
 
     def attempt_of(self, run: str) -> Attempt | None:
@@ -445,7 +455,7 @@ class Task(Struct, array_like=True, kw_only=True):
         self.news = b""
 
     def describe(self) -> None:
-        """Compute the fields that must remain after the input is dropped."""
+        """Compute the task's summary and digest, which remain available after the input is dropped."""
         self.summary = self.input[: 4 * SUMMARY].decode(errors="replace")[:SUMMARY]
         self.digest = sha256(cbor.encode([self.type, self.raw, self.input, self.input_files, self.continues]))[:8]
 
@@ -492,7 +502,7 @@ class Task(Struct, array_like=True, kw_only=True):
 
 
 class Holder(Struct, frozen=True, array_like=True):
-    """The only run that may perform an effect. The fields are those of its request."""
+    """The run that currently holds the exclusive right to perform an effect. The fields come from its request."""
 
     run: str
     number: Natural

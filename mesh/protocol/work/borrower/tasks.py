@@ -5,11 +5,12 @@
                     └── an error with retries left, or the agent or its node is gone
 
 A task is durable before it is acknowledged, and its result is durable before the lender may discard it. A run at an
-unreachable lender is abandoned after a while, and another attempt may start elsewhere. If the lender reconnects
-before that, the task resumes its run. The first successful result wins, whichever attempt produced it.
+unreachable lender is abandoned after a timeout, and another attempt may start elsewhere. If the lender reconnects
+before the new attempt starts, the task resumes its old run. The first successful result wins, whichever attempt
+produced it.
 
-An abandoned run may continue to spend. A run therefore receives its task's limits in parts, and each part stays
-reserved until the run has reported it as spent, or has ended with its final usage.
+An abandoned run may continue to spend tokens and money. A run therefore receives its task's budget in portions. Each
+portion stays reserved until the run reports it as spent, or ends and reports its final usage.
 """
 
 from __future__ import annotations
@@ -75,18 +76,19 @@ FIRST_BACKOFF = seconds(0.5)
 LONGEST_BACKOFF = seconds(60)
 LONGEST_RETRY_AFTER = seconds(24 * 3600)
 WAIT_FOR_OTHERS = seconds(60)  # before a task returns to a lender that failed it
-CHECKPOINT_WITHIN = seconds(120)  # after a cancel; clients and the next turn wait no longer for it
-# How many of the newest turns are read for a conversation's limit; they carry the older turns' total.
+CHECKPOINT_WITHIN = seconds(120)  # how long clients and the next turn wait for a checkpoint after a cancellation
+# How many of the newest turns are read to compute a conversation's spending. Each turn records the total of the turns
+# before it.
 COUNTED_TURNS = 1000
 SKIPPED_TURNS = 100  # the most turns in a row that `origin` skips because they never reached an agent
 LEAVE_LENDER_AFTER = seconds(6)  # before a conversation leaves a lender that is not reachable
-LEAVE_LENDER_FAILURES = 2  # after this many attempts of a turn, it leaves the lender that has its workspace
+LEAVE_LENDER_FAILURES = 2  # failed attempts before a turn leaves the lender that has its workspace
 LENDER_GONE = seconds(120)  # a turn without a deadline waits this long for the lender of its conversation
 LATE_MS = 10_000  # the clocks of members may differ by this much, so only an older result counts as late
 # A task may itself crash its agents. It fails when the weights of its consecutive unanswered attempts reach MAX_LOST.
 MAX_LOST = 20
-NODE_LOST = 1  # the node restarted, or was cut off: mostly for reasons of its own
-AGENT_LOST = 4  # the agent ended while it worked
+NODE_LOST = 1  # the lender restarted or disconnected, which is rarely the task's fault
+AGENT_LOST = 4  # the agent exited while running the task
 # The log cannot be erased along with a task, so it omits agent output, which may quote the user's text or files.
 REPORTED = "the lender reported an error"
 LEASE_ENDED = Coded(Code.LEASE_ENDED, "the lease specified for this task has ended")
@@ -124,18 +126,24 @@ class Tasks(Service):
         self.on_end: Callable[[Task, Instant, Outbox], None] | None = None  # runs before a task's end is reported
         # QUEUED tasks whose last run may still be active at an unreachable lender.
         self._cut_off: dict[str, Task] = {}
-        self._unchecked: list[str] = []  # tasks that were submitted before this node knew all offers
+        self._unchecked: list[str] = []  # tasks that were submitted before this node had received all offers
         files.keep_found("tasks", store.roots)
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
-        """Mark the tasks that were open before a RESTORED record. They accept a result, but are never run again."""
+        """On a RESTORED record, mark all open tasks as restored.
+
+        A restored task still accepts a result from an earlier run, but is never run again.
+        """
         if kind is RecordKind.RESTORED and cbor.decode(body):
             for task in self._store.all_active():
                 task.restored = True
         return kind is RecordKind.RESTORED
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """Resume running tasks at their lenders, if these confirm them within one lease period."""
+        """At startup, requeue the queued tasks and ask the lenders about the running ones.
+
+        A running task continues if its lender confirms the run within one lease period.
+        """
         wall_ms = self._context.wall_ms(now)
         for task in self._store.all_active():
             if task.state is TaskState.RUNNING:
@@ -156,7 +164,8 @@ class Tasks(Service):
                 continue  # it was sent ahead, and the lease has moved with another run
             if task.lender == link.peer:
                 self._resume(task, now, out)
-            elif self._context.links.established == 1:  # this node was offline, so wait for its other links
+            # This node was offline, so wait for the other lenders to reconnect.
+            elif self._context.links.established == 1:
                 self._enqueue(task, now, self._context.config.profile.contact_window)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
@@ -170,7 +179,7 @@ class Tasks(Service):
                 self._store.save(task, now)
 
     def all(self) -> list[Task]:
-        """Return every task with its result, the oldest first. It reads the whole archive: use it only in tests."""
+        """Return every task with its result, oldest first. This reads the whole archive, so use it only in tests."""
         return list(filter(None, map(self._store.whole, reversed(self._store.search(Search(), 1 << 62)))))
 
     def changed(self, task: Task, now: Instant, out: Outbox) -> None:
@@ -179,7 +188,7 @@ class Tasks(Service):
         self.waiters.changed(task, now, out)
 
     def show(self, task: Task, event: Event | str, now: Instant, out: Outbox) -> None:
-        """Add an event of this node, or a notice, to a task that has not ended."""
+        """Add an event that this node generated, or a text notice, to the output of a task that has not ended."""
         self._store.save_event(task, event)
         self._save(task, now, out)
 
@@ -196,7 +205,10 @@ class Tasks(Service):
         return recent and bool(saves) and task.turn.takes(task.lender, task.run, LAST)
 
     def origin(self, turn: Task) -> Task:
-        """Return the turn that holds an ended turn's work: itself, or an earlier one if it never reached an agent."""
+        """Return the turn that holds the agent's latest work as of the ended turn `turn`.
+
+        This is `turn` itself, unless it never reached an agent. In that case it is the nearest earlier turn that did.
+        """
         for _ in range(SKIPPED_TURNS):
             if turn.attempts or (before := self._store.get(turn.continues)) is None:
                 break
@@ -204,7 +216,10 @@ class Tasks(Service):
         return turn
 
     def checkpoint_came(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Save a late checkpoint. A queued task or next turn starts from it, perhaps at another lender."""
+        """Save a task after one of its checkpoints has arrived.
+
+        If the task or its next turn is queued, it will start from this checkpoint, possibly at another lender.
+        """
         self._save(task, now, out)
         self._regroup(task, now)
         if task.ended:
@@ -214,7 +229,7 @@ class Tasks(Service):
         self.may_begin(now, out)
 
     def _pass_work(self, ended: Task, later: Task, now: Instant, out: Outbox) -> None:
-        """Let a turn that has not begun start from the work of the turn before."""
+        """Make the unstarted turn `later` start from the checkpoint of the turn `ended`."""
         later.turn.start_from(ended)
         later.keeper = ended.keeper or later.keeper
         if later.keeper or later.turn.has_history:
@@ -294,12 +309,18 @@ class Tasks(Service):
         task.budget.reserve(in_parts=in_parts, shared=shared)
 
     def part_for_request(self, asker: Task) -> Limits:
-        """Return half of a turn's unreserved limits. It is only half because a lender never returns a part."""
+        """Return the budget for a change request: half of the requesting turn's unreserved limits.
+
+        The request gets only half, because a lender never gives back budget that it has been granted.
+        """
         left = self._left_for("", asker)
         return Limits(left.tokens and left.tokens // 2, left.micro_usd and left.micro_usd // 2)
 
     def _left_for(self, run: str, parent: Task) -> Limits:
-        """Return a task's remaining limits, minus what its other runs and its subtasks have reserved."""
+        """Return what is left of the limits of `parent` for `run`.
+
+        The reservations of all other runs of `parent` and of its subtasks are deducted.
+        """
         held = (
             Usage(part.tokens, micro_usd=part.micro_usd)
             for task in self._store.all_active()
@@ -320,13 +341,14 @@ class Tasks(Service):
                 self._plan_look(now)
 
     def count_attempt(self, attempt: Task, more: Usage, now: Instant) -> None:
-        """Copy an ended attempt's reservations to its best-of task, the only one that plans and turns read.
+        """Copy an ended attempt's reservations to its best-of task, where plans and later turns look for them.
 
-        `more` is newly reported usage. A best-of task that has not ended already counts it as an ancestor.
+        `more` is newly reported usage. It is added only if the best-of task has ended: an active one already counts
+        it as subtask usage.
         """
         if not (attempt.is_attempt and attempt.ended):
             return
-        with suppress(StoreError):  # then the amount stays reserved
+        with suppress(StoreError):  # on failure, the amount stays reserved
             if (found := self._store.get(attempt.parent)) is None or (task := self._store.whole(found)) is None:
                 return
             if task.ended:
@@ -335,10 +357,13 @@ class Tasks(Service):
                 self._store.save(task, now)
 
     def charge(self, task: Task, more: Usage, now: Instant, out: Outbox) -> None:
-        """Add `more` to the turn that pays for a task. That turn also reserves what a request may still spend."""
+        """Add the usage `more` to the turn that pays for `task`, if there is one.
+
+        If `task` is a change request, the paying turn also reserves the amount that the request may still spend.
+        """
         if not (task.charged_to and (more.total or task.requested)):
             return
-        with suppress(StoreError):  # the ledger still counts it
+        with suppress(StoreError):  # on failure, the usage is still counted in the ledger
             if (found := self._store.get(task.charged_to)) is None or (payer := self._store.whole(found)) is None:
                 return
             payer.usage += more
@@ -375,7 +400,7 @@ class Tasks(Service):
             self.waiters.many_changed(now, out)
 
     def _remedy(self, want: Requirements) -> str:
-        """Suggest how to get a coding agent if this node's own turns are occupying some."""
+        """Return a hint on how to get a coding agent, if this node's own turns occupy some of the matching agents."""
         pools = {peer: offer for peer, offer in self._offers.candidates(want).items() if offer.coding_agent}
         runs = (task for task in self._store.all_active() if task.state is TaskState.RUNNING) if pools else ()
         if not (own := [task for task in runs if task.type == want.type and task.lender in pools]):
@@ -393,7 +418,7 @@ class Tasks(Service):
 
     def _look(self, now: Instant, out: Outbox) -> None:
         """Fail queued tasks that can never start. Request agents again for the rest, in case a message was lost."""
-        # Otherwise it cannot determine who has left.
+        # A node that is not on the chain yet cannot determine which members have left.
         if self._context.chain.member_state(self._context.me.swarm) is not None:
             for group in self.queue.groups():
                 self._look_at(group, now, out)
@@ -414,7 +439,10 @@ class Tasks(Service):
                 self.terminate(task, TaskState.FAILED, coded(why, Code.NO_LENDER), now, out)
 
     def _lender_is_away(self, want: Requirements) -> bool:
-        """Return True if the conversation's lender is unreachable, or only other coding agents are on offer."""
+        """Return True if the conversation's lender is unreachable, or its coding agent is not on offer.
+
+        The second case applies only if agents of the same type are offered with a different coding agent.
+        """
         if want.keeper:
             return not self._direct.reaches(PeerId(want.keeper))
         if not want.coding_agent or self._offers.matching(want):
@@ -422,7 +450,10 @@ class Tasks(Service):
         return bool(self._offers.matching(want._replace(coding_agent="")))
 
     def _check_types(self, now: Instant, out: Outbox) -> None:
-        """Fail tasks that were accepted before all offers arrived, if no offer fits them. Needs at least one link."""
+        """Fail the tasks that were accepted before all offers had arrived, if no offer fits them.
+
+        The check is postponed until this node is connected to at least one peer.
+        """
         if self._unchecked and self._context.links.established and self._offers.are_complete(now):
             unchecked, self._unchecked = self._unchecked, []
             for task in filter(None, map(self._store.active, unchecked)):
@@ -449,7 +480,7 @@ class Tasks(Service):
         return ""
 
     def _why_unusable(self, group: Group, keeper: PeerId) -> str:
-        """Return why there is no point in waiting for a conversation's lender."""
+        """Return why a turn should stop waiting for its conversation's lender, or "" if it should keep waiting."""
         if not self._direct.reaches(keeper):
             return "is unreachable" if group.absent >= LEAVE_LENDER_AFTER else ""
         failures = sum(attempt.answered and attempt.lender == keeper for attempt in group.tasks[0].attempts)
@@ -511,7 +542,8 @@ class Tasks(Service):
             if (task.asked_ms or task.waited_ms) and (left_ms := task.left_ms(self._context.wall_ms(then))) > 0:
                 self._context.timers.set(("deadline", task.id), then + max(SECOND, left_ms * MILLISECOND), passed)
                 return
-            if task.state is TaskState.RUNNING and self.borrowing.just_woke(then):  # its result may be on the way
+            # The task's result may be in transit.
+            if task.state is TaskState.RUNNING and self.borrowing.just_woke(then):
                 self._context.timers.set(("deadline", task.id), then + SECOND, passed)
                 return
             group = self.queue.group_of(task)
@@ -553,7 +585,10 @@ class Tasks(Service):
             self.declined(notice.request.want, notice.refusal, now, out)
 
     def granted(self, loan: BorrowedLease, want: Requirements, now: Instant, out: Outbox) -> None:
-        """Run the requesting task on a new lease, or else the next task that fits. Release the lease if none fits."""
+        """Run a task on a newly granted lease: the task that requested it if possible, otherwise the next that fits.
+
+        The lease is released if no task fits.
+        """
         if not self._run_next(loan, self._store.active(want.name), now, out) and loan.held is None:
             self.borrowing.release(loan, now, out)
 
@@ -619,7 +654,11 @@ class Tasks(Service):
         task.not_before_ms = 0
 
     def _run(self, task: Task, borrowed: BorrowedLease, now: Instant, out: Outbox) -> bool:
-        """Start a run on a lease. If its agent is busy and the task may not wait there, only return False."""
+        """Start a run of the task on a lease, and return True if it started.
+
+        If the lease's agent is busy, the run is sent to the lender's backlog. A task that may not wait in a backlog
+        stays queued.
+        """
         if task.restored:
             self.terminate(task, TaskState.FAILED, RESTORED, now, out)
             return False
@@ -629,13 +668,14 @@ class Tasks(Service):
             task.change.begin_at(context.swarm_of(borrowed.lender) or NOBODY)
             task.turn.open_conversation()
             task.batch = False
-        # A cancelled turn may have reported usage since; otherwise the count from submission applies.
+        # A cancelled turn may have reported more usage since this task was submitted. If the archive cannot be read,
+        # the total computed at submission is used.
         with suppress(StoreError):
             self.count_turns(task)
         if (tools := self._gets_project_tools(task, borrowed.lender, now)) != task.options.project_tools:
             task.options = dataclasses.replace(task.options, project_tools=tools)
         order = task.order(context.wall_ms(now), ahead=bool(borrowed.run))
-        # Otherwise it starts from scratch.
+        # A lender without this feature starts the task from scratch.
         if task.saved_progress and self._direct.knows(borrowed.lender, Feature.SAVED_PROGRESS):
             order = replace(order, checkpoint=order.checkpoint or task.turn.progress_for(borrowed.lender))
         if order.ahead and (works_on or not order.may_wait()):
@@ -677,9 +717,10 @@ class Tasks(Service):
         self._direct.send(borrowed.lender, MessageType.TASK, order, now, out)
 
     def _gets_project_tools(self, task: Task, lender: PeerId, now: Instant) -> bool:
-        """Return True if the agent may ask a project, or a user is attached to allow it.
+        """Return True if the agent should be given the tools for contacting other projects.
 
-        Later turns keep the tools.
+        That is the case if the task may ask a project, or if a user is attached who can approve such a question. Once
+        a turn has the tools, later turns keep them.
         """
         if not (self._offers.coding_agent(lender, task.type) and self._direct.knows(lender, Feature.PROJECTS)):
             return False
@@ -703,7 +744,11 @@ class Tasks(Service):
         self._offer_files(task)
 
     def _resume(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Set a task with an abandoned run back to RUNNING. If the lender reports it lost, the loss counts again."""
+        """Set a task back to RUNNING after the lender of its abandoned run has reconnected.
+
+        The abandoned run no longer counts towards MAX_LOST. It is counted again if the lender then reports it as
+        lost.
+        """
         self._step(task, TaskState.RUNNING, out, swarm=task.at, why="the lender reconnected")
         task.lost = max(0, task.lost - NODE_LOST)
         task.attempts[-1].ended_ms, task.attempts[-1].cause = 0, ""
@@ -758,9 +803,8 @@ class Tasks(Service):
         if result.is_good or task.turn.takes(stay.lender, result.run, LAST):
             task.turn.keep_work(result)
             self._store.save(task, now)
-        if result.lost and (
-            result.run != task.run or task.state is not TaskState.RUNNING
-        ):  # this loss was already counted
+        if result.lost and (result.run != task.run or task.state is not TaskState.RUNNING):
+            # This loss was already counted.
             self._regroup(task, now)
             return
         stay.answer(result)
@@ -790,7 +834,7 @@ class Tasks(Service):
         self._go_on(task, borrowed, result.run, result, now, out)
 
     def _finish_earlier(self, task: Task, winner: Attempt, result: TaskResult, now: Instant, out: Outbox) -> None:
-        """End the task with the good result of an abandoned attempt, and cancel the current one."""
+        """End the task with the successful result of an abandoned attempt, and cancel the current attempt."""
         self._offers.succeeded(PeerId(winner.lender), task.type)
         task.log = result.log
         borrowed, wall_ms = self._lease_of(task), self._context.wall_ms(now)
@@ -805,7 +849,7 @@ class Tasks(Service):
         self._go_on(task, borrowed, task.run, None, now, out)
 
     def _never_started(self, task: Task, result: TaskResult, borrowed: BorrowedLease | None) -> bool:
-        """Return True if the lender returned, without starting it, a first attempt that was sent ahead."""
+        """Return True if this was a first attempt that the lender returned from its backlog without starting it."""
         if borrowed is None or task.run not in borrowed.returnable:
             return False
         return result.lost and result.unstarted and task.attempt == 1
@@ -858,12 +902,15 @@ class Tasks(Service):
         self.may_begin(now, out)
 
     def _has_other_lender(self, task: Task) -> bool:
-        """Return True if another suitable lender is left. A conversation can go there only with its history."""
+        """Return True if another suitable lender is left to try.
+
+        A conversation can move to another lender only if this node has the agent's history.
+        """
         want = requirements_of(replace(task, keeper="") if task.turn.has_history else task)
         return task.lease is None and bool(self._offers.candidates(want).keys() - set(want.failed))
 
     def _keep_for_user(self, task: Task, attempt: Attempt, result: TaskResult, now: Instant) -> None:
-        """Record details of the last run for a user who was offline."""
+        """Record details of the last run that an offline user would have missed, such as unanswered questions."""
         live = self._store.live(task)
         if attempt.started_ms <= result.ended_ms < self._context.wall_ms(now) - LATE_MS:
             task.finished_ms = result.ended_ms
@@ -879,7 +926,10 @@ class Tasks(Service):
         return max(half, min(retry_after_s * SECOND, LONGEST_RETRY_AFTER)) + self._context.rng.randbelow(half)
 
     def _free(self, borrowed: BorrowedLease, run: str, result: TaskResult | None, now: Instant, out: Outbox) -> None:
-        """Give a lease its next task after a run, or release it. `result` is None while the agent is stopping."""
+        """After a run, assign the next task to its lease, or release the lease.
+
+        `result` is None if the run was cancelled and its agent is still stopping.
+        """
         others_wait = result is None or result.others_wait
         reuse = result is not None and not (result.lost or others_wait)
         if not self.borrowing.done(borrowed, reuse, now, out, run):
@@ -901,7 +951,10 @@ class Tasks(Service):
             self.borrowing.linger(borrowed, now, out)
 
     def _send_ahead(self, borrowed: BorrowedLease, room: int, now: Instant, out: Outbox) -> None:
-        """Send queued tasks to the lender's backlog (`lender/backlog.py`). Stop at the first that cannot go there."""
+        """Send up to `room` queued tasks to the lender's backlog (`lender/backlog.py`).
+
+        Stops at the first task that is not allowed to wait in a backlog.
+        """
         while len(borrowed.ahead) < room:
             groups = (group for group in self.queue.groups() if self.borrowing.fits(borrowed, group.want))
             task = next((group.tasks[0] for group in groups), None)
@@ -909,7 +962,10 @@ class Tasks(Service):
                 return
 
     def _take_back(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Requeue a task that was sent ahead and never started. It does not count as an attempt."""
+        """Requeue a task that the lender returned from its backlog unstarted.
+
+        The run does not count as an attempt.
+        """
         self._step(task, TaskState.QUEUED, out, why="returned without being started")
         task.attempt = 0
         task.attempts = ()

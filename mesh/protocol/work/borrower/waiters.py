@@ -1,4 +1,7 @@
-"""Tracks the clients that wait for tasks, and whether they can answer. The control API limits their number."""
+"""Tracks the clients that are waiting for tasks, and whether they can answer an agent's questions.
+
+The control API limits the number of waiting clients.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from mesh.protocol.outbox import Outbox
 from mesh.protocol.work.borrower.task import Task
 from wire.time import SECOND, Instant, seconds
 
-GATHER = seconds(0.05)  # a request for many tasks waits this long for more of them after the first
+GATHER = seconds(0.05)  # after the first of a request's tasks ends, wait this long for more to end
 GRACE_S = 30  # a client stays attached this long after a request, also across a restart of this node
 
 
@@ -39,7 +42,11 @@ class Waiters:
         out: Outbox,
         has_news: Callable[[], bool] = lambda: False,
     ) -> None:
-        """Call `answer` when tasks have ended, when `has_news` returns True, or at `until`."""
+        """Register a waiting request.
+
+        `answer` is called when `has_news` returns True, at `until`, or when tasks end. If only some of the tasks have
+        ended, the call is delayed by GATHER so that more results can share one reply.
+        """
         active = {task.id: task for task in tasks if not task.ended}
         if not active or until <= now or has_news():
             answer(now, out)
@@ -75,7 +82,11 @@ class Waiters:
 
 
 class AttachedClients:
-    """Tracks the conversations that have a client attached, so that an immediate next turn may ask questions too."""
+    """Tracks which conversations have a client attached that can answer an agent's questions.
+
+    Attachment is per conversation, not per task, so that a turn that starts right after the previous one can ask
+    questions too.
+    """
 
     def __init__(self) -> None:
         self._until: dict[str, Instant] = {}
@@ -87,5 +98,5 @@ class AttachedClients:
         self._until = {other: then for other, then in self._until.items() if then > now} | {name: until}
 
     def left_s(self, task: Task, now: Instant) -> int:
-        """Return how much longer a client counts as attached."""
+        """Return the number of seconds for which the task's conversation still counts as having a client attached."""
         return max(0, (self._until.get(task.conversation or task.id, now) - now) // SECOND)

@@ -1,1 +1,1 @@
-"""The copies that tasks leave behind: their quota at a lender, and their deletion at both sides."""
+"""The data that tasks leave behind: its disk quota at a lender, and its deletion at both lender and borrower."""

@@ -2,10 +2,10 @@
 
     stop its runs ──► forget its records ──► DeleteKept ──► delete its chunks ──► compact the journal ──► confirm
 
-A deletion is persisted until its last step, so a restart begins it again. Each step is idempotent. A borrower can
-delete only its own work, because every record is looked up by the requesting node.
+A deletion stays in the journal until its last step, so it starts over after a restart. Each step is idempotent. A
+borrower can delete only its own work, because records are looked up by the peer ID of the requesting node.
 
-The history of a blocked or expelled swarm is kept: the lender needs it to audit how its key was used.
+The audit history of a blocked or expelled swarm is kept: the lender needs it to see how its API key was used.
 """
 
 from __future__ import annotations
@@ -69,7 +69,8 @@ class Deletions(Service):
         self._lender = lender
         self._runs = runs
         self._quota = quota
-        self._waiting: dict[Deletion, list[bytes]] = {}  # with the directories found so far; the first is in progress
+        # Pending deletions, with the directories found so far; the first is in progress.
+        self._waiting: dict[Deletion, list[bytes]] = {}
         self._busy = False
         self._pause = AGAIN
         # A backup first erases its copy of the tasks, and then calls back.
@@ -97,7 +98,7 @@ class Deletions(Service):
             self._next_after(AGAIN, now)
 
     def delete_all(self, swarm: bytes, peers: Iterable[PeerId], now: Instant, out: Outbox) -> None:
-        """Delete everything that a swarm stored here through its nodes `peers`. It need not still be a member."""
+        """Delete everything that a current or former member stored on this node through its nodes `peers`."""
         self._add(Deletion(swarm, tuple(peers)), now, out)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
@@ -110,7 +111,7 @@ class Deletions(Service):
         if not self.has_erased(peer, asked, partial(self._on_request, peer, asked), now, out):
             return
         swarm = self._context.me.swarm if peer == self._context.me.peer else self._context.swarm_of(peer)
-        # Otherwise the borrower resends the request.
+        # If the request is ignored because another deletion is pending, the borrower resends it.
         if swarm is not None and not any(peer in other.peers for other in self._waiting):
             self._add(Deletion(swarm, (peer, *self._context.speaks_for(peer)[1:]), asked), now, out)
 
@@ -179,9 +180,8 @@ class Deletions(Service):
             TraceKind.DELETION, swarm=self._context.name_of(SwarmId(deletion.swarm)), all=deletion.asked is None
         )
         out.notify(CompactionDue())
-        self._context.timers.set(
-            self.name, now + 1, partial(self._confirm, deletion)
-        )  # the compaction ends this step
+        # The compaction runs at the end of this step.
+        self._context.timers.set(self.name, now + 1, partial(self._confirm, deletion))
 
     def _confirm(self, deletion: Deletion, now: Instant, out: Outbox) -> None:
         if deletion.asked is not None:

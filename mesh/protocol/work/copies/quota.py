@@ -1,4 +1,4 @@
-"""A borrower's disk quota in a pool (`Pool.keep_mib`), excluding the share for its workspaces.
+"""Enforces a borrower's disk quota in a pool (`Pool.keep_mib`), excluding the share for its workspaces.
 
     unacknowledged results, and changes awaiting review    never deleted: the borrower's next tasks are refused
     histories, and changes that are not awaiting review    the oldest are deleted
@@ -34,15 +34,15 @@ from wire.types import MIB
 
 MAX_COPIES = 1000  # per borrower and pool
 MAX_ROOTS = 1024  # per copy
-DELETE_WITHIN = seconds(60)  # what exceeds a quota is deleted together, since a deletion reads many manifests
+DELETE_WITHIN = seconds(60)  # excess data is deleted in batches, because each deletion reads many manifests
 RETRY_AFTER_S = 5
 
 
 class Copy(Struct, frozen=True, array_like=True, kw_only=True):
-    """The body of a COPY record: the directories of one run or move in the chunk cache.
+    """The body of a COPY record: the directories that one run or move has in the chunk cache.
 
-    It is written only in snapshots and on clean shutdown. A lost record leaves chunks without an owner, and any
-    deletion removes those.
+    The record is written only in snapshots and on clean shutdown. If a crash loses it, its chunks have no owner, and
+    the next deletion removes them.
     """
 
     run: str  # the run name or move ID
@@ -63,7 +63,10 @@ Kept = TypeVar("Kept", bound=Conversation | Draft | Copy)
 
 
 class DiskQuota(Service):
-    """Tracks who owns each cached directory, and enforces each borrower's quota. Receives notices before `Runs`."""
+    """Tracks who owns each cached directory, and enforces each borrower's quota.
+
+    This service must receive notices before `Runs` does.
+    """
 
     name = "copies"
 
@@ -116,7 +119,10 @@ class DiskQuota(Service):
         return TaskResult(order.run, None, why, lost=True, trouble=True, retry_after_s=RETRY_AFTER_S)
 
     def delete(self, covers: Covers) -> list[bytes]:
-        """Forget these copies, and return their directories along with all those that exceed a quota."""
+        """Forget the copies that `covers` selects, and return their directories for deletion.
+
+        The result also includes all directories that were already awaiting deletion for exceeding a quota.
+        """
         found = [copy for copy in self._copies.values() if covers(copy.borrower, copy.task, copy.conversation)]
         return self._excess + [root for copy in found for root in self._copies.pop(copy.run).roots]
 
@@ -140,7 +146,8 @@ class DiskQuota(Service):
 
     def _on_moved_files(self, came: FilesMovedHere, now: Instant, out: Outbox) -> None:
         copy = self._copy(came.move.hex(), came.borrower, came.type, came.task, came.conversation, now)
-        self._note(copy.run, [came.root], max(0, came.size - copy.size), now, out)  # its rounds share most chunks
+        # The rounds of a move share most of their chunks.
+        self._note(copy.run, [came.root], max(0, came.size - copy.size), now, out)
 
     def _on_copied(self, copied: RunCopied, now: Instant, out: Outbox) -> None:
         self._note(copied.run, [copied.root], copied.size, now, out)
@@ -197,7 +204,10 @@ class DiskQuota(Service):
 
 
 def _beyond(room: int, kept: list[Kept]) -> tuple[list[Kept], int]:
-    """Return the items that do not fit in `room` after the newer ones, and the space that remains."""
+    """Fill `room` with the newest items first. Return the items that do not fit, and the space that remains.
+
+    The newest item of each type is always kept.
+    """
     beyond, kinds, left = [], set[type](), room
     for one in sorted(kept, key=lambda one: one.ends_ms)[::-1]:
         room -= one.size

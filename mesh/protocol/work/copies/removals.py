@@ -3,8 +3,9 @@
     for each page of tasks:   write the requests ──► remove the tasks from the archive
     then:                     erase the archive's free space ──► delete the chunks ──► compact the journal ──► ask
 
-The requests are persisted before the tasks are removed, because only the tasks record their lenders. The request for
-`HERE` ensures that the local removal is completed after a restart.
+The deletion requests are persisted before the tasks are removed, because the tasks are the only record of which
+lenders have copies. One request is addressed to this node itself (`HERE`), which ensures that the local removal is
+completed after a restart.
 """
 
 from __future__ import annotations
@@ -70,11 +71,12 @@ class _Removal:
     lenders: dict[PeerId, str] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
     then: Call | None = None  # sends the confirmation to the requesting node
-    only_here: bool = False  # remove only the local copies, for the queen, which contacts all other nodes itself
+    # Remove only the local copies, on behalf of the queen, which contacts the other nodes itself.
+    only_here: bool = False
 
 
 class Removals(Service):
-    """Answers `task/rm` and `conversation/rm`."""
+    """Handles the `task/rm` and `conversation/rm` operations."""
 
     def __init__(
         self, context: Context, store: TaskStore, answers: Answers, files: Files, requests: DeletionRequests
@@ -104,7 +106,10 @@ class Removals(Service):
         self._start(_Removal(None, searches, roots=list(roots), then=then, only_here=True), now, out)
 
     def remove_too(self, ids: Sequence[str], then: Call, now: Instant, out: Outbox) -> None:
-        """Remove tasks as `task/rm` does, for an earlier queen, which repeats its request until `then` is called."""
+        """Remove tasks as `task/rm` does, at the request of an earlier queen, and call `then` when done.
+
+        If the removal cannot start now, nothing happens: the earlier queen repeats its request until it is confirmed.
+        """
         if self._requests.status_of(HERE) == "deleted" and not any(map(self._store.active, ids)):
             searches = deque(Search(prefix=id_) for id_ in ids if len(id_) == 32)
             self._start(_Removal(None, searches, then=then), now, out)
@@ -114,9 +119,10 @@ class Removals(Service):
         return {id_ for request in self._requests.open() if request.lender == peer for id_ in request.asked.tasks}
 
     def remove_late_turns(self, queen: PeerId, now: Instant, out: Outbox) -> bool:
-        """Remove an earlier queen's transferred turns of removed conversations. Return False if none is left.
+        """Remove turns that an earlier queen transferred to this node after their conversation was removed.
 
-        They are stored first, so that their lenders receive deletion requests as for any other task.
+        Such turns are stored first and then removed, so that their lenders receive deletion requests as for any other
+        task. Return True while any of them remain.
         """
         found: list[Task] = []
         for request in (one for one in self._requests.open() if one.lender == queen and one.whole):
@@ -168,7 +174,7 @@ class Removals(Service):
         return found
 
     def _turns(self, conversation: str) -> list[Task]:
-        """Return a conversation's turns. The first turn may lack the conversation ID."""
+        """Return a conversation's turns, including a first turn that does not store the conversation ID."""
         first = self._store.get(conversation)
         is_first = first is not None and not first.turn.conversation_id
         return self._store.search(Search(conversation=conversation), ALL) + ([first] if first and is_first else [])
@@ -229,7 +235,10 @@ class Removals(Service):
         self._remove(removal, [*damaged, *(Search(prefix=task.id) for task in tasks)], requests, now, out)
 
     def _keep_costs(self, tasks: list[Task], now: Instant) -> None:
-        """Carry these turns' cost over to the newest remaining turn, so that a removal never refills a budget."""
+        """Before `tasks` are removed, add their cost to the newest remaining turn of their conversation.
+
+        This ensures that removing a turn never frees up any of the conversation's budget.
+        """
         removed = {task.id for task in tasks}
         for conversation in dict.fromkeys(task.conversation for task in tasks if task.conversation):
             turns = self._turns(conversation)
@@ -257,7 +266,10 @@ class Removals(Service):
     def _ask_queen(
         self, removal: _Removal, tasks: list[Task], queen: PeerId | None, now: Instant
     ) -> Iterator[Request]:
-        """Yield the request to the queen that replaced this node. Warn about copies that only a queen can remove."""
+        """Yield the deletion request for the queen that replaced this node, if any.
+
+        Also adds a warning if copies will remain that only the current queen can remove.
+        """
         is_backup = self._context.backup() is not None
         handed = set[str]()
         if queen and is_backup:
@@ -271,7 +283,10 @@ class Removals(Service):
             )
 
     def _ask_lenders(self, tasks: list[Task], removed: set[str], now: Instant) -> Iterator[Request]:
-        """Yield a request to each lender. A lender keeps a conversation if it took part in a turn that remains."""
+        """Yield a deletion request for each lender of these tasks.
+
+        A lender is asked to delete a whole conversation only if it did not take part in any of the remaining turns.
+        """
         talks = dict.fromkeys(_conversation(task) for task in tasks if not task.batch)
         others = (turn for id_ in talks for turn in self._turns(id_) if turn.id not in removed)
         staying = {(lender, _conversation(turn)) for turn in others for lender in self._lenders(turn)}
@@ -292,7 +307,10 @@ class Removals(Service):
         return Request(peer, name, asked, self._context.wall_ms(now))
 
     def _backups(self) -> Iterator[PeerId]:
-        """Yield the nodes of this swarm that may have copies. An earlier queen may become a backup again."""
+        """Yield this swarm's other nodes that may have replicas of tasks.
+
+        These include earlier queens, because they may become backups again.
+        """
         context = self._context
         backups = (PeerId(backup.peer) for backup in context.own_backups())
         for peer in dict.fromkeys((*backups, *context.speaks_for(context.me.peer)[1:])):
@@ -301,7 +319,10 @@ class Removals(Service):
                 yield peer
 
     def _is_reported(self, request: Request) -> bool:
-        """Return False for a request that is kept only in case an earlier queen becomes a backup again."""
+        """Return True if a deletion request's status should be shown to the user.
+
+        A request is hidden if it is kept only in case an earlier queen becomes a backup again.
+        """
         return request.swarm != _backup_name(request.lender) or self._context.swarm_of(request.lender) is not None
 
     def _lenders(self, task: Task) -> dict[PeerId, str]:
@@ -312,7 +333,10 @@ class Removals(Service):
         return last | {PeerId(attempt.lender): attempt.swarm for attempt in task.attempts}
 
     def _erase(self, removal: _Removal, now: Instant, out: Outbox, again: Sequence[str] = ()) -> None:
-        """Erase what is left of the removed tasks here. The tasks `again` may still be in the archive."""
+        """Erase the removed tasks' remaining data on this node: free archive space, chunks and journal records.
+
+        `again` lists tasks that may still be in the archive after a restart, and must be removed from it first.
+        """
 
         def erased(written: ArchiveWritten, then: Instant, late: Outbox) -> None:
             if written.error:
@@ -338,7 +362,8 @@ class Removals(Service):
 
         out.trace(TraceKind.DELETION, swarm=self._context.me.name, tasks=removal.removed)
         out.notify(CompactionDue())
-        self._context.timers.set(("erase", removal), now + 1, compacted)  # the compaction ends this step
+        # The compaction runs at the end of this step.
+        self._context.timers.set(("erase", removal), now + 1, compacted)
 
     # the answer
 
@@ -384,9 +409,10 @@ def _nothing(now: Instant, out: Outbox) -> None:
 
 
 def _is_handed_over(task: Task, removal: _Removal) -> bool:
-    """Return True if a replaced queen's successor should remove this task too.
+    """Return True if a task that is removed at a replaced queen should also be removed at its successor.
 
-    A cleanup must not delete the result of the successor's own task, or of one that ended differently there.
+    A cleanup on the old queen must not delete a task that the successor ran itself, or that ended differently at the
+    successor.
     """
     if removal.withdraws:  # the user specified its conversation
         return task.code != Code.QUEEN_REPLACED

@@ -1,6 +1,7 @@
 """A borrower's deletion requests to lenders. Each is persisted, and resent until the lender confirms it.
 
-A lender receives one request at a time. A lender that is too old for DELETE_COPIES receives it after upgrading.
+A lender receives one request at a time. If a lender's version does not support DELETE_COPIES, the request is sent
+after that lender upgrades.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from wire.time import Instant, seconds
 from wire.types import MessageType
 from zenmesh.codes import Code, Coded
 
-HERE = PeerId("")  # as the lender of a request: this node's own archive, chunks and journal
+HERE = PeerId("")  # used in place of a lender, for the deletion from this node's own archive, chunks and journal
 AGAIN = seconds(2)  # the initial delay before a request is resent; it doubles each time
 LONGEST_PAUSE = seconds(600)
 WARN_AFTER_MS = 60_000
@@ -45,7 +46,7 @@ class Request(Struct, frozen=True, array_like=True):
     swarm: str  # the lender's name at that time
     asked: DeleteCopies
     at_ms: Natural
-    # The nodes that redirected here, because they had moved the work to this lender.
+    # The earlier lenders that confirmed the request and reported that the work had moved on.
     confirmed: tuple[PeerId, ...] = ()
     over: bool = False
     # For a backup: conversations to remove entirely, including turns that only the backup has.
@@ -53,7 +54,10 @@ class Request(Struct, frozen=True, array_like=True):
 
 
 class DeletionRequests(Service):
-    """Stores pending deletion requests. None is sent while one for `HERE` is open, so local data is deleted first."""
+    """Stores pending deletion requests, and sends them to lenders.
+
+    Nothing is sent while a local deletion (a request for `HERE`) is pending, so local data is always deleted first.
+    """
 
     name = "removals"
 
@@ -95,7 +99,10 @@ class DeletionRequests(Service):
         return list(self._open.values())
 
     def awaited(self) -> list[Request]:
-        """Return the open requests to members. The others are kept only in case their lender is reinstated."""
+        """Return the pending requests to lenders that are still members.
+
+        Requests to former members are kept only in case the lender is reinstated.
+        """
         return [one for one in self._open.values() if one.lender and self.status_of(one.lender) != "left"]
 
     def add(self, request: Request, out: Outbox) -> None:

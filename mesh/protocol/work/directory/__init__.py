@@ -1,1 +1,1 @@
-"""The agent directory: what this swarm publishes about its own agents, and what it learns about others'."""
+"""The agent directory: publishes this swarm's agents, and tracks the agents of other swarms."""

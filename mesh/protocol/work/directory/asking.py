@@ -3,10 +3,12 @@
     project/ask ──permission, or user approval──► a read-only task at the project ──► its answer, with the commit
 
 A question is a text-only subtask. It has no permissions, so its agent cannot ask further questions. All questions
-from one conversation to one project form a single conversation there, whose name is derived from the two.
+from one conversation to one project are turns of a single conversation at that project. Its ID is derived from the
+asking conversation and the project.
 
-Each call searches those turns for its text, and creates a task only if there is no match. A caller can therefore wait
-again, and a turn can be retried, moved or rewound, without paying for the question twice.
+Each call first searches those turns for a question with the same text, and creates a task only if there is none. A
+caller can therefore repeat a call to keep waiting, and a turn can be retried, moved or rewound, without paying for
+the question twice.
 """
 
 from __future__ import annotations
@@ -48,7 +50,8 @@ RECENT = 200  # how many earlier questions to a project are searched for a dupli
 ANSWER_WITHIN_S = 1800
 # How long an answer about uncommitted files is reused, so that a caller can finish reading it.
 INEXACT_HOLDS_MS = 300_000
-# Without interruption: the project's agents are busy, or its node disconnected during the answer.
+# How long a question may stay queued continuously, because the project's agents are busy or its node disconnected
+# during the answer.
 QUEUED_AT_MOST = seconds(120)
 LOOK_EVERY = seconds(2)
 
@@ -135,7 +138,10 @@ class Asking(Service):
         self._answers.reply(request_id, results.AskableProjects(projects=rows), now, out)
 
     def _may_ask(self, words: ResolvedProjectCall, only: Sequence[str] | None, now: Instant, out: Outbox) -> bool:
-        """Return False while the user is being asked. Raises Refused."""
+        """Return True if the caller may ask the project, or False while the user's approval is pending.
+
+        Raises Refused if the question is not allowed.
+        """
         asker, project = words.asker, words.project
         if self._projects.is_named(project, only if asker is None else asker.askable):
             return True
@@ -158,7 +164,10 @@ class Asking(Service):
     def _proceed(
         self, asker: Task | None, until: Instant, request_id: int, call: AskProject, now: Instant, out: Outbox
     ) -> None:
-        """Answer a call, or wait for the missing approval or answer and try again. Raises Refused."""
+        """Answer a `project/ask` call. Raises Refused.
+
+        If the user's approval or the project's answer is still pending, wait for it and then call this method again.
+        """
         project = self._projects.find(call.project, for_task=asker is not None)
         words = ResolvedProjectCall(call, asker, project)
         words.check(self._offers)
@@ -248,7 +257,10 @@ class Asking(Service):
     # question lifecycle
 
     def _watch(self, question: Task, since: Instant, now: Instant, out: Outbox) -> None:
-        """Fail a question that has been queued since `since` for too long, or that cannot begin."""
+        """Poll a question, and fail it if it has been queued for too long or its project is unavailable.
+
+        `since` is when the question's current wait in the queue began.
+        """
         if question.ended:
             return
         why, since = "", since if question.state is TaskState.QUEUED else now

@@ -28,7 +28,7 @@ ABOUT_BYTES = 3 * 1024  # the combined size of all `about` texts, so that the la
 
 
 class ListedPool(Struct, frozen=True, array_like=True):
-    """A pool's static terms, which do not change as its agents work."""
+    """The static terms of a pool, such as its size and price. These do not depend on how busy its agents are."""
 
     type: Name
     total: Natural
@@ -58,7 +58,7 @@ def listed(offer: Offer) -> ListedPool:
 
 
 def listing(pools: Collection[Pool]) -> tuple[ListedPool, ...]:
-    """Describe configured pools."""
+    """Convert configured pools to catalog entries, truncating their descriptions to fit."""
     room = ABOUT_BYTES // max(1, len(pools))
     return tuple(
         ListedPool(
@@ -75,7 +75,7 @@ def listing(pools: Collection[Pool]) -> tuple[ListedPool, ...]:
 
 
 def own_entry(pools: Iterable[Pool]) -> OwnEntryWanted:
-    """Return the entry for these pools. A swarm without a public pool has none."""
+    """Return the catalog entry to publish for these pools. If no pool is public, the entry has no value."""
     public = listing([pool for pool in pools if is_public(pool)][:MAX_POOLS])
     return OwnEntryWanted(COLLECTION, KEY, cbor.encode_struct(Catalog(public)) if public else None)
 

@@ -1,7 +1,8 @@
 """Tracks the pools of other swarms, whether they are online or not.
 
 A connected lender's offers show what it currently lends. For a disconnected lender, its catalog lists the public
-pools. Pools that it lent to this swarm by name are not in any catalog, so this node saves them.
+pools. Pools that are lent only to specific swarms are not in any catalog, so this node saves the last offers that it
+received for them.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ class KnownPools(Service):
         return [pools[type_] for type_ in sorted(pools)]
 
     def offers_of(self, member: Member) -> Mapping[str, Offer]:
-        """Return the current offers of a member's nodes by type, with the agents of one type added up."""
+        """Return the current offers of a member's queen and backups by type, with their agent counts summed."""
         offers = dict(self._offers.current(PeerId(member.peer)))
         for backup in member.backups:
             for type_, offer in self._offers.current(PeerId(backup.peer)).items():
@@ -76,9 +77,8 @@ class KnownPools(Service):
         }
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        if link.swarm in self._saved or self._offers.last(
-            link.peer
-        ):  # a member that has stopped lending sends no offers
+        # A member that has stopped lending sends no offers, so its saved pools must be rechecked without any.
+        if link.swarm in self._saved or self._offers.last(link.peer):
             self._save_soon(now)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:

@@ -54,11 +54,14 @@ class OwnAgents(Service):
             self._lender.offers.publish(now, out)
 
     def pools(self) -> tuple[ListedPool, ...]:
-        """Return all pools of this node, by type."""
+        """Return all of this node's pools, sorted by type."""
         return listing([pool for _, pool in sorted(self._roster.pools.items())])
 
     def shown_to(self, peer: PeerId) -> ReportedAgents:
-        """Return the agents of public pools and pools lent to `peer`. If there are too many, prefer leased agents."""
+        """Return the agents and bookings that `peer` may see: those of public pools and of pools lent to `peer`.
+
+        If there are more than MAX_REPORTED_AGENTS agents, leased agents are listed first.
+        """
         may_borrow = self._lender.entitlement.may_borrow
         types = {pool.type for pool in self._roster.pools.values() if is_public(pool) or may_borrow(peer, pool)}
         agents = [agent for agent in self._roster.present() if agent.pool.type in types]
@@ -67,7 +70,7 @@ class OwnAgents(Service):
         return ReportedAgents(tuple(map(self._reported, agents)), self._bookings(types))
 
     def _bookings(self, types: set[str]) -> tuple[ReportedBooking, ...]:
-        """Return the next bookings of these types."""
+        """Return the earliest bookings for these agent types that have not ended."""
         live = [one for one in self._lender.calendar.bookings.values() if one.type in types and not one.ended]
         return tuple(
             ReportedBooking(one.type, self._context.name_of(one.swarm), one.count, one.starts_ms, one.ends_ms)
@@ -78,7 +81,7 @@ class OwnAgents(Service):
         holder, ends_ms = "", 0
         if agent.loan is not None:
             holder = self._context.name_of_peer(agent.loan.borrower)
-            # rounded, so that clock jitter does not look like a change.
+            # Rounded, so that clock jitter does not look like a change.
             ends_ms = round(self._context.wall_ms(agent.loan.promised), -3)
         elif (booking := self._lender.calendar.booking_of(agent)) is not None:
             holder, ends_ms = self._context.name_of(booking.swarm), booking.ends_ms

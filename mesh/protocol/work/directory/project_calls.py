@@ -77,7 +77,7 @@ class ResolvedProjectCall:
     def options(self) -> TaskSubmit:
         """Return the options for a task that sends this text to the project.
 
-        A calling task's limits override these.
+        If the caller is a task, its own limits later override the limits in these options.
         """
         return TaskSubmit(
             type=self.project.type,

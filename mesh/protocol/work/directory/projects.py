@@ -1,4 +1,7 @@
-"""The projects that this swarm can ask: those that a pool knows or works on, even if their owners are offline."""
+"""Finds the projects that this swarm can ask, including those whose owners are offline.
+
+A project is available if one of the known pools answers questions about it or works on it.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,7 @@ from zenmesh.errors import Rejected, UsageError
 
 
 class OfferedProject(NamedTuple):
-    """A project, and the pool that answers for it. Its owner wrote `about`."""
+    """A project, and the pool that answers questions about it. `about` is text written by the project's owner."""
 
     name: str  # with its owner: alice/api
     owner: str
@@ -40,7 +43,10 @@ class OfferedProject(NamedTuple):
 
     @property
     def identity(self) -> str:
-        """An identifier based on the owner's ID, because a new member may reuse the owner's name."""
+        """A stable identifier for the project.
+
+        It uses the owner's ID, because a new member may reuse the owner's name.
+        """
         return f"{self.swarm.hex()}/{self.short_name}"
 
     def row(self) -> results.OfferedProject:
@@ -76,9 +82,9 @@ class Projects:
         return sorted({one.name: one for one in found}.values())
 
     def find(self, name: str, *, for_task: bool = False) -> OfferedProject:
-        """Return the project with this name, with or without its owner. Raises Refused.
+        """Return the project with this name, such as `alice/api` or `api`. Raises Refused.
 
-        The error lists the available projects unless `for_task` is set, because a lender must not learn about all of
+        The error lists the available projects, unless `for_task` is set: a task's lender must not learn about all of
         them.
         """
         projects = {one.name: one for one in self.all()}
@@ -90,9 +96,9 @@ class Projects:
             raise Refused(kind, unnamed if for_task else error.coded_message) from None
 
     def is_named(self, project: OfferedProject, names: Sequence[str] | None) -> bool:
-        """Return True if a permission list includes the project.
+        """Return True if the permission list `names` includes the project. None includes every project.
 
-        A name without an owner matches only if it is unique.
+        A name without an owner, such as `api`, matches only if exactly one project has that name.
         """
         if names is None or project.name in names or f"{project.owner}/*" in names:
             return True

@@ -2,12 +2,13 @@
 
     project/request ──user approval, or permission──► the user's own task at the project ──► the owner's review
 
-A request outlives the turn that created it, so it is not a subtask. The turn lists it in `Task.requests`, pays for
-it, and reserves its limit while it is open.
+A request outlives the turn that created it, so it is not a subtask. The turn lists the request in `Task.requests`,
+pays for it, and reserves the request's budget while the request is open.
 
-All requests from one conversation to one project have the same key. The newest one answers every call while it is
-open, and for the rest of its turn. A retry therefore never creates a second request, even if it is worded
-differently. Both the agent and the user are told that the new text was not sent.
+All requests from one conversation to one project have the same key. Further calls return the newest request instead
+of creating another, as long as it is open or the turn that created it is still running. A retry therefore never
+creates a second request, even if it is worded differently. Both the agent and the user are told that the new text was
+not sent.
 """
 
 from __future__ import annotations
@@ -128,7 +129,7 @@ class Requesting(Service):
             raise Refused(FailureKind.REJECTED, f"the request was not sent: {why}")
 
     def _known(self, words: ResolvedProjectCall) -> Task | None:
-        """Return the earlier request that answers this call."""
+        """Return the existing request that this call should report on, or None if a new request is needed."""
         if (known := self._store.with_key(_key(words))) is None:
             return None
         turn = last_turn(self._store, known)
@@ -137,7 +138,10 @@ class Requesting(Service):
         return known if turn.is_open or is_same or (words.asker and known.id in words.asker.requests) else None
 
     def _is_allowed(self, words: ResolvedProjectCall, call: RequestChange, now: Instant, out: Outbox) -> bool:
-        """Return False until the user approves. Raises Refused if the user declines or is not attached."""
+        """Return True if the request may be sent, or False while the user's approval is pending.
+
+        Raises Refused if the user declines or is not attached.
+        """
         if (asker := words.asker) is None:
             return call.approved or self._projects.is_named(words.project, call.allowed)
         if self._projects.is_named(words.project, asker.request_changes):

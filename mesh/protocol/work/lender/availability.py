@@ -79,7 +79,7 @@ class Availability:
         return None if at_s is None else at_s * 1000
 
     def hours_from(self, peer: PeerId, pool: Pool, wall_ms: int) -> tuple[int, int | None]:
-        """Return the first time from `wall_ms` on at which the pool is open, and when it closes after that."""
+        """Return the start and end of the pool's next open period from `wall_ms`. The end is None if unlimited."""
         if not pool.available or peer == self._context.me.peer:
             return wall_ms, None
         schedule, zone, opens_s = parse_schedule(pool.available), self._zone, wall_ms // 1000
@@ -116,7 +116,7 @@ class Availability:
         return pause
 
     def reconfigured(self) -> None:
-        """End the pauses after upstream errors: the lender may have fixed the API key."""
+        """Clear the pauses caused by upstream errors, because the new configuration may have fixed the API key."""
         self._pauses.clear()
 
     def _clock(self, wall_ms: int) -> str:

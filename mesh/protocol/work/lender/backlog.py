@@ -1,8 +1,8 @@
-"""Queues tasks at the lender, so that a fast agent does not wait a round trip for each.
+"""Queues tasks at the lender, so that a fast agent does not wait a network round trip between tasks.
 
-Each result states how many tasks the borrower may send ahead on that lease: about `WORK_AHEAD` of work, and at most
-one more than the previous result allowed. An agent that needs more than `WORK_AHEAD` per task therefore never has a
-backlog.
+Each result states how many tasks the borrower may send ahead on that lease: enough for about `WORK_AHEAD` of running
+time, and at most one more than the previous result allowed. An agent that needs longer than `WORK_AHEAD` per task
+therefore never has a backlog.
 
 A backlog is returned to its borrower unstarted when the current run stalls, when the agent is needed for other work,
 and when the lease ends or moves. It is never written to disk, because the borrower stores the tasks.
@@ -25,7 +25,7 @@ IN_ALL = 256  # the most tasks in all backlogs together
 
 
 class Backlogs:
-    """The backlogs of all leases."""
+    """Holds the tasks that are waiting behind the current run of each lease."""
 
     def __init__(self, context: Context, roster: Roster, results: Results) -> None:
         self._timers = context.timers
@@ -63,7 +63,7 @@ class Backlogs:
             del self._lease_of.pop(name).backlog[name]
 
     def give_back(self, loan: LentLease, now: Instant, out: Outbox) -> None:
-        """Return all waiting tasks to the borrower."""
+        """Return all tasks in a lease's backlog to the borrower, unstarted."""
         self._timers.cancel(("backlog", loan.lease.id))
         while loan.backlog:
             self._results.keep(loan.borrower, unstarted(self.take(loan)), now, out)

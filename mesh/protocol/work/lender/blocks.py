@@ -1,12 +1,14 @@
-"""Tracks the swarms that this node's owner has blocked, and those that later join through them.
+"""Tracks the swarms that this node's owner has blocked, and the swarms that later join by their invitation.
 
-A blocked swarm could invite a new swarm of its own. The chain records who invited a member, but not when, so a block
-stores the members that existed when it began. They remain trusted, as do the swarms that they invite.
+A blocked swarm could evade the block by inviting a new swarm that it controls. The chain records who invited a
+member, but not when, so a block stores the members that existed when it began. Those members remain trusted, as do
+the swarms that they invite.
 
-A block belongs to the swarm, so its record is replicated to the queen's backups. It ends when it is removed from the
-configuration that defined it. An inherited block is not in the local configuration, and ends with `lent/unblock`.
+A block applies to the whole swarm, so its record is replicated to the queen's backups. It ends when it is removed
+from the configuration that defined it. A block inherited from an earlier queen is not in the local configuration, and
+ends with `lent/unblock`.
 
-In another federation, a block starts over with that federation's members.
+If this swarm joins another federation, each block records that federation's members instead.
 """
 
 from __future__ import annotations
@@ -81,7 +83,10 @@ class Blocks(Service):
         self.update(out)
 
     def update(self, out: Outbox) -> None:
-        """Record new and lifted blocks. A node that is still joining waits until it has the member list."""
+        """Persist new and lifted blocks.
+
+        A new block needs the member list, so a node that is still joining the federation records it later.
+        """
         context, kept = self._context, self._names()
         for name in [name for name in self._begun if name not in kept]:
             self._write(Blocked(name), out)
@@ -116,7 +121,11 @@ class Blocks(Service):
         return any(self._means(name, swarm) for name in self._names())
 
     def why_distrusted(self, swarm: SwarmId | None) -> str:
-        """Return why a swarm is excluded from "any member" on this node, or an empty string."""
+        """Return why this node distrusts a swarm, or an empty string if it does not.
+
+        A distrusted swarm is blocked or joined through a blocked swarm. It is excluded wherever "any member" would
+        otherwise be allowed.
+        """
         everyone = self._context.chain.state.membership.everyone
         if swarm is None or not (self._roster.blocked or self._begun) or swarm not in everyone:
             return ""
@@ -132,9 +141,10 @@ class Blocks(Service):
         return ""
 
     def _means(self, name: str, swarm: SwarmId | None) -> bool:
-        """Return True if `name` refers to the swarm.
+        """Return True if a blocked name or ID refers to `swarm`.
 
-        It matches every other swarm of that name, even after a rejoin.
+        A name matches every swarm with that name except this node's own, so leaving and rejoining does not evade a
+        block.
         """
         if swarm is None or swarm == self._context.me.swarm:
             return False

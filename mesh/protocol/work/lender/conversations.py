@@ -1,8 +1,10 @@
 """Conversations: the state that an agent saved after a turn, kept for the borrower's next turn.
 
-A conversation belongs to one borrower, and then to its successor. It is durable before the turn's result is sent, and
-expires seven days after its last turn. When it moves, it leaves a forwarding address for the rest of that time. If it
-comes back, the nodes that it visited are remembered, because a deletion must reach them too.
+A conversation belongs to one borrower node, and passes to that node's successor after a takeover. It is durable
+before the turn's result is sent, and expires seven days after its last turn.
+
+When a conversation moves to another lender, it leaves a forwarding address until it would have expired. If it later
+moves back, this node remembers the lenders that it visited, because a deletion must reach them too.
 """
 
 from __future__ import annotations
@@ -60,7 +62,7 @@ class Conversation(Struct, frozen=True, array_like=True, kw_only=True):
 
     @property
     def forwards(self) -> tuple[str, ...]:
-        """All nodes that it has moved to from here."""
+        """All nodes to which the conversation has moved from this node."""
         return tuple(dict.fromkeys(filter(None, (*self.visited, self.moved_to))))
 
     @property
@@ -85,7 +87,7 @@ class Conversations(Service):
         self._context = context
         self._direct = direct
         self._roster = roster
-        self._kept: dict[tuple[PeerId, str], Conversation] = {}  # the last one changed is last
+        self._kept: dict[tuple[PeerId, str], Conversation] = {}  # ordered by last change, oldest first
         files.keep_found(self.name, lambda now: [one.state for one in self._kept.values() if one.state is not None])
 
     def notices(self) -> Mapping[type[Struct], OnNotice]:
@@ -111,7 +113,7 @@ class Conversations(Service):
         self._announce_all(link.peer, ANNOUNCE_AGAIN, now, out)
 
     def held(self, borrower: PeerId, id_: str) -> Conversation | None:
-        """Return a conversation whose state is here."""
+        """Return the conversation if its state is stored on this node, otherwise None."""
         one = self._get(borrower, id_)
         return None if one is None or one.state is None else one
 
@@ -143,7 +145,10 @@ class Conversations(Service):
         return Unavailable(f"{me} no longer has the conversation: {rule}", gone=True)
 
     def turn_ended(self, run: Run, state: bytes | None, now: Instant, out: Outbox, size: int = 0) -> bool:
-        """Store the state of an ended turn, or else keep the previous state. Return False if there is neither."""
+        """Store the agent's state after a turn, or keep the previous state if the turn saved none.
+
+        Return False if the conversation has no state at all.
+        """
         before = self.held(run.borrower, run.order.conversation) if run.order.resumes else None
         if state is None and before is not None:
             state, size = before.state, before.size
@@ -167,7 +172,7 @@ class Conversations(Service):
         self.keep(replace(one, state=None, size=0, permit=b"", moved_to=to), now, out)
 
     def keep(self, one: Conversation, now: Instant, out: Outbox) -> None:
-        """Persist a conversation. Drop the borrower's oldest ones if there are too many."""
+        """Persist a conversation, and drop the borrower's oldest conversations if it has too many in this pool."""
         one = replace(one, borrower=self._context.successor_of(one.borrower))
         before = self._get(one.borrower, one.id)
         self._save(replace(one, visited=before.forwards[-MAX_FORWARDS:] if before else ()), out)
@@ -179,11 +184,14 @@ class Conversations(Service):
         out.notify(KeptChanged(one.borrower, one.type, replaced))
 
     def of_pool(self, borrower: PeerId, type_: str) -> list[Conversation]:
-        """Return a borrower's conversations whose state is here."""
+        """Return a borrower's conversations in this pool whose state is stored on this node."""
         return [one for one in self._kept.values() if one.state and (one.borrower, one.type) == (borrower, type_)]
 
     def delete(self, covers: Covers, out: Outbox, *, forwards: bool = False) -> list[bytes]:
-        """End these conversations and return their states. Forwarding addresses are deleted only with `forwards`."""
+        """End the conversations that `covers` selects, and return the root hashes of their states.
+
+        Their forwarding addresses are deleted too if `forwards` is true.
+        """
         found = [one for one in self._kept.values() if (one.state or forwards) and covers(one.borrower, "", one.id)]
         self.end([replace(one, visited=()) for one in found] if forwards else found, out)
         return [one.state for one in found if one.state]
@@ -205,7 +213,10 @@ class Conversations(Service):
             self._announce_later(borrower, pause, now)
 
     def _announce_later(self, borrower: PeerId, pause: Instant, now: Instant) -> None:
-        """Schedule another announcement, since the borrower may still await the previous lender's last result."""
+        """Schedule a repeat of the TASK_MOVED announcements to a borrower.
+
+        The borrower may ignore the first one while it is still waiting for the previous lender's last result.
+        """
         again = partial(self._announce_all, borrower, 2 * pause)
         self._context.timers.set(("announce to", borrower), now + pause, again)
 
@@ -236,7 +247,11 @@ class Conversations(Service):
             self._context.timers.set("conversations", now + LOOK_FOR_OLD, self._expire)
 
     def end(self, old: list[Conversation], out: Outbox) -> None:
-        """End these conversations, except those with a running turn. The visited nodes outlive the state."""
+        """End these conversations, except those with a running turn.
+
+        The list of nodes that a conversation visited is kept after its state is dropped, so that deletions can be
+        forwarded.
+        """
         for one in old:
             if not self._roster.has_turn(one.borrower, one.id):
                 visited = one.visited if one.state else ()

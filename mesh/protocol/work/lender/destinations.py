@@ -1,11 +1,15 @@
 """MOVE_OFFERS: finds swarms that lend to a borrower but not to this node.
 
 For example, Alice and Carol both lend only to Bob. AGENT_OFFERS tell Alice nothing about Carol's pool, yet Bob's work
-may move there. Each node therefore announces which pools it lends to named swarms, and to which ones.
+may move there. Each node therefore announces its pools that are lent only to specific swarms, along with those
+swarms.
 
-A permit cannot reflect a later block, so a swarm that blocks others also announces which swarms it still trusts. The
-members store that list, because the swarm's work may move while it is offline. A swarm without blocks sends no list,
-like older nodes, so a stored list is dropped when its queen does not send one on a new connection.
+A task's permit cannot reflect a block that is added after it was signed. A swarm that blocks others therefore also
+announces which swarms it still trusts. Every member stores that list, because the swarm's work may move while the
+swarm is offline.
+
+A swarm without blocks sends no list, and neither do older nodes. A stored list is therefore dropped if the swarm's
+queen does not send one on a new connection.
 """
 
 from __future__ import annotations
@@ -45,7 +49,7 @@ class Trust(Struct, frozen=True, array_like=True):
 
 
 class Destinations(Service):
-    """The pools that this node and others lend to named swarms, and the swarms that each borrower trusts."""
+    """Tracks where work may move: the pools that are lent to specific swarms, and the swarms each borrower trusts."""
 
     name = "destinations"
 
@@ -93,7 +97,7 @@ class Destinations(Service):
         self._context.timers.cancel(("trusted", link.peer))
 
     def publish(self, now: Instant, out: Outbox) -> None:
-        """Tell the members if pools, their borrowers or this swarm's blocks have changed."""
+        """Send new move offers to all members if this node's pools, their borrowers or its blocks have changed."""
         offers = [self._offer(pool) for pool in self._roster.pools.values() if "*" not in pool.lend_to]
         members = self._context.me.swarm, *self._context.others()
         trusted = tuple(swarm for swarm in members if not self._entitlement.blocks.why_distrusted(swarm))
@@ -104,11 +108,14 @@ class Destinations(Service):
                 self._tell(link.peer, now, out)
 
     def trusted_by(self, borrower: PeerId) -> Trusted:
-        """Return the swarms to which a borrower's blocks let its work move."""
+        """Return the swarms to which a borrower allows its work to move, or None if it has blocked no swarm."""
         return self._trusted.get(self._context.swarm_behind(borrower) or b"")
 
     def inherit(self, borrower: PeerId, trusted: Trusted, out: Outbox) -> None:
-        """Adopt a move source's record of an offline borrower's trusted swarms. This can only narrow the list."""
+        """Update an offline borrower's trusted swarms from the list sent by the source of a move.
+
+        The update can only remove swarms from the list that this node already has.
+        """
         swarm, known = self._context.swarm_behind(borrower), self.trusted_by(borrower)
         if (
             swarm is not None
@@ -118,7 +125,10 @@ class Destinations(Service):
             self._write(Trust(swarm, tuple(one for one in trusted if known is None or one in known)), out)
 
     def lending_to(self, borrower: PeerId, type_: str) -> dict[PeerId, Offer]:
-        """Return the nodes that lend this type to the borrower by name. Their number of free agents is unknown."""
+        """Return the nodes that lend this type specifically to the borrower, each with a placeholder offer.
+
+        The number of free agents at these nodes is unknown.
+        """
         swarm = self._context.swarm_of(borrower)
         return {
             peer: Offer(type_, total=1, free=0, cost_milli=offer.cost_milli, max_duration_s=0)
@@ -128,7 +138,7 @@ class Destinations(Service):
         }
 
     def lent_to_others(self) -> list[tuple[PeerId, str]]:
-        """Return the nodes and types of the pools that are lent by name, and not to this swarm."""
+        """Return (node, agent type) for each pool that is lent only to specific swarms, not including this one."""
         me = self._context.me.swarm
         return [
             (peer, offer.type)
@@ -147,7 +157,11 @@ class Destinations(Service):
         self._follow(peer, now, out)
 
     def _tell(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Send the move offers. A blocked recipient is listed as trusted, and gets no list if it is the only one."""
+        """Send this node's move offers to a peer.
+
+        The recipient is always listed as trusted, even if it is blocked. If it is the only blocked swarm, no trusted
+        list is sent.
+        """
         trusted, swarm = self._own.trusted, self._context.swarm_of(peer)
         if trusted is not None:
             trusted = tuple(dict.fromkeys((*filter(None, [swarm]), *trusted)))

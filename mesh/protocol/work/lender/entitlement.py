@@ -1,7 +1,8 @@
-"""Decides which agents a swarm may borrow here, for how long, and with which priority.
+"""Decides which agents a swarm may borrow from this node, for how long, and with which priority.
 
 The configuration determines which swarms may use a pool. The federation's policy limits the number of agents per
-swarm, and the queens can vote to allocate more. Waiting borrowers are ordered by their decided priority.
+swarm, and the queens can vote to allocate more. Waiting borrowers are ordered by the priority that the queens have
+assigned to them.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from zenmesh.common.old_sentences import frozen
 
 
 class Allocation(NamedTuple):
-    """The unused part of a decision that allocates agents."""
+    """What remains of an agent allocation that the queens approved."""
 
     agents: int
     left_s: int
@@ -78,7 +79,11 @@ class Entitlement:
         return any(swarm_named(self._context.chain, name) == swarm for name in names)
 
     def warnings(self) -> Iterator[str]:
-        """Yield a warning for each configured name that matches no member, and each invitee of a blocked swarm."""
+        """Yield warnings about pool access.
+
+        There is one for each name in `lend_to` or `move_to` that matches no member, and one for each swarm that
+        cannot use a public pool because it joined through a blocked swarm.
+        """
         chain = self._context.chain
         for pool in self._roster.pools.values():
             for name in dict.fromkeys((*pool.lend_to, *(pool.move_to or ()))):
@@ -137,7 +142,11 @@ class Entitlement:
         return ""
 
     def room(self, peer: PeerId, *, booked: bool = False) -> int:
-        """Return how many more agents `peer` may have. Its open bookings count, except for `booked` agents."""
+        """Return how many more agents `peer` may lease.
+
+        Agents set aside for its open bookings count as in use. Pass `booked=True` to leave them out when granting
+        those agents.
+        """
         swarm = self._context.swarm_behind(peer)
         if swarm is None or peer == self._context.me.peer:
             return self.most(peer)
@@ -182,6 +191,7 @@ class Entitlement:
             return None
         agents = details.count - in_use
         if details.count <= self._most_agents(SwarmId(bytes.fromhex(details.borrower))):
-            # Nodes approve such allocations automatically, so they must not add up.
+            # Allocations within the policy's limit are approved automatically, so several of them must not add up to
+            # more than that limit.
             agents = min(agents, self.room(peer))
         return Allocation(agents, left_ms // 1000) if agents > 0 else None

@@ -1,8 +1,8 @@
 """Tracks the once-only effects that this node's agents are performing, and enforces their timeouts.
 
-The borrower passes an effect on to a retry when this node says that the agent has stopped (`borrower/grants.py`). So
-a grant is kept until the agent has ended the action or the run, even if the lease ends earlier. Nothing is stored on
-disk, because agents do not outlive their node.
+Once this node reports that an agent has stopped, the borrower lets a retry perform the effect (`borrower/grants.py`).
+A grant is therefore kept until the agent has ended the action or the run, even if the lease ends earlier. Nothing is
+stored on disk, because agents do not outlive their node.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from mesh.protocol.work.messages import EffectRequest
 from wire.time import MILLISECOND, Instant
 from wire.types import MessageType
 
-MAX_RUNS = 1000  # whose `done` reports are kept, because a failing link may have lost them
-MAX_REPORTS = 4  # the newest of each run
+MAX_RUNS = 1000  # runs whose `done` reports are kept for resending, in case a failing connection lost them
+MAX_REPORTS = 4  # reports kept per run, the newest ones
 
 
 class _Grant(NamedTuple):
@@ -31,7 +31,7 @@ class _Grant(NamedTuple):
 
 
 class HeldGrants:
-    """The grants of all runs, by run name and effect key."""
+    """Tracks the effect grants that this node's runs hold, by run name and effect key."""
 
     def __init__(self, context: Context, direct: Direct) -> None:
         self._context = context
@@ -44,7 +44,7 @@ class HeldGrants:
         return name in self._held
 
     def add(self, name: str, agent: str, request: EffectRequest, now: Instant) -> None:
-        """Record that the agent may act now, and start the timeout."""
+        """Record that an agent has been granted an effect, and start the grant's timeout."""
         self._remove(name, request.key)
         self._held.setdefault(name, {})[request.key] = _Grant(agent, request)
         if request.timeout_ms:

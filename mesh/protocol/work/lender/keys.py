@@ -1,10 +1,11 @@
 """Makes task keys unique per borrower before agents see them.
 
 Agents save their progress under a task's key, and two borrowers may both use `--key nightly`. The first swarm to use
-a key with a pool keeps it unchanged. Any other swarm gets the key with its own stable suffix.
+a key with a pool owns the key, which is passed on unchanged. For any other swarm, a stable swarm-specific suffix is
+appended.
 
-A Bloom filter for each swarm records the keys that it owns. It has a fixed size and never forgets a key. A false
-positive is harmless: it only adds an unnecessary suffix.
+A Bloom filter for each swarm records the keys that it owns. The filter has a fixed size and never forgets a key. A
+false positive is harmless: it only adds an unnecessary suffix.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _SUFFIXED = re.compile(r"--[0-9a-f]{32}\Z")
 
 
 class OwnedKeys(Struct, frozen=True, array_like=True):
-    """The body of a KEYS record: new bits of a swarm's filter, or all of it in a snapshot."""
+    """The body of a KEYS record: newly set bits of a swarm's Bloom filter or, in a snapshot, the whole filter."""
 
     swarm: bytes
     bits: tuple[Natural, ...] = ()

@@ -135,7 +135,7 @@ class Lending(Service):
             self.end(lent, "the borrower or the lender is no longer a member of the federation", now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """End the leases that the queens revoked, and those that no member owns any more."""
+        """End the leases that the queens have revoked, and those whose borrower is no longer a member."""
         for lent in list(self._roster.leases.values()):
             if lent.state is LentState.IDLE:
                 lent.borrower = self._context.successor_of(lent.borrower)
@@ -171,7 +171,7 @@ class Lending(Service):
         return self._offers.of(peer, now)
 
     def lent_to_others(self) -> list[tuple[PeerId, str]]:
-        """Return the nodes and types of the members' pools that this swarm has no access to."""
+        """Return (node, agent type) for each pool of another member that this swarm is not allowed to use."""
         return self._lender.destinations.lent_to_others()
 
     def at_work(self) -> list[str]:
@@ -298,7 +298,10 @@ class Lending(Service):
     def _grant_all(
         self, agents: list[Agent], peer: PeerId, request: LeaseRequest, longest_s: int, now: Instant, out: Outbox
     ) -> LeaseGrant:
-        """Lend these agents. The lease of another borrower on a booked agent ends."""
+        """Grant leases on these agents.
+
+        If a booked agent is still leased to another borrower, that lease is ended.
+        """
         self._offers.served(peer, request.type)
         for other in filter(None, [agent.loan for agent in agents]):
             self._close(other, BOOKED, now, out)
@@ -376,7 +379,7 @@ class Lending(Service):
         self._answer_renewal(peer, renewal, lives, now, out)
 
     def _without_lease(self, peer: PeerId, renewal: LeaseRenew, now: Instant, out: Outbox) -> None:
-        """Answer for a lease that has moved away, is on its way here, or has ended."""
+        """Answer a renewal for a lease that has moved away, is still moving to this node, or has ended."""
         arriving = self._roster.arriving.get(renewal.lease)
         for node in self._context.speaks_for(peer)[1:]:  # an earlier queen may have begun the run
             if (node, renewal.lease) in self._roster.forwarding or (arriving and arriving.borrower == node):
@@ -391,7 +394,8 @@ class Lending(Service):
 
     def _answer_renewal(self, peer: PeerId, renewal: LeaseRenew, lives: bool, now: Instant, out: Outbox) -> None:
         peer = self._runs.owner(peer, renewal.run)
-        # Otherwise the task would restart while its result is being transferred.
+        # Report the lease as alive while a result is pending, or the borrower would restart the task during the
+        # transfer.
         lives |= self._runs.has_result(peer, renewal.run)
         state = LeaseState(lease=renewal.lease, alive=lives, reason="" if lives else "this lease has ended")
         self._direct.send(peer, MessageType.LEASE_STATE, state, now, out)
@@ -412,7 +416,7 @@ class Lending(Service):
         self._roster.close(loan, LentState.ENDED, str(why), out)
         if run is not None:
             self._runs.abandon(run, now, out, why)
-        # Otherwise the run's result reports the end.
+        # If the run is still stopping, its result will report the end of the lease instead.
         if why and (run is None or run.name not in self._roster.stopping):
             state = LeaseState(lease=loan.lease.id, alive=False, reason=str(why))
             self._direct.send(loan.borrower, MessageType.LEASE_STATE, state, now, out)
@@ -434,7 +438,7 @@ class Lending(Service):
         self._direct.send(borrower, MessageType.LEASE_STATE, state, now, out)
 
     def reserve(self, agent: Agent, lease: Lease, borrower: PeerId, now: Instant, out: Outbox) -> LentLease:
-        """Hold a free agent, on this node's terms, for a run that moves here."""
+        """Reserve a free agent for a run that is migrating to this node, at this node's price and time limit."""
         own = msgspec.structs.replace(
             lease,
             agent=agent.name,
@@ -458,7 +462,10 @@ class Lending(Service):
     # events from the runtime
 
     def reconfigure(self, notice: PoolsChanged, now: Instant, out: Outbox) -> None:
-        """Apply a new pool configuration. Leases that it forbids end, but only a block stops a running task."""
+        """Apply a new pool configuration, and end the leases that it no longer allows.
+
+        A lease with a running task is ended only if its borrower is now blocked.
+        """
         self._roster.configure(notice.pools, notice.blocked)
         self._entitlement.blocks.update(out)
         self._lender.availability.reconfigured()

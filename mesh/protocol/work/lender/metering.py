@@ -40,7 +40,7 @@ class _Meter:
 
 
 class Metering:
-    """Tracks the spending of each run that the runtime works on."""
+    """Tracks the spending of each run until the runtime has finished with it."""
 
     def __init__(self, context: Context, ledger: Ledger, availability: Availability) -> None:
         del context  # programs that were written for an earlier release pass it
@@ -92,14 +92,20 @@ class Metering:
                 meter.tell(out)
 
     def allow(self, run: Run, allowance: Allowance, out: Outbox) -> None:
-        """Raise a run's allowance. It is a part of the order, so it moves with the run."""
+        """Raise a run's spending allowance.
+
+        The allowance is stored in the run's order, so it migrates with the run.
+        """
         if (before := run.order.allowance) is not None and (raised := before | allowance) != before:
             run.order = replace(run.order, allowance=raised)
             if (meter := self._meters.get(run.name)) is not None:
                 meter.tell(out)
 
     def ran_out(self, run: Run, now: Instant) -> Pause | None:
-        """Return the borrower's pause after a run reached a limit; None if the limit was the task's own."""
+        """Return the pause that applies to the borrower after one of its runs hit a spending limit.
+
+        Return None if the run hit the task's own limit rather than the borrower's quota.
+        """
         if run.limits.reached_by(run.spent):
             return None
         pool = self._meters[run.name].pool

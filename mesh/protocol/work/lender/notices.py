@@ -9,7 +9,7 @@ from wire.ids import PeerId
 
 
 class FilesCame(Struct, frozen=True):
-    """A directory of a run has arrived."""
+    """One of a run's input directories has been fetched."""
 
     run: Run
     root: bytes
@@ -17,7 +17,7 @@ class FilesCame(Struct, frozen=True):
 
 
 class FilesMovedHere(Struct, frozen=True):
-    """A directory of a move to this node has arrived."""
+    """A directory has been fetched for work that is moving to this node."""
 
     move: bytes
     borrower: PeerId

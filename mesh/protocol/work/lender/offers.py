@@ -1,8 +1,8 @@
 """Sends AGENT_OFFERS to each member, and decides which borrower is notified of a free agent first.
 
 Waiting borrowers are ranked by the priority that the queens decided for their swarm, then by their request's
-priority. A request gains one level whenever another borrower is served before it, so urgent tasks cannot starve the
-others.
+priority. A request gains one priority level whenever another borrower is served before it, so urgent tasks cannot
+starve less urgent ones.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from wire.time import MILLISECOND, SECOND, Instant, seconds
 from wire.types import MessageType
 from zenmesh.images.names import lack_of
 
-HEAD_START = seconds(0.05)  # the delay of offers for each rank that a waiting borrower is behind
+HEAD_START = seconds(0.05)  # offers to a waiting borrower are delayed by this much for each rank ahead of it
 OFFERS_PAUSE = seconds(2)  # the minimum interval between free-agent updates to a member that is not waiting
-DRIFT_PAUSE = seconds(15)  # the same, while a busy pool has about as many free agents as last reported
+DRIFT_PAUSE = seconds(15)  # replaces OFFERS_PAUSE while a busy pool's free count stays close to the last report
 LISTINGS_BYTES = 24 * 1024  # of hosts, tools, models and images, in all offers together
 ABOUT_BYTES = 6 * 1024  # of the `about` texts, in all offers together
 # The polling interval during a pause: the wall clock may change, or the machine may sleep.
@@ -56,7 +56,7 @@ class OwnOffers:
         self._passed_over: Counter[tuple[PeerId, str]] = Counter()
         self._next_counts: Instant = 0  # the earliest time to broadcast changed counts again
         self._described: dict[str, Pool] = {}
-        self._descriptions: dict[str, Offer] = {}  # of those pools
+        self._descriptions: dict[str, Offer] = {}  # the cached offer for each pool in `_described`
 
     def of(self, peer: PeerId, now: Instant) -> AgentOffers:
         """Return the pools that `peer` may borrow from."""
@@ -80,7 +80,10 @@ class OwnOffers:
         waiting[request.type] = max(waiting.get(request.type, 0), min(request.priority, len(PRIORITIES) - 1))
 
     def served(self, peer: PeerId, type_: str) -> None:
-        """Record a grant, and raise the rank of the borrowers that lost, so that the nearest does not always win."""
+        """Record that `peer` was granted a lease, and raise the rank of the other waiting borrowers.
+
+        This prevents the borrower with the lowest latency from always winning.
+        """
         others = self._invited.pop(type_, {}) | dict.fromkeys(self._waiters(type_))
         self._passed_over.update((other, type_) for other in others)
         self._passed_over.pop((peer, type_), None)
@@ -90,7 +93,10 @@ class OwnOffers:
         return any(other != peer for other in self._waiters(type_))
 
     def publish(self, now: Instant, out: Outbox) -> None:
-        """Send changed offers: to waiting borrowers in rank order, to the others at intervals."""
+        """Send changed offers to the members.
+
+        Waiting borrowers are notified in rank order. Updates to all other members are rate-limited.
+        """
         # Rank all peers first: a notified peer is no longer waiting, so the next one would move up.
         ranks = {peer: min(self._behind(peer, type_) for type_ in types) for peer, types in self._waiting.items()}
         for peer in [self._context.me.peer, *(link.peer for link in self._context.links.members())]:
@@ -102,7 +108,8 @@ class OwnOffers:
     def lease_changed(self, borrower: PeerId, now: Instant, out: Outbox) -> None:
         """Publish offers after a lease began or ended.
 
-        Other members see only a new count, so their updates are batched.
+        The lease's borrower is updated immediately. For other members only the number of free agents changes, so
+        their updates are batched.
         """
         if self._waiting or now >= self._next_counts:
             self._publish_counts(now, out)
@@ -131,9 +138,9 @@ class OwnOffers:
         )
 
     def _description(self, pool: Pool) -> Offer:
-        """Return the cached part of an offer that depends only on the configuration.
+        """Return the part of a pool's offer that depends only on the configuration.
 
-        Each grant needs it per member.
+        It is cached, because every grant rebuilds the offers for every member.
         """
         pools = self._roster.pools
         if pools is not self._described:  # the roster creates a new table for each configuration
@@ -180,7 +187,10 @@ def unmet_by(pool: Pool, order: TaskOrder) -> str:
 
 
 def _describe(pool: Pool, pools: int) -> Offer:
-    """Return a pool's offer without agent counts or a price. All `pools` share the size limit of one message."""
+    """Return a pool's offer without agent counts or a price.
+
+    `pools` is the total number of pools. Lists and descriptions are truncated so that all offers fit in one message.
+    """
     room = LISTINGS_BYTES // (4 * pools)
     return Offer(
         type=pool.type,
@@ -212,7 +222,7 @@ def _listing(names: Sequence[str], room: int) -> tuple[str, ...]:
 
 
 def _whole_second(at: Instant) -> Instant:
-    """Round down to a moment at which the node wakes anyway."""
+    """Round a time down to a whole second, when the node wakes up anyway."""
     return at // SECOND * SECOND
 
 
@@ -221,6 +231,10 @@ def _terms(offers: AgentOffers) -> list[Offer]:
 
 
 def _is_near(offer: Offer, told: Offer) -> bool:
-    """Return True if the number of free agents has neither doubled nor halved, and both offers have a busy agent."""
+    """Return True if the number of free agents is close enough to the last reported number to delay an update.
+
+    It is close if it is unchanged, or if it has neither doubled nor halved and neither offer shows a completely idle
+    pool.
+    """
     fewer, more = sorted((offer.free, told.free))
     return fewer == more or more < min(2 * fewer, offer.total)

@@ -1,10 +1,12 @@
 """Streams live output to the borrower: numbered, bounded, and resent until acknowledged.
 
-One TASK_OUTPUT per run is in flight. Lines that arrive in the meantime are batched into the next one, so a verbose
-agent cannot flood the connection. If the borrower falls too far behind, the oldest lines are dropped. A "line" here
-is any event; a borrower that supports only plain lines receives those instead.
+At most one TASK_OUTPUT per run is in flight. Lines that arrive in the meantime are batched into the next message, so
+a verbose agent cannot flood the connection. If the borrower falls too far behind, the oldest lines are dropped.
 
-The streams are not persisted. The records of a turn and of its result include the unacknowledged lines.
+In this module, a "line" is any task event. For a borrower that supports only plain text lines, events are converted
+to text.
+
+The streams are not persisted, but the records of a turn and of its result include the unacknowledged lines.
 """
 
 from __future__ import annotations
@@ -46,7 +48,8 @@ class _Stream:
     def append(self, line: OutputLine) -> None:
         before, self.subject = self.subject, subject(line.kind, line.text)
         if before and before == self.subject and self.first + len(self.lines) > max(self.sent, self.first):
-            self.size -= len(self.lines.pop().text.encode())  # replace the unsent update, so it evicts no others
+            # Replace the unsent update, so that it does not evict other lines.
+            self.size -= len(self.lines.pop().text.encode())
         self.lines.append(line)
         self.size += len(line.text.encode())
         while self.size > MAX_BUFFERED or len(self.lines) > MAX_LINES:
@@ -98,7 +101,7 @@ class LiveOutput:
             self._send(stream, now, out)
 
     def unacknowledged(self, name: str) -> TaskOutput | None:
-        """Return the lines of a run that its borrower may lack."""
+        """Return the lines of a run that its borrower has not acknowledged, or None."""
         streams = [stream for stream in self._streams_of(name) if stream.lines]
         return streams[-1].message() if streams else None
 
@@ -114,7 +117,7 @@ class LiveOutput:
             self._ended.pop(0).lines.clear()
 
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Resend the unacknowledged lines to `peer`, since its previous link may have lost them."""
+        """Resend the unacknowledged lines to a reconnected borrower, in case the old connection lost them."""
         for stream in (*self._ended, *self._open.values()):
             if stream.borrower == peer:
                 self._send(stream, now, out)

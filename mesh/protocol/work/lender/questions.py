@@ -65,7 +65,11 @@ class Questions:
             self._ask(run, _Question(MessageType.TASK_CALL, call, notice.call), now, out)
 
     def on_effect_answer(self, peer: PeerId, answer: EffectAnswer, now: Instant, out: Outbox) -> None:
-        """Pass the answer to the agent, once. Ignore an answer about another key: the agent would keep waiting."""
+        """Pass the borrower's answer to an effect request on to the agent, ignoring duplicates.
+
+        An answer with the wrong effect key is ignored too, because it would close the request while the agent kept
+        waiting.
+        """
         name = run_name(peer, answer.run)
         question = self._open.get(name, {}).get(answer.number)
         if question is None or not isinstance(request := question.body, EffectRequest) or request.key != answer.key:
@@ -76,13 +80,13 @@ class Questions:
         if answer.granted or before == Before.UNKNOWN:
             age = now - question.asked - answer.sent_ms * MILLISECOND
             if request.timeout_ms and is_exclusive and age > MAX_GRANT_AGE:
-                return  # the borrower's timer is too far ahead; the next repetition restarts it
+                return  # the borrower started its timeout too long ago; the next resend restarts it
             self.grants.add(name, question.agent, request, now)
         self._settle(name, answer.number)
         out.add(Instruct(order=AnswerEffect(run=name, key=answer.key, granted=answer.granted, before=before)))
 
     def on_call_answer(self, peer: PeerId, answer: CallAnswer, now: Instant, out: Outbox) -> None:
-        """Pass the answer to the agent, once."""
+        """Pass the borrower's answer to a call on to the agent, ignoring duplicates."""
         name = run_name(peer, answer.run)
         question = self._open.get(name, {}).get(answer.number)
         if question is not None and question.kind is MessageType.TASK_CALL:
@@ -98,19 +102,23 @@ class Questions:
             out.add(Instruct(order=order))
 
     def linked(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Resend the open questions to `peer`, since its previous link may have lost them."""
+        """Resend the unanswered requests to a reconnected borrower, because the old connection may have lost them."""
         for name, questions in self._open.items():
             if borrower_of(name) == peer:
                 for question in questions.values():
                     self._send(peer, question, now, out)
 
     def close(self, run: Run) -> None:
-        """Drop the open questions of a run that has ended or moved away."""
+        """Drop the unanswered requests of a run that has ended or moved away."""
         for number in self._open.pop(run.name, ()):
             self._context.timers.cancel(("question", number))
 
     def _number(self) -> int:
-        """Return a random question number, so that no question looks like a repeat after a move or a restart."""
+        """Return a number for a new request.
+
+        It is random so that the borrower does not mistake a new request for a retransmission after a move or a
+        restart.
+        """
         return 1 + self._context.rng.randbelow(1 << 62)
 
     def _refusal(self, run: Run, call: TaskCall) -> str:

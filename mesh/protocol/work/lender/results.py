@@ -1,7 +1,7 @@
 """Stores the results of other swarms' tasks until their borrowers acknowledge them.
 
-A result is resent on each new connection until it is acknowledged, and is written to disk if that does not happen
-immediately. A result that is never fetched is deleted after 30 days, along with its files.
+A result is resent on each new connection until it is acknowledged. It is written to disk unless the acknowledgement
+arrives almost immediately. A result that is never fetched is deleted after 30 days, along with its files.
 """
 
 from __future__ import annotations
@@ -91,7 +91,10 @@ class Results:
         return self._sizes[peer, type_]
 
     def delete(self, covers: Covers) -> list[bytes]:
-        """Forget these results, and return their directories. A compaction makes that durable."""
+        """Forget the results that `covers` selects, and return their directories.
+
+        The deletion becomes durable with the next journal compaction.
+        """
         found = {name: kept for name, kept in self._kept.items() if covers(kept.peer, task_in(kept.result.run), "")}
         for name in found:
             self._forget(name)

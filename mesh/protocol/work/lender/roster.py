@@ -64,7 +64,8 @@ class Agent:
     # Its lease; this name is kept for compatibility with earlier releases, also as a parameter.
     loan: LentLease | None = None
     counter: int = 0  # the number of leases granted on it
-    conversation: tuple[PeerId, str] | None = None  # (borrower, ID) of its last run, whose process may be warm
+    # (borrower, conversation ID) of its last run, whose process may still be warm.
+    conversation: tuple[PeerId, str] | None = None
     used: int = 0  # the number of that run; 0 if it leaves no warm process
     booked: tuple[bytes, SwarmId] | None = None  # the open booking for which it is set aside, and its swarm
     problem_code: str = ""
@@ -79,7 +80,7 @@ class Agent:
 
     @property
     def state(self) -> results.AgentState:
-        """Return its state as one word for display."""
+        """The agent's state as a single word, for display."""
         if self.loan is not None:
             return "leased" if self.loan.run is None else "busy"
         if self.ready:
@@ -156,12 +157,12 @@ class Run:
 
     @property
     def limits(self) -> Limits:
-        """Return the spending limits of its task at this node."""
+        """The amount that the run may spend on this node: the task's limits minus its usage at earlier lenders."""
         return Allowance(self.order.max_tokens, self.order.max_micro_usd).after(self.spent_before)
 
     @property
     def allowed(self) -> Limits:
-        """Return the part of `limits` that its borrower has allowed so far."""
+        """The part of `limits` that the borrower has granted to the run so far."""
         return (self.order.allowance or Allowance()).after(self.spent_before)
 
 
@@ -204,7 +205,7 @@ class Roster:
             agent.ready &= not agent.retired
 
     def commit_of(self, pool: Pool) -> str:
-        """Return the commit that a pool's project was last seen at. Empty if it has none."""
+        """Return the last known commit of a pool's project, or "" if the pool has no project."""
         return self.commits.get(pool.type, "") if pool.project else ""
 
     def present(self) -> list[Agent]:
@@ -216,7 +217,11 @@ class Roster:
         return [agent for agent in self.agents.values() if agent.pool.type == type_ and not agent.retired]
 
     def free(self, type_: str, borrower: PeerId, conversation: str) -> list[Agent]:
-        """Return a pool's free agents, the best first: the one with this conversation, then the longest unused."""
+        """Return a pool's free agents, best first.
+
+        An agent whose last run belonged to this conversation comes first, followed by the agents that have been
+        unused the longest.
+        """
         free = (agent for agent in self.of_type(type_) if agent.free)
         return sorted(free, key=lambda agent: (agent.conversation != (borrower, conversation), agent.used))
 
@@ -248,7 +253,7 @@ class Roster:
         self._step(loan, state, "", out)
 
     def occupy(self, run: Run, out: Outbox) -> None:
-        """Put a run on its lease."""
+        """Assign a run to its lease, and mark the lease as busy."""
         run.loan.run = self.runs[run.name] = run
         self._runs_begun += 1
         agent, stays_warm = run.loan.agent, run.pool.coding_agent and run.pool.warm_s and run.order.conversation
@@ -257,13 +262,13 @@ class Roster:
         self._step(run.loan, LentState.BUSY, "", out)
 
     def vacate(self, run: Run, why: str, out: Outbox) -> None:
-        """Take an ended run off its lease."""
+        """Remove an ended run from its lease, and mark the lease as idle."""
         self._step(run.loan, LentState.IDLE, why, out)
         del self.runs[run.name]
         run.loan.run = None
 
     def close(self, loan: LentLease, state: LentState, why: str, out: Outbox) -> None:
-        """End a lease here, with its run."""
+        """Remove a lease and its run from the roster, and free the agent."""
         self._step(loan, state, why, out)
         del self.leases[loan.lease.id]
         if loan.run is not None:

@@ -175,9 +175,10 @@ class Runs(Service):
                 self._conclude_turn(turn, RunEnded(run=turn.name, lost=True), now, out)
 
     def stop(self, now: Instant, out: Outbox) -> None:
-        """Persist each run's usage, so that its borrower recovers the unused allowance.
+        """On shutdown, persist each run's final usage, so that its borrower can recover the unused allowance.
 
-        A run that moved here gets no result, because it may resume from its copy after the next start.
+        No result is stored for a run that migrated to this node, because it may resume from its saved copy after the
+        restart.
         """
         runs = {run.name: run for run in self._lender.metering.runs()} | self._roster.runs
         for name, run in runs.items():
@@ -194,7 +195,11 @@ class Runs(Service):
             self._resend(peer, now, out)
 
     def _resend(self, peer: PeerId, now: Instant, out: Outbox) -> None:
-        """Resend what a borrower may have missed. TASK_MOVED goes first: earlier reports would be ignored."""
+        """Resend the messages that a reconnected borrower may have missed.
+
+        TASK_MOVED is sent first, because the borrower ignores reports about a migrated run until it knows the new
+        lender.
+        """
         results = self._results.of(peer)
         runs = [run for run in self._roster.runs.values() if run.borrower == peer]
         for moved in [*(run.moved for run in runs), *(kept.moved for kept in results.values())]:
@@ -222,7 +227,7 @@ class Runs(Service):
         return self._under_way(name) or self._results.has(name) or self._lender.metering.has(name)
 
     def owner(self, peer: PeerId, run: str) -> PeerId:
-        """Return the node under which a run of `peer` is recorded here: `peer` itself, or an earlier queen."""
+        """Return the borrower node under which a run is recorded: `peer` itself, or a queen that it replaced."""
         nodes = self._context.speaks_for(self._context.successor_of(peer))
         return next((node for node in nodes if self.knows(run_name(node, run))), peer)
 
@@ -248,7 +253,7 @@ class Runs(Service):
             self._direct.send(peer, MessageType.TASK_RESULT, unknown, now, out)
 
     def admit(self, run: Run, now: Instant, out: Outbox) -> None:
-        """Put a run on its lease, and start it as soon as possible."""
+        """Assign a run to its lease, and start it as soon as possible."""
         self._roster.occupy(run, out)
         run.admitted = now
         self._steering.open(run, now)
@@ -335,7 +340,10 @@ class Runs(Service):
         out.add(Instruct(order=task))
 
     def _state_for(self, run: Run) -> bytes | None:
-        """Return the root of the history that a run starts with. One that has moved here has it in its copy."""
+        """Return the root hash of the agent history that a run starts with, or None.
+
+        A run that migrated to this node needs none, because the history is part of its migrated copy.
+        """
         order = run.order
         if run.checkpoint is not None:
             return None
@@ -346,7 +354,10 @@ class Runs(Service):
         return None
 
     def _saves_progress(self, run: Run) -> bool:
-        """Return True if the borrower stores this `lines` agent's progress, and may pass it to another lender."""
+        """Return True if this run's progress is sent to the borrower, which may pass it to another lender.
+
+        This applies only to agents in `lines` mode.
+        """
         may_leave = run.pool.mode is Mode.LINES and not (run.pool.coding_agent or _is_private(run))
         return may_leave and run.order.takes_checkpoints and self._direct.knows(run.borrower, Feature.SAVED_PROGRESS)
 
@@ -391,7 +402,11 @@ class Runs(Service):
         self._over(run, "moved", now, out)
 
     def cancel(self, covers: Covers, now: Instant, out: Outbox) -> bool:
-        """Stop these runs. Return True if none was in progress and none of their files are still being fetched."""
+        """Stop the runs that `covers` selects.
+
+        Return True once they are all gone: none is running or stopping, and none of their files are still being
+        fetched.
+        """
         runs = (*self._roster.runs.values(), *self._fetching)
         found = [run for run in runs if covers(run.borrower, run.order.task, run.order.conversation)]
         for run in found:
@@ -479,7 +494,8 @@ class Runs(Service):
     def _tell_fetching(self, run: Run, now: Instant, out: Outbox) -> None:
         """Report the progress of the run's slowest directory transfer every second, if it has changed.
 
-        It is reported only in the note, because a task's progress value refers to its agent.
+        The percentage appears only in the progress note, because the numeric progress value describes the agent's
+        work.
         """
         percent = min(map(self._lender.files.permille, _directories(run.order)), default=0) // 10
         note = str(frozen("note", Code.FETCHING_FILES, f": {percent}%" if percent else ""))  # older chats read it too
@@ -488,7 +504,10 @@ class Runs(Service):
         self._context.timers.set(("on its way", run.name), now + SECOND, partial(self._tell_fetching, run))
 
     def _refusal(self, lent: LentLease, order: TaskOrder, now: Instant) -> TaskResult | None:
-        """Return a result that refuses the order, or None. Repeats the lease's checks, which may be hours old."""
+        """Return a result that refuses the order, or None if the order may run.
+
+        The checks made when the lease was granted are repeated, because that may have been hours ago.
+        """
         peer, pool = lent.borrower, lent.agent.pool
         if not _TASK_ID.fullmatch(order.task):
             return TaskResult(order.run, None, "a task ID may contain only letters, digits, '_', '.' and '-'")
@@ -510,7 +529,7 @@ class Runs(Service):
         """Return a refusal if the order's conversation cannot continue here now."""
         one_at_a_time = pool.coding_agent or pool.works_on
         if one_at_a_time and order.conversation and self._roster.has_turn(peer, order.conversation):
-            # Otherwise that turn could end last and overwrite the newer history.
+            # Otherwise the running turn could end last and overwrite the newer history.
             return _for_later(order, ANOTHER_TURN)
         start = _coding_checkpoint(order)
         brings_state = start is not None and start.state is not None
@@ -623,7 +642,10 @@ class Runs(Service):
         self._lender.metering.close(notice.run, now, out)
 
     def _agent_is_idle(self, notice: AgentReady | AgentGone, now: Instant, out: Outbox) -> None:
-        """Report the stopping runs of an idle or dead agent as lost: saved work is always reported before this."""
+        """Report the stopping runs of an agent that is now idle or has exited as lost.
+
+        The runtime always reports saved work before this notice, so nothing more can arrive for these runs.
+        """
         self._grants.release_agent(notice.agent, now, out)
         for turn in self._unfinished.stopping():
             if turn.conversation.agent == notice.agent:
@@ -659,7 +681,7 @@ class Runs(Service):
         self._results.flush(now, out)
 
     def _finish(self, run: Run, ended: RunEnded, now: Instant, out: Outbox) -> None:
-        """End a run: keep its result until the borrower has it, and start the next task of the backlog."""
+        """End a run: store its result until the borrower acknowledges it, and start the next task in the backlog."""
         if stopped := self._why_stopped(run.borrower, run.order.task):
             ended = replace(ended, value=None, error=stopped, lost=False, trouble=False, out_of_tokens=False)
         lent, result = run.loan, _fitting(self._result(run, ended, now))
@@ -776,7 +798,10 @@ class Runs(Service):
 
 
 def _changes_for(order: TaskOrder) -> bytes | None:
-    """Return the root of the changes that a run starts with: of an earlier attempt, or else of earlier tasks."""
+    """Return the root hash of the changes that a run starts with.
+
+    These come from an earlier attempt's checkpoint if there is one, and otherwise from the task's dependencies.
+    """
     if (start := _coding_checkpoint(order)) and start.changes:
         return start.changes
     return changes_of(order.after)
@@ -829,12 +854,16 @@ def _directories(order: TaskOrder) -> list[bytes]:
 
 
 def _is_private(run: Run) -> bool:
-    """Return True if the run's state may be sent only to swarms that its lender has specified."""
+    """Return True if the run's state may be sent only to swarms that this node has listed in `move_to`."""
     return run.confined or (run.pool.move_to is not None and "*" not in run.pool.move_to)
 
 
 def _progress_for(run: Run) -> Checkpoint:
-    """Return the saved progress that a run starts from. It is empty if this agent may not, or cannot, read it."""
+    """Return the saved progress that a run starts from.
+
+    The checkpoint is empty if the run does not use saved progress, or if the progress is incomplete or from another
+    version of the agent.
+    """
     given = run.order.checkpoint
     if not run.saves_progress or given is None or given.coding_agent != lines_agent(run.loan.agent.version):
         return Checkpoint(LINES_AGENT)
@@ -847,12 +876,15 @@ def _coding_checkpoint(order: TaskOrder) -> Checkpoint | None:
 
 
 def _heard(ended: RunEnded) -> tuple[str, ...]:
-    """Return the valid message IDs that an agent reported, because an invalid ID would make the result unsendable."""
+    """Return the steering message IDs that an agent reported as delivered.
+
+    Invalid IDs are dropped, because they would make the result impossible to send.
+    """
     return tuple(id_ for id_ in ended.heard if _REMARK_ID.fullmatch(id_))[-MAX_REMARKS:]
 
 
 def _with_checkpoint(result: TaskResult, turn: Turn, ended: RunEnded) -> TaskResult:
-    """Return the result with a checkpoint of the work that the run could save."""
+    """Return the result with a checkpoint of the run's saved work added, if it saved any."""
     if ended.files is None and ended.state is None:
         return result
     return replace(
@@ -861,7 +893,7 @@ def _with_checkpoint(result: TaskResult, turn: Turn, ended: RunEnded) -> TaskRes
 
 
 def _fitting(result: TaskResult) -> TaskResult:
-    """Return the result, or a failure that explains why it cannot be sent."""
+    """Return the result if it can be sent, or otherwise a failed result that explains the problem."""
     size = len(result.value or b"") + len(result.output or b"")
     why = f"it is {size:,} bytes as JSON, which exceeds the limit of {MAX_VALUE:,}; send large results as files"
     if size <= MAX_VALUE:

@@ -1,8 +1,8 @@
 """Pre-starts a coding agent's process while a borrower is typing a prompt.
 
-The process is the pool's single standby (`mesh/agents/run/standby.py`). It is not a lease: it belongs to no borrower
-or agent, and the next task from any borrower uses it. Any number of requests therefore costs one idle process per
-pool.
+Each pool has at most one standby process (`mesh/agents/run/standby.py`). No lease is involved: the process belongs to
+no borrower or agent, and the next task from any borrower uses it. However many requests arrive, they cost only one
+idle process per pool.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from wire.types import MessageType
 
 
 class Standby(Service):
-    """Accepts STANDBY_REQUEST from a borrower that could get a lease now. It sends no reply."""
+    """Handles STANDBY_REQUEST by pre-starting a process if the borrower could get a lease now. No reply is sent."""
 
     def __init__(self, context: Context, direct: Direct, parts: LenderState) -> None:
         self._context = context

@@ -1,4 +1,4 @@
-"""The state that the services of a lender share: leases, runs, moves and the drain all use it."""
+"""The state shared by the lender's services for leases, runs, moves and draining."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from mesh.protocol.work.usage import Ledger
 
 
 class LenderState:
-    """Builds the parts that a lender's services share. Each part depends only on those before it."""
+    """Builds the components that a lender's services share. Each depends only on components built before it."""
 
     def __init__(self, context: Context, direct: Direct, files: Files, ledger: Ledger) -> None:
         to_borrowers = ToBorrowers(context, direct)

@@ -53,7 +53,11 @@ class Steering:
         files.keep_found("remarks", self._needed)
 
     def open(self, run: Run, now: Instant) -> None:
-        """Open the dialogue of a new run. Its order's attachments are fetched with its other directories."""
+        """Start tracking steering messages for a new run of a coding agent.
+
+        Attachments that are already in the run's order are not fetched here: they arrive with the run's other
+        directories.
+        """
         if run.pool.coding_agent:
             remarks = {remark.id: remark for remark in run.order.remarks}
             until = now + run.order.attached_s * SECOND
@@ -75,7 +79,11 @@ class Steering:
         return list(dialogue.remarks.values())
 
     def on_steer(self, peer: PeerId, steer: TaskSteer, now: Instant, out: Outbox) -> None:
-        """Forward new steering messages to the agent. An answer does not wait for earlier messages' attachments."""
+        """Forward new steering messages to the agent.
+
+        An answer to a question is forwarded immediately, even if earlier messages are still waiting for their
+        attachments.
+        """
         if (dialogue := self._dialogues.get(run_name(peer, steer.run))) is None:
             return
         for remark in steer.remarks:
@@ -102,9 +110,12 @@ class Steering:
             self._look(dialogue, now, out)
 
     def _tell_words(self, dialogue: _Dialogue, fetched: int, error: str, now: Instant, out: Outbox) -> None:
-        """Deliver the steering messages to the agent in order. After an error, the next TASK_STEER retries.
+        """Deliver the pending steering messages to the agent in order, fetching their attachments first.
 
-        An answer is also sent as a plain message with its ID. The agent skips that if its question was still open.
+        If a fetch fails, delivery resumes with the next TASK_STEER.
+
+        An answer is also delivered as a plain message with the question's ID. The agent ignores that message if it
+        has already received the answer as a reply to its open question.
         """
         run, dialogue.fetching = dialogue.run, False
         if error or self._dialogues.get(run.name) is not dialogue:
@@ -136,7 +147,10 @@ class Steering:
             out.add(Instruct(order=TellRun(run=run.name, attended=attended, duration_s=max(1, left // SECOND))))
 
     def _plan_look(self, dialogue: _Dialogue, now: Instant) -> bool:
-        """Return True if a client can answer, and set a timer for when that may end."""
+        """Return True if a client is attached that can answer.
+
+        If so, set a timer to check again when that may change.
+        """
         until, patience = dialogue.attached_until, _patience(dialogue.run)
         if until <= now or not patience:
             return False

@@ -1,8 +1,8 @@
-"""Tracks coding agent runs that still owe their borrowers a checkpoint.
+"""Tracks coding agent runs whose final checkpoint has not been sent to the borrower yet.
 
 Such a run is persisted when it starts. When its lease ends or the node is killed, the run is *stopping*: it has no
-lease, but the runtime is still saving its work. Its end is reported to the borrower only after that, so the next
-attempt starts from the saved work.
+lease, but the runtime is still saving its work. The run's end is reported to the borrower only after the work is
+saved, so that the next attempt can start from it.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ BOOKED = frozen("cause", Code.AGENT_BOOKED)  # it reaches the borrower without i
 
 
 class Turn(Struct, frozen=True, array_like=True, kw_only=True):
-    """The data for a run's result after its lease has ended; the body of a TURN record."""
+    """The body of a TURN record: the data needed to build a run's result after its lease has ended."""
 
     conversation: Conversation  # without its state. It identifies the borrower, the run and the agent
     lease: Bytes16
@@ -87,7 +87,7 @@ class Unfinished:
         self.open(replace(self._turns[name], usage=usage, counted=True), out)
 
     def keep_lines(self, name: str, lines: TaskOutput | None, out: Outbox) -> None:
-        """Persist the live output that the borrower lacks, if there is any."""
+        """Persist a turn's live output that the borrower has not acknowledged, if there is any."""
         if lines is not None and name in self._turns:
             self.open(replace(self._turns[name], lines=lines), out)
 

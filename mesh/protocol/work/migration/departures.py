@@ -1,7 +1,8 @@
 """Decides which work may leave this node, and for which destinations.
 
-MOVE_REQUEST contains the task's input, so the source checks a destination before asking it: against the borrower's
-permit and blocks, the lender's `move_to`, and the destination's features.
+MOVE_REQUEST reveals the task's input, so the source checks a destination before sending the request. The destination
+must be allowed by the borrower's permit and blocks and by the lender's `move_to`, and must support the features that
+the task needs.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ NOBODY = "no other reachable node lends agents of this type to the borrower"
 
 
 class Departures:
-    """Checks moves at their source."""
+    """Performs the source node's checks on whether and where work may move."""
 
     def __init__(self, context: Context, direct: Direct, parts: LenderState) -> None:
         self._context = context
@@ -43,7 +44,11 @@ class Departures:
         self._destinations = parts.destinations
 
     def find(self, name: str) -> Work | Failure:
-        """Resolve `migrate NAME` to an agent's run or else its last conversation, or to a conversation by ID."""
+        """Resolve the NAME in `migrate NAME` to the work that should move.
+
+        An agent name selects the agent's current run or, if it is idle, its last conversation. Any other name is
+        treated as a conversation ID prefix.
+        """
         agent, idle = self._roster.agents.get(name), self._conversations.between_turns()
         found: list[Work]
         if agent is not None:
@@ -98,7 +103,10 @@ class Departures:
     def choose(
         self, request: MoveRequest, offers: Iterable[tuple[PeerId, Offer]], tried: Mapping[PeerId, str], now: Instant
     ) -> tuple[PeerId | None, str]:
-        """Return the next node to ask, preferring those with free agents; or None, and why no node fits."""
+        """Choose the next destination to ask, preferring nodes with free agents.
+
+        Returns the node and an empty string, or None and the reasons why no node is suitable.
+        """
         reasons = list(tried.values())
         for peer, offer in sorted(offers, key=lambda row: -row[1].free):
             if peer != self._context.me.peer and peer not in tried and self._direct.reaches(peer):
@@ -180,9 +188,10 @@ class Departures:
 
 
 def _needs(request: MoveRequest, permit: Permit | None) -> list[Feature]:
-    """Return the features that a destination needs. An old node drops the permit, and so ignores a budget.
+    """Return the features that a destination must support to take over this work.
 
-    Such a node could pass the task on at any cost. That risk is accepted only if `--to` names the swarms.
+    An old node drops the permit, so it could move the task again at any price. A task with a budget therefore
+    requires permit support, unless `--to` already restricts it to specific swarms.
     """
     only_a_budget = permit is not None and permit.swarms is None and permit.budget_milli is not None
     used = {

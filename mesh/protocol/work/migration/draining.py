@@ -1,7 +1,8 @@
 """Draining: moves work to other nodes after `zenmesh drain`, and when a pool's scheduled hours end.
 
-A drain is durable, and lasts until `drain --undo`. Runs and conversations that cannot move remain here, and the drain
-reports why. It retries them with backoff, because a failed move may have interrupted the agent.
+A drain survives restarts, and lasts until `drain --undo`. Runs and conversations that cannot move remain on this
+node, and the drain reports why. Their moves are retried with backoff, because each failed move may interrupt the
+agent.
 """
 
 from __future__ import annotations

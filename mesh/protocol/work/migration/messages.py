@@ -52,7 +52,7 @@ class MoveRequest(Struct, frozen=True, array_like=True):
 
 
 class MoveAnswer(Struct, frozen=True, array_like=True):
-    """Accepts a move and names the `agent`, or refuses it with a reason."""
+    """Answers a move request: accepts it and names the reserved `agent`, or refuses it with a reason."""
 
     move: Bytes16
     agent: Annotated[str, Meta(max_length=64)]
@@ -60,7 +60,10 @@ class MoveAnswer(Struct, frozen=True, array_like=True):
 
 
 class MoveCopy(Struct, frozen=True, array_like=True):
-    """Asks the destination to fetch a copy. `final`: the agent has stopped, and will resume from this copy."""
+    """Asks the destination to fetch a copy of the agent's state.
+
+    If `final` is set, the agent has stopped and will resume from this copy.
+    """
 
     move: Bytes16
     root: Bytes32
@@ -86,7 +89,7 @@ class MoveHandoff(Struct, frozen=True, array_like=True):
 
 
 class MoveActive(Struct, frozen=True, array_like=True):
-    """Confirms that the agent runs at the destination. The source may forget it."""
+    """Confirms that the agent is running at the destination, so the source may discard its copy."""
 
     move: Bytes16
 

@@ -1,9 +1,11 @@
-"""Restarts a move that was aborted by the loss of a relayed connection, once it is restored.
+"""Restarts a move that was aborted by the loss of a relayed connection, once the connection is restored.
 
 A lost connection aborts a move before HANDOFF, and the agent continues at the source. However, a relayed connection
-also drops when its relay restarts, which says nothing about the destination. The source therefore starts a new move,
-as its operator would. Chunks that already arrived are not sent again. The relay's connections are restored one by
-one, so the destination may at first refuse because it cannot reach the borrower. It is then retried with backoff.
+also drops when its relay restarts, even though the destination is healthy. The source therefore starts a new move, as
+an operator would. Chunks that already arrived are not sent again.
+
+The relay's connections are restored one by one, so the destination may at first refuse because it cannot reach the
+borrower yet. A refused move is retried with backoff.
 """
 
 from __future__ import annotations
@@ -58,7 +60,7 @@ class MoveRetries(Service):
             self._context.timers.set(("retry", move.id), now + LOOK, partial(self._look, move, work, until, pause))
 
     def _asked(self, move: Move, work: Work, until: Instant, pause: Instant, now: Instant, out: Outbox) -> None:
-        """Start the move once more if its destination has refused it, but not if it was cancelled."""
+        """Check on a restarted move, and retry it if the destination refused it. A cancelled move is not retried."""
         if move.state is MoveState.MOVING and move.step is Step.VALIDATE:
             self._context.timers.set(("retry", move.id), now + LOOK, partial(self._asked, move, work, until, pause))
         elif move.state is MoveState.ABORTED and move.destination in move.tried:

@@ -105,22 +105,25 @@ MOVES: Transitions[Step | MoveState] = Transitions(
     {
         None: (Step.REQUEST,),
         Step.REQUEST: (Step.VALIDATE, MoveState.ABORTED),
-        Step.VALIDATE: (Step.VALIDATE, Step.ACCEPT, MoveState.ABORTED),  # again: the next node is asked
+        Step.VALIDATE: (Step.VALIDATE, Step.ACCEPT, MoveState.ABORTED),  # VALIDATE again: the next node is asked
         Step.ACCEPT: (Step.PREPARE, Step.TRANSFER),  # TRANSFER: an idle conversation has no agent to stop
         Step.PREPARE: (Step.CHECKPOINT, MoveState.ABORTED),
         Step.CHECKPOINT: (Step.TRANSFER, MoveState.ABORTED),
         Step.TRANSFER: (Step.CONFIRM, MoveState.ABORTED),
         Step.CONFIRM: (Step.RELEASE,),
-        Step.RELEASE: (Step.ACTIVE, MoveState.UNCERTAIN, MoveState.ABORTED),  # aborted by a departure
-        MoveState.UNCERTAIN: (Step.ACTIVE, MoveState.ABORTED),  # or by `migration reclaim`
+        # ABORTED: the borrower or the destination left the federation.
+        Step.RELEASE: (Step.ACTIVE, MoveState.UNCERTAIN, MoveState.ABORTED),
+        MoveState.UNCERTAIN: (Step.ACTIVE, MoveState.ABORTED),  # ABORTED: the same, or `migration reclaim`
         Step.ACTIVE: (MoveState.DONE,),
     },
 )
 
 
 class Handoff(Struct, frozen=True, array_like=True, kw_only=True):
-    """A handoff; the body of a MOVE record. `over`: the destination has answered. `back`: requests for the agent are
-    no longer forwarded there, because the agent has returned or that node is lost.
+    """The body of a MOVE record, which stores the handoff of an agent to another node.
+
+    `over` is set once the destination has answered. `back` is set once requests for the agent are no longer forwarded
+    to the destination, because the agent has returned or the destination is lost.
     """
 
     move: Bytes16
@@ -231,26 +234,31 @@ class Moves(Service):
                 yield RecordKind.MOVE, cbor.encode_struct(move.handoff)
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """Repeat the handoffs from before the restart."""
+        """At startup, resend the handoffs that were still unanswered before the restart."""
         for move in self._moves.values():
             if move.state is MoveState.UNCERTAIN:
                 self._hand_over(move, now, out)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Resend unanswered handoffs to this peer now, because their tasks stall until it receives them."""
+        """Resend unanswered handoffs to a reconnected destination.
+
+        Their tasks are stalled until the handoffs arrive.
+        """
         for move in self._moves.values():
             if move.destination == link.peer:
                 self._hand_over(move, now, out)
 
     def unlinked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Abort the moves to this peer that are not handed off; their agents resume here. If nothing was copied yet,
-        ask another node first."""
+        """Abort the moves to a disconnected peer that have not been handed off, and resume their agents locally.
+
+        If nothing has been copied yet, another destination is tried first.
+        """
         for move in list(self._moves.values()):
             if move.destination == link.peer and move.state is MoveState.MOVING and move.handoff is None:
                 self._give_up(move, f"the connection to {move.to} was lost", now, out)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
-        """End the moves of a former member's work and the moves to that member, and stop forwarding for them."""
+        """End the moves whose borrower or destination has left the federation, and stop their forwarding."""
         why = "the borrower or the destination is no longer a member of the federation"
         for move in list(self._moves.values()):
             if borrower_of(move.run) in departed.peers or move.destination in departed.peers:
@@ -328,7 +336,11 @@ class Moves(Service):
         return self._departures.choose(request, self._offers(request, wanted), tried, now)
 
     def _offers(self, request: MoveRequest, wanted: str | None) -> list[tuple[PeerId, Offer]]:
-        """Return the pools of the request's type that are lent to its borrower by name, or to this node."""
+        """Return the possible destinations for a move, each with its offer.
+
+        These are the pools of the requested type that are lent either to this node or specifically to the work's
+        borrower.
+        """
         offers = self._destinations.lending_to(PeerId(request.borrower), request.type)
         members = self._context.me.swarm, *self._context.others()  # blocked ones too, so that a refusal names them
         offers.update(self._borrowing.offers(Requirements("", request.type, swarms=members, despite_block=members)))
@@ -336,7 +348,10 @@ class Moves(Service):
         return [row for row in offers.items() if swarm in (None, self._context.swarm_of(row[0]))]
 
     def _ask_next(self, move: Move, now: Instant, out: Outbox) -> None:
-        """Send MOVE_REQUEST to the next eligible node, or abort if none is left. Only such nodes see the task."""
+        """Send MOVE_REQUEST to the next eligible node, or abort the move if none is left.
+
+        Eligibility is checked first, because the request reveals the task to its recipient.
+        """
         if (work := self._work_or_abort(move, now, out)) is None:
             return
         request = self._departures.request(move.id, work, now, asleep=self._lending.is_asleep(work.borrower))
@@ -349,7 +364,7 @@ class Moves(Service):
         self._send(move, MessageType.MOVE_REQUEST, request, now, out)
 
     def _give_up(self, move: Move, why: str, now: Instant, out: Outbox) -> None:
-        """Handle an unresponsive destination. Try another node if this one has not received any files yet."""
+        """Handle an unresponsive destination: try another node if no files have been sent yet, otherwise abort."""
         if move.step is Step.VALIDATE:
             assert move.destination is not None, "a destination has been chosen"
             abort = MoveAbort(move=move.id, reason="the source is trying another node")
@@ -389,7 +404,10 @@ class Moves(Service):
             self._send_copy(move, work.state, now, out, final=True)
 
     def _run_copied(self, copied: RunCopied, now: Instant, out: Outbox) -> None:
-        """Send the copy that the runtime has made. It is the final one once the agent has stopped."""
+        """Send the destination a copy that the runtime has made.
+
+        A copy made after the agent stopped is the final one.
+        """
         copying = (Step.PREPARE, Step.CHECKPOINT)
         moves = [one for one in self._moves.values() if one.run == copied.run and one.state is MoveState.MOVING]
         move = next((one for one in moves if one.step in copying), None)
@@ -535,7 +553,10 @@ class Moves(Service):
             self._give_up(move, f"failed to send {kind.name} to {move.to}: see the node's log", now, out)
 
     def _wait(self, move: Move, now: Instant, patience: Instant) -> None:
-        """Set a timer that gives up on the destination after `patience`. It restarts while a copy makes progress."""
+        """Set a timer that gives up on the destination after `patience`.
+
+        The timer restarts as long as the destination keeps fetching data.
+        """
         before = self._served_in_all(move)
 
         def look(then: Instant, out: Outbox) -> None:
@@ -563,18 +584,18 @@ class Moves(Service):
     # agents that come back
 
     def handoffs(self, request: MoveRequest) -> list[Handoff]:
-        """Return this node's earlier handoffs of the lease that now moves here."""
+        """Return this node's earlier handoffs of the lease that `request` proposes to move to this node."""
         given = [move.handoff for move in self._moves.values() if move.handoff is not None]
         return [one for one in given if (one.lease, borrower_of(one.run)) == (request.lease.id, request.borrower)]
 
     def taken(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
-        """Record that `peer` has the agent of this lease, which confirms a handoff to it."""
+        """Treat a move request from `peer` as proof that it received this node's handoff of the same lease."""
         for handoff in self.handoffs(request):
             if handoff.destination == peer and not handoff.over:
                 self._on_active(peer, MoveActive(move=handoff.move), now, out)
 
     def back(self, request: MoveRequest, out: Outbox) -> None:
-        """Stop forwarding the borrower to another node, because its agent has moved back here."""
+        """Stop forwarding a borrower's requests to another node, because its agent has moved back to this node."""
         for handoff in self.handoffs(request):
             self._stop_forwarding(handoff)
             if not handoff.back:

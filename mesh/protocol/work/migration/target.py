@@ -4,12 +4,14 @@
        └─── disconnection, or ABORT ─────────┴──► dropped
 
 An agent is reserved first. Until HANDOFF, this node periodically asks the source whether the move is still active,
-because an ABORT may be lost with a connection. It starts the agent only after HANDOFF, which it persists before the
-source may forget the agent. If HANDOFF arrives late, the borrower may have restarted the task elsewhere. In that
-case, the agent starts only after the borrower has asked for it here.
+because an ABORT may be lost with a connection. This node starts the agent only after HANDOFF, and persists the
+handoff before the source may forget the agent.
 
-Every run needs the borrower's authorisation, which its permit gives in advance. A run without a permit (its borrower
-or an earlier lender is too old) starts only when the borrower asks for it here.
+If HANDOFF arrives late, the borrower may have restarted the task elsewhere. In that case, the agent starts only after
+the borrower has asked this node for the run.
+
+Every run needs the borrower's authorisation, which the run's permit gives in advance. A run has no permit if its
+borrower or an earlier lender is too old. Such a run also starts only when the borrower asks this node for it.
 """
 
 from __future__ import annotations
@@ -85,9 +87,10 @@ ARRIVALS: Transitions[Stage] = Transitions(
 
 
 class Staged(Struct, frozen=True, array_like=True, kw_only=True):
-    """An arriving agent whose files are complete; the body of an ARRIVAL record. `epoch`: 0 before HANDOFF; after it
-    this node owns the agent, and resumes it from `root` after a restart. `over`: its run has ended, or the move was
-    aborted.
+    """The body of an ARRIVAL record: an arriving agent whose files have all been fetched.
+
+    `epoch` is 0 before HANDOFF. After HANDOFF, this node owns the agent, and resumes it from `root` after a restart.
+    `over` is set once the run has ended or the move was aborted.
     """
 
     source: str
@@ -115,7 +118,7 @@ class Arrival:
 
     @property
     def ours(self) -> bool:
-        """Return True once HANDOFF has arrived."""
+        """True once HANDOFF has arrived, so that this node owns the agent."""
         return self.stage is Stage.TAKEN
 
     @property
@@ -173,7 +176,11 @@ class Arrivals(Service):
                 yield RecordKind.ARRIVAL, cbor.encode_struct(arrival.staged)
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """Track restored arrivals, but resume one only when its borrower asks: our disk may be an old backup."""
+        """At startup, track the arrivals that were restored from disk.
+
+        A run is resumed only when its borrower asks for it, because this node's disk may have been restored from an
+        old backup.
+        """
         self._arrivals = {id_: one for id_, one in self._arrivals.items() if not self._has_left(one)}
         for arrival in self._arrivals.values():
             self._expect(arrival, now)
@@ -196,7 +203,7 @@ class Arrivals(Service):
             self._forget(arrival, "the connection to the source was lost", now, out)
 
     def _on_departed(self, departed: Departed, now: Instant, out: Outbox) -> None:
-        """Drop the arrivals of a former member's work, and those that it has not handed off."""
+        """Drop the arrivals whose borrower has left the federation, or whose source left before handing them off."""
         for arrival in list(self._arrivals.values()):
             if arrival.borrower in departed.peers or (arrival.source in departed.peers and not arrival.ours):
                 self._forget(arrival, "the borrower or the source is no longer a member of the federation", now, out)
@@ -270,7 +277,11 @@ class Arrivals(Service):
             self._answer(peer, request, "", now, out)
 
     def _settle(self, peer: PeerId, request: MoveRequest, now: Instant, out: Outbox) -> None:
-        """Handle what a new MOVE_REQUEST implies: its source got our handoff, and has aborted its earlier moves."""
+        """Update earlier moves of the same lease from what a new MOVE_REQUEST implies.
+
+        The sender must have received any handoff that this node sent it, and must have aborted its own earlier moves
+        to this node.
+        """
         self._moves.taken(peer, request, now, out)
         for arrival in [one for one in self._arrivals.values() if one.request.lease.id == request.lease.id]:
             if arrival.source == peer and not arrival.ours:
@@ -343,7 +354,7 @@ class Arrivals(Service):
         self._direct.send(peer, MessageType.MOVE_ANSWER, answer, now, out)
 
     def _expect(self, arrival: Arrival, now: Instant) -> None:
-        """Announce the arrival to the other services. A reservation lasts no longer than a lease."""
+        """Register the arrival with the other services, and limit its reservation to the duration of a lease."""
         request = arrival.request
         self._roster.arriving[request.lease.id] = Arriving(
             arrival.borrower,
@@ -401,8 +412,11 @@ class Arrivals(Service):
             self._direct.send(arrival.source, MessageType.MOVE_COPIED, copied, now, out)
 
     def _ask_later(self, arrival: Arrival, now: Instant) -> None:
-        """Ask the source again after a while. If it is unreachable then, drop the arrival: by that time the borrower
-        has given up the run too, and restarts its task."""
+        """Schedule the next check with the source on whether the move is still active.
+
+        If the source is unreachable at that point, the arrival is dropped. By then the borrower has also given up the
+        run, and restarts its task.
+        """
 
         def ask(then: Instant, out: Outbox) -> None:
             if self._direct.reaches(arrival.source):
@@ -414,7 +428,11 @@ class Arrivals(Service):
         self._context.timers.set(("arrival", arrival.request.move), now + PATIENCE, ask)
 
     def _late(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
-        """End an overdue arrival. Keep a staged conversation: its source may have handed it off and deleted it."""
+        """Drop an arrival whose handoff is overdue.
+
+        A fully staged conversation is kept, because the source may already have handed it off and deleted its own
+        copy.
+        """
         if arrival.ours:
             return
         forget = partial(self._forget, arrival, "timed out waiting for the handoff")
@@ -432,7 +450,10 @@ class Arrivals(Service):
     # from HANDOFF on
 
     def _on_handoff(self, peer: PeerId, handoff: MoveHandoff, now: Instant, out: Outbox) -> None:
-        """Take ownership of the agent. This is durable before the source may forget the agent."""
+        """Take ownership of the agent.
+
+        Ownership is persisted before the reply that lets the source forget the agent.
+        """
         arrival = self._arrivals[handoff.move]
         if arrival.staged is not None and not arrival.ours:
             permit = self._permit(arrival.request)
@@ -516,7 +537,7 @@ class Arrivals(Service):
         self._lending.resume(run, now, out)
 
     def _wanted(self, arrival: Arrival, now: Instant, out: Outbox) -> None:
-        """Record that the borrower asks for a run that has not begun here. It may start right after HANDOFF."""
+        """Record that the borrower has asked this node for an arriving run, so it may start after HANDOFF."""
         arrival.wanted = True
         if arrival.ours:
             self._give_up_later(arrival, now)

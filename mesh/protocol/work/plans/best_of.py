@@ -2,11 +2,11 @@
 
     it is ready ──► its attempts, as subtasks ──► MeasureResult ──► their checks ──► the winner's result
 
-Such a task needs no agent, and is QUEUED until it ends. Plans and `--after` treat it like any other task. Its
-comparison is stored in its record, so it continues after a restart.
+Such a task needs no agent, and is QUEUED until it ends. Plans and `--after` treat it like any other task. The
+comparison's state is stored in the task's record, so it continues after a restart.
 
-Attempts cost money, so the setup must first pass in this node's sandbox. An attempt that changes tests is checked
-twice: with and without those changes.
+Attempts cost money, so none is started until the project's setup command has passed in this node's sandbox. An
+attempt that changes tests is checked twice: with and without those changes.
 """
 
 from __future__ import annotations
@@ -149,7 +149,10 @@ class BestOf(Service):
     # the attempts
 
     def _can_check(self, task: Task, now: Instant, out: Outbox) -> bool:
-        """Return True once the setup has passed in this node's sandbox. If it fails there, so does the task."""
+        """Return True once the project's setup has passed in this node's sandbox.
+
+        If the setup fails, fail the task.
+        """
         project = task.project or Project()
         if not (project.setup or project.image or project.hosts or project.tools):
             return True
@@ -165,7 +168,7 @@ class BestOf(Service):
         return trial.ended and not task.ended
 
     def _make_attempts(self, task: Task, comparison: Comparison, now: Instant, out: Outbox) -> None:
-        """Create the attempts. They share the task's limits evenly."""
+        """Create a best-of task's attempts, dividing its limits evenly among them."""
         count, attempts = comparison.best_of, []
         lenders = {type_: cycle(self._lenders(task, type_)) for type_ in comparison.types}
         for number, type_ in enumerate(islice(cycle(comparison.types), count), 1):
@@ -229,7 +232,8 @@ class BestOf(Service):
     ) -> None:
         """Request a measurement of an ended attempt's changes.
 
-        Skip unfinished work, which could win by being small.
+        An attempt that did not finish is disqualified instead, because its incomplete change could win by being the
+        smallest.
         """
         assert task.project is not None, "it has a check"
         one.swarm, one.usage, one.verdict = attempt.at, attempt.usage, Verdict.CHECKING
@@ -307,7 +311,10 @@ class BestOf(Service):
             )
 
     def _follow(self, check: Task, winner: Task) -> None:
-        """Derive a `task check` again from its winner, because a next turn continues from the winner's files."""
+        """Make a `task check` inherit its settings from the winning task.
+
+        A next turn continues from the winner's files, so it should also have the winner's settings.
+        """
         project = check.project
         clear_settings(check)
         check.project = project
@@ -315,7 +322,11 @@ class BestOf(Service):
 
 
 def _judge(comparison: Comparison, one: Candidate, checks: list[Task]) -> None:
-    """Set an attempt's verdict from its `checks`: one with all changes, and perhaps one without changed tests."""
+    """Set a candidate's verdict from its check tasks.
+
+    The first of `checks` ran with all of the candidate's changes. The second, if present, ran without its changes to
+    tests.
+    """
     whole, one.check = checks[0], checks[0].check
     if whole.code == Code.NO_SANDBOX:
         comparison.no_sandbox = "".join(gaps_in("error", Code.NO_SANDBOX, whole.error)) or whole.error

@@ -11,17 +11,18 @@ LEAST_MICRO_USD = 100  # the smallest budget that a step can start with
 
 
 class Budgets:
-    """Allocates the budgets of `plans`, which the `Plans` service keeps up to date."""
+    """Allocates each plan's budget to its steps. The `Plans` service keeps the `plans` attribute up to date."""
 
     def __init__(self, store: TaskStore) -> None:
         self.plans: dict[str, Plan] = {}  # by name
         self._store = store
 
     def assign(self, task: Task) -> str:
-        """Assign a step its share of the budget. Return an error message if nothing is left, or "".
+        """Assign a step its share of the plan's budget. Return an error message if nothing is left, otherwise "".
 
-        Steps that have started keep their shares. The rest is divided evenly among this step and the unstarted steps
-        that can run concurrently with it. A step can therefore use everything that its predecessors left.
+        Steps that have started keep their shares. The remaining budget is divided evenly among this step and the
+        unstarted steps that can run concurrently with it. A step can therefore use everything that its predecessors
+        left unspent.
         """
         plan = self.plans.get(task.in_plan)
         if plan is None or plan.max_micro_usd is None:
@@ -49,7 +50,7 @@ class Budgets:
         return ""
 
     def spent_by(self, step: Step) -> int:
-        """Return the millionths of a dollar that all turns of a step have spent."""
+        """Return the total cost of all turns of a step, in millionths of a dollar."""
         task = self._still_counting(step)
         return step.earlier_micro_usd + (step.micro_usd if task is None else task.budget.micro_usd_spent)
 
@@ -60,5 +61,9 @@ class Budgets:
         return step.earlier_reserved_micro_usd + own
 
     def _still_counting(self, step: Step) -> Task | None:
-        """Return a step's task if its usage may be newer than the step's: a lender can report after the task ends."""
+        """Return a step's task if the task may have newer usage figures than the step's record.
+
+        That is the case while the step is open or has a reservation, because a lender can report usage after the task
+        ends.
+        """
         return self._store.get(step.task) if step.state not in ENDED or step.reserved_micro_usd else None

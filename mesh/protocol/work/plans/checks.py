@@ -1,8 +1,8 @@
-"""Runs a task's setup and check on a set of changes, in this node's own closed sandbox.
+"""Runs a task's setup and check commands on a set of changes, in this node's own closed sandbox.
 
-Each check is a subtask for the built-in pool, which starts with the first check. A check is therefore queued,
-restarted and cancelled like any task, and `task logs` shows its output. `zenmesh project check` submits such a task
-directly.
+Each check is a subtask that runs on the built-in pool, which is started when the first check needs it. A check is
+therefore queued, restarted and cancelled like any task, and `task logs` shows its output. `zenmesh project check`
+submits such a task directly.
 """
 
 from __future__ import annotations
@@ -62,7 +62,11 @@ class Checks(Service):
         *,
         only_setup: bool = False,
     ) -> Task:
-        """Return the check of `changes` to the files of `source`. The first call with this `what` queues it."""
+        """Return the task that checks `changes`, applied to the files of `source`.
+
+        `what` identifies the check within `parent`. The first call queues the task, and later calls return the same
+        task.
+        """
         key = f"{parent.id}/{what}"
         if (known := self._store.with_key(key)) is not None:
             return known

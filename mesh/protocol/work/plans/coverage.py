@@ -1,7 +1,8 @@
-"""Finds the branches of a plan that will not have passed the checks of all their steps.
+"""Finds the git branches produced by a plan that will not have passed the checks of all their steps.
 
-A check applies to the tree on which it ran, and a branch has the tree of its last step. A merge runs the checks of
-all earlier steps. Any other step runs only its own check, because it may be meant to change what passes.
+A check is valid only for the tree on which it ran, and a branch has the tree of its last step. A merge step runs the
+checks of all earlier steps. Any other step runs only its own check, because the step may deliberately change
+behaviour that an earlier check tests.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
     blocked ──all earlier tasks are DONE──► ready ──CombineResults, if they changed files──► in the queue
        └──one has failed or was cancelled──► ends the same way, with the reason
 
-An earlier task that changed its lender's project counts as done once the owner has accepted the change, or that of a
-later turn. If the owner does not accept it, the task counts as failed.
+An earlier task that changed its lender's project counts as done once the owner has accepted its change, or the change
+of a later turn. If the owner does not accept the change, the task counts as failed.
 
 A client sees all these states as QUEUED. Only `Task.blocked` is stored: the rest is recomputed after a restart.
 """
@@ -38,7 +38,7 @@ from wire.ids import PeerId
 from wire.time import Instant, seconds
 from zenmesh.codes import Code, Coded, code_in
 
-COMBINING = 4  # concurrent tasks
+COMBINING = 4  # the maximum number of tasks whose inputs are combined concurrently
 LOOK_AGAIN = seconds(1)  # the retry interval while there is not enough memory for the ready tasks' inputs
 MERGED = b'"The results were merged without a conflict."'
 _ROW = 512  # bytes of an `Earlier` without its texts, at most
@@ -106,7 +106,7 @@ class Dependencies(Service):
             self._release(now, out)
 
     def _look(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Wait for the earlier tasks that have not ended. If there is none, the task is ready."""
+        """Make a blocked task wait for its open dependencies, or mark it as ready if there are none."""
         if not task.blocked or task.ended:
             return
         try:
@@ -125,7 +125,10 @@ class Dependencies(Service):
             self._ready[task.id] = task
 
     def _outcomes(self, task: Task) -> list[Task]:
-        """Return the turns that a task needs. Raises Stopped if the change of one will never be accepted."""
+        """Return the turn that determines the outcome of each of a task's dependencies.
+
+        Raises Stopped if a dependency failed, or if its change will never be accepted.
+        """
         turns = [self._outcome(id_) for id_ in task.after]
         for turn in () if task.before_acceptance else turns:
             if turn.review is not None and (why := self.unaccepted(turn.at, turn.review)):
@@ -133,7 +136,10 @@ class Dependencies(Service):
         return turns
 
     def unaccepted(self, owner: str, review: Review) -> str:
-        """Return why a change will never be accepted, as a clause that follows "which". Empty if it is or may be."""
+        """Return why a change will never be accepted, as a clause that follows "which" in a message.
+
+        Return an empty string if the change has been accepted or still may be.
+        """
         lender = PeerId(review.lender)
         is_gone = self._context.swarm_of(lender) is None and lender not in self._context.may_follow
         if review.state is ReviewState.WAITING and is_gone:
@@ -178,7 +184,10 @@ class Dependencies(Service):
         self._tasks.may_begin(now, out)
 
     def _next_ready(self) -> Task | None:
-        """Return the first ready task that needs no result being read, so that a slow result uses one slot."""
+        """Return the first ready task none of whose dependencies is already being combined for another task.
+
+        This way, a result that is slow to read occupies only one of the COMBINING slots.
+        """
         busy = {id_ for task, _ in self._combining.values() for id_ in task.after}
         return next((task for task in self._ready.values() if busy.isdisjoint(task.after)), None)
 
@@ -253,12 +262,18 @@ class Dependencies(Service):
             self._tasks.terminate(task, TaskState.DONE, "", now, out)
 
     def on_release(self, task: Task) -> None:
-        """Limit a task that is about to be queued to its part of its plan's budget. Raises Stopped."""
+        """Limit a task that is about to be queued to its share of the plan's budget.
+
+        Raises Stopped if none is left.
+        """
         if why := self.budgets.assign(task):
             raise Stopped(why, code=Code.OUT_OF_DOLLARS)
 
     def _check_of_merge(self, task: Task, combined: ResultsCombined, now: Instant, out: Outbox) -> Task | None:
-        """Return the task that checks a merge, if there is a check. A clean merge may still break the code."""
+        """Return the task that checks a merge, or None if there is nothing to check.
+
+        A merge is checked even if it had no conflicts, because it may still break the code.
+        """
         if combined.changes is None or task.project is None or not task.project.check:
             return None
         try:
@@ -267,9 +282,9 @@ class Dependencies(Service):
             raise Stopped(f"failed to read the merge's check: {error}", code=Code.CANNOT_COMBINE) from error
 
     def _earlier(self, turn: Task, diff: bytes, room: int) -> Earlier:
-        """Return an earlier task's answer and diff, truncated to `room` bytes.
+        """Return an earlier task's answer and diff, truncated to `room` bytes in total.
 
-        Each gets half of the space, plus whatever the other does not use.
+        The answer and the diff each get half of the space, plus whatever the other does not use.
         """
         try:
             whole = self._store.whole(turn)

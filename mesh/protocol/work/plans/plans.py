@@ -108,7 +108,7 @@ class Plans(Service):
         self._look_at(lambda step: step.review is ReviewState.WAITING, now, out)
 
     def has_dropped(self, task: Task) -> bool:
-        """Return True if a task's change was made for a step that its plan no longer waits for."""
+        """Return True if a task's change belongs to a step that its plan is no longer waiting for."""
         turns = [turn.id for turn in self._store.with_next_turns(task)]
         steps = self._open.get(task.in_plan, {}).values()
         return bool(task.in_plan) and not any(step.change in turns for step in steps)
@@ -159,7 +159,10 @@ class Plans(Service):
         return False
 
     def _draft(self, operation: RunPlan, now: Instant) -> tuple[Plan, list[Task], list[Task]]:
-        """Return the plan, the task of each step, and those of them that are new. Nothing is queued."""
+        """Build a plan without queueing anything.
+
+        Return the plan, the task of each step, and the tasks that are new.
+        """
         most = None if operation.max_usd is None else micro_usd(operation.max_usd)
         if most is not None and len(operation.steps) > MAX_SHARING:
             raise Refused(
@@ -183,7 +186,7 @@ class Plans(Service):
         return plan, tasks, new
 
     def _carry_costs(self, before: Plan, plan: Plan, kept: set[str]) -> None:
-        """Carry over to a new run the spending and reservations of the steps that it does not reuse."""
+        """Carry over to a plan's new run the spending and reservations of the earlier steps that are not reused."""
         earlier = [step for step in (*before.steps, *before.unsettled) if step.task not in kept]
         plan.unsettled = tuple(step for step in earlier if self._budgets.reserved_by(step))
         settled = (step for step in earlier if not self._budgets.reserved_by(step))
@@ -198,7 +201,10 @@ class Plans(Service):
         self._tasks.may_begin(now, out)
 
     def _has_moved(self, before: Plan, operation: RunPlan) -> bool:
-        """Return True if a plan has the same steps on the same repositories, and an earlier queen has run it last."""
+        """Return True if the request reruns a plan that this node inherited from an earlier queen.
+
+        The plan file's path may differ on this node, so the plan is matched by its step names and repositories.
+        """
         steps = [(step.name, step.options.origin or "") for step in operation.steps]
         me = self._context.me.peer
         has_inherited = before.node != me and len(self._context.speaks_for(me)) > 1
@@ -285,7 +291,11 @@ class Plans(Service):
             self._file(name, task, now, out)
 
     def _file(self, name: str, task: str, now: Instant, out: Outbox) -> None:
-        """Update the index of open steps: file the step of `task` under its current task, or drop it if it ended."""
+        """Update the index of open steps after the task `task` of the plan `name` has changed.
+
+        The step is re-indexed under its current task, or removed if it has ended. If it was the last open step, the
+        plan ends.
+        """
         steps = self._open[name]
         if (step := steps.pop(task)).state not in ENDED:
             steps[step.task] = step
@@ -411,7 +421,10 @@ class Plans(Service):
 
 
 def _reason(ended: Task) -> Coded:
-    """Return a step task's error. For a merge or best-of task without one, return the warnings about its check."""
+    """Return the reason to show for a step's ended task.
+
+    This is the task's error. For a merge or best-of task without an error, it is the warnings about the task's check.
+    """
     text = ended.error
     if not text and (ended.comparison or ended.merges):
         text = "; ".join(ended.own_warnings)

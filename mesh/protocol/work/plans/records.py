@@ -15,10 +15,10 @@ from zenmesh.common.coded_rows import warning_fields, warnings_in
 
 
 class Step(Struct, array_like=True, kw_only=True):
-    """One step of a plan. The fields from `state` onward are set when its task ends.
+    """One step of a plan. The fields from `state` onward are set when the step's task ends.
 
-    If a steering message arrived too late for that task, or its change is sent back, the next turn becomes the step's
-    task.
+    If a steering message arrives too late for that task, or the task's change is sent back, the next turn becomes the
+    step's task.
     """
 
     name: str
@@ -47,7 +47,7 @@ class Step(Struct, array_like=True, kw_only=True):
         self.error_code = code_in(why)
 
     def warn(self, warnings: Iterable[str]) -> None:
-        """Replace its warnings."""
+        """Replace the step's warnings."""
         fields = warning_fields(warnings)
         self.warnings = tuple(fields["warnings"])
         self.warning_codes = tuple(fields["warning_codes"])

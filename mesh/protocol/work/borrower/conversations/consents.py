@@ -1,11 +1,11 @@
 """Asks the user for confirmation before this node acts on behalf of a running task.
 
 The question is an event of the turn, so every client displays and answers it like a question from the agent. However,
-this node creates it and stores the answer. No lender can send an event with its ID
-(`mesh.protocol.task_events.checked`).
+this node creates the question and stores the answer. A lender cannot forge such a question, because
+`mesh.protocol.task_events.checked` rejects events that use its ID.
 
-A yes applies to the whole conversation, and a no to the current turn. A yes must specify the question's ID, because
-the lender controls which question is open when the answer arrives.
+An approval applies to the whole conversation, and a refusal only to the current turn. An approval must specify the
+question's ID, because the lender controls which question is open when the answer arrives.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Consents:
         return None
 
     def wait(self, request_id: int, task: Task, until: Instant, again: Call, now: Instant, out: Outbox) -> None:
-        """Call `again` once no question is open, the task has ended, or at `until`."""
+        """Call `again` as soon as the task has no open question, the task has ended, or `until` has passed."""
 
         def soon(then: Instant, out: Outbox) -> None:  # a waiter is called in the middle of a change
             self._context.timers.set(("consent", request_id), then, again)
@@ -85,7 +85,7 @@ class Consents:
         return operation.id or (asked.id if asked else "")
 
     def answer(self, task: Task, operation: TaskAnswer, now: Instant, out: Outbox) -> None:
-        """Store the answer to a question of this node. Raises Refused."""
+        """Store the user's answer to a confirmation question from this node. Raises Refused."""
         asked, id_, yes = self._store.question(task), self._id_in(task, operation), _is_yes(operation)
         if yes and not operation.id:
             raise Refused(FailureKind.USAGE, "approving a question from your node requires the question's `id`")
@@ -106,7 +106,10 @@ def _id_of(subject: str) -> str:
 
 
 def _is_yes(operation: TaskAnswer) -> bool:
-    """Accept only a plain yes: this node cannot enforce a condition such as "yes, but not the prices"."""
+    """Return True only for an unconditional yes.
+
+    This node cannot enforce an answer like "yes, but not the prices".
+    """
     given = (operation.answers or {}).get(_FIELD.name) or operation.text or ""
     word = given if isinstance(given, str) else " ".join(given)
     return word.strip().rstrip(".!").lower() in ("y", "yes") if operation.approve is None else operation.approve

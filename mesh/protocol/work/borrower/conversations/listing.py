@@ -1,6 +1,6 @@
-"""Conversations as their borrower sees them: a list, and the turns of one.
+"""Lists the borrower's conversations, and shows the turns of a conversation.
 
-A conversation has no record of its own. It is the tasks that share a `conversation_id`.
+A conversation has no record of its own. It consists of the tasks that share a `conversation_id`.
 """
 
 from __future__ import annotations
@@ -89,7 +89,11 @@ class ConversationList(Service):
         self._answers.reply(request_id, results.ConversationList(conversations=rows, next=cursor), now, out)
 
     def _newest(self, operation: ListConversations) -> Iterator[list[Task]]:
-        """Yield each conversation's turns, newest conversation first. Skip archived turns that are no longer last."""
+        """Yield the list of turns of each conversation, newest conversation first.
+
+        The search can match an archived turn whose conversation has since continued. Such matches are skipped, so
+        that each conversation appears once.
+        """
         before = operation.before
         while found := self._store.search(Search(last_turn=True, origin=operation.origin, before=before), PAGE):
             for candidate in filter(_is_listed, found):
@@ -127,9 +131,9 @@ class ConversationList(Service):
         self._answers.reply(request_id, self._row([*earlier, last], now), now, out)
 
     def _turns_with(self, beginning: str) -> list[Task]:
-        """Return a conversation's turns, given any turn's ID.
+        """Return a conversation's turns, given the ID of any turn or a prefix of it.
 
-        The full conversation ID works even without a first turn.
+        The full conversation ID works even if the first turn is no longer stored.
         """
         if turns := self._turns(beginning):
             return turns
@@ -141,7 +145,7 @@ class ConversationList(Service):
     def _turns(self, id_: str) -> list[Task]:
         """Return a conversation's turns, oldest first.
 
-        A first turn from an old version may lack the conversation ID.
+        The first turn is also looked up by its task ID, because older versions did not store a conversation ID in it.
         """
         turns = self._store.search(Search(conversation=id_), MAX_TURNS)[::-1]
         first = self._store.get(id_) if turns and turns[0].id != id_ else None
@@ -169,5 +173,9 @@ class ConversationList(Service):
 
 
 def _is_listed(last_turn: Task) -> bool:
-    """Return False for plan steps, attempts, checks and questions. They are listed only once they are continued."""
+    """Return True if the conversation that ends with this turn appears in the conversation list.
+
+    Plan steps, best-of attempts, checks and questions to other projects are hidden until a further turn continues
+    them.
+    """
     return not (last_turn.in_plan or last_turn.is_attempt or last_turn.best_of.is_check or last_turn.asked)

@@ -25,18 +25,21 @@ LABEL = (
 
 
 def requests_of(store: TaskStore, turns: Iterable[Task]) -> list[Task]:
-    """Return the requests that these turns have made, the oldest first. Raises StoreError."""
+    """Return the change requests that these turns made, oldest first. Raises StoreError."""
     found = (store.get(id_) for turn in turns for id_ in turn.requests)
     return sorted(filter(None, found), key=lambda task: task.number)
 
 
 def last_turn(store: TaskStore, request: Task) -> Task:
-    """Return the turn that determines a request's state. Each send-back adds a turn."""
+    """Return the turn that determines a change request's state.
+
+    A request gains a turn each time the project's owner sends the change back.
+    """
     return judged_turn(store.with_next_turns(request))
 
 
 def outcome_of(request: Task, turn: Task) -> dict[str, str]:
-    """Describe a request by one of its turns, which must have its output loaded."""
+    """Summarise a change request's outcome as of `turn`, whose output must already be loaded."""
     review, is_done = turn.review, turn.state is TaskState.DONE
     without_review = "unchanged" if is_done else turn.state.value.lower()
     details = {
@@ -53,9 +56,10 @@ def outcome_of(request: Task, turn: Task) -> dict[str, str]:
 
 
 def add_request_outcomes(task: Task, earlier: Sequence[Task], store: TaskStore) -> None:
-    """Add the outcomes not yet reported to the agent to a new turn. `earlier` is newest first. Raises StoreError.
+    """Add to a new turn the change request outcomes that the agent has not yet been told about. Raises StoreError.
 
-    Only a completed turn is certain to have reached the agent. After a rewind, all outcomes are reported again.
+    `earlier` contains the conversation's previous turns, newest first. An outcome counts as reported only if the turn
+    that carried it completed. After a rewind, all outcomes are reported again.
     """
     task.told = next((turn.told for turn in earlier if turn.state is TaskState.DONE), ())
     if not task.raw or task.input.startswith(b"/") or len(task.input) > MAX_VALUE // 4:
@@ -68,7 +72,8 @@ def add_request_outcomes(task: Task, earlier: Sequence[Task], store: TaskStore) 
                 if turn.next_turn:  # the next turn has the whole change
                     outcomes[turn.id].pop("diff", None)
     if told := list(outcomes)[:MAX_TOLD]:
-        tag = news_tag(task.id)  # the ID is newer than these texts, so they cannot close the block
+        # The texts were written before this ID existed, so they cannot contain the closing tag.
+        tag = news_tag(task.id)
         rows = "\n".join(msgspec.json.encode(outcomes[id_], enc_hook=plain).decode() for id_ in told)
         task.told, task.news = (*task.told, *told), f"\n\n{LABEL.format(tag)}\n<{tag}>\n{rows}\n</{tag}>".encode()
 

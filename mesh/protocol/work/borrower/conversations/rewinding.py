@@ -1,7 +1,8 @@
 """Rewinds a conversation to the end of an earlier turn.
 
-The node adds a turn that no agent runs. It continues the earlier turn and reuses its files and checkpoint. The next
-turn therefore resumes from there, whichever client sends it, and the turns in between are unchanged.
+The node adds a placeholder turn, which no agent runs. The placeholder continues the earlier turn and reuses that
+turn's files and checkpoint. The next turn therefore resumes from the earlier state, whichever client sends it. The
+skipped turns are not modified.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class RewindConversation(ServiceOperation):
 
 
 class Rewinding(Service):
-    """Answers `conversation/rewind`."""
+    """Handles the `conversation/rewind` operation."""
 
     def __init__(self, context: Context, store: TaskStore, tasks: Tasks, answers: Answers) -> None:
         self._context = context

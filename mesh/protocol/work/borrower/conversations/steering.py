@@ -64,7 +64,7 @@ REJECTED = "The plan is not approved. Do not change anything yet."
 
 
 class Steering(Service):
-    """Delivers steering messages to the running agent, or turns them into the next turn."""
+    """Delivers steering messages to the running agent, or starts the next turn with them if the task has ended."""
 
     def __init__(
         self,
@@ -107,7 +107,10 @@ class Steering(Service):
                 self._tell(task, now, out)
 
     def send_back(self, task: Task, comment: str, now: Instant, out: Outbox) -> Task:
-        """Deliver the owner's comment to the agent once, and return the turn that gets it. Raises Refused."""
+        """Deliver a project owner's review comment to the agent, and return the turn that receives it.
+
+        Repeating the call does not deliver the comment twice. Raises Refused.
+        """
         turns = self._turns(task.id)
         remark = Remark(BY_OWNER + self._id(task, task.id), comment)
         return self._known(turns, remark.id) or self._take(turns[0], remark, turns[0].plan, now, out)
@@ -163,7 +166,10 @@ class Steering(Service):
         return self._take(last, Remark(id_, words), not operation.approve, now, out)
 
     def _id(self, turn: Task, key: str | None) -> str:
-        """Return the ID for a new steering message. It is also the key of a turn that starts with the message."""
+        """Return the ID for a new steering message.
+
+        If the message starts a new turn, the ID is also that task's key.
+        """
         unique = f"{turn.conversation or turn.id}/{key}".encode() if key else self._context.rng.bytes(16)
         return sha256(unique)[:16].hex()
 
@@ -233,9 +239,10 @@ class Steering(Service):
             self._tell(task, now, out)
 
     def _tell(self, task: Task, now: Instant, out: Outbox) -> None:
-        """Send all steering messages to the lender.
+        """Send all of the task's steering messages to the lender.
 
-        Repeat until delivered: the run or an attachment may arrive later.
+        They are resent until the agent has received them, because they may reach the lender before the run or an
+        attachment does.
         """
         attached_s = self._tasks.attendance.left_s(task, now)
         if task.state is not TaskState.RUNNING or not (task.remarks or attached_s) or self._why_blocked(task):
@@ -256,7 +263,8 @@ class Steering(Service):
         why = "" if task.state is TaskState.DONE else "the task ended first"
         try:
             if late and not why:
-                if late[0].reply is not None:  # the lender chose its ID, which must not become a key here
+                # The lender chose this answer's ID, so it must not be used as a task key.
+                if late[0].reply is not None:
                     late[0] = replace(late[0], id=self._id(task, late[0].id))
                 known = self._store.with_key(late[0].id)
                 task.next_turn = (known or self._submission.next_turn(task, late, task.plan, now, out)).id

@@ -1,7 +1,8 @@
-"""This swarm's bookings. Each is persisted before it is reported to the user.
+"""Stores this swarm's bookings. Each booking is persisted before it is reported to the user.
 
-The lender's list is authoritative for when a booking starts and whether it is still valid. This node releases any
-listed booking that it has no record of: one that was released while the lender was offline, or confirmed too late.
+The lender's list of bookings is authoritative for when a booking starts and whether it is still valid. If the lender
+lists a booking that this node has no record of, this node releases it. That happens if the booking was released while
+the lender was offline, or was confirmed too late.
 """
 
 from __future__ import annotations
@@ -129,12 +130,16 @@ class HeldBookings(Service):
         if (others := tuple(id_ for id_ in states if id_ not in kept)) and self._is_queen():
             self._send(peer, others, now, out)
         if held:
-            self._forecast.denied -= {(peer, one.type) for one in held}  # its window may have opened since
+            # The booking's window may have opened since the refusal.
+            self._forecast.denied -= {(peer, one.type) for one in held}
             self._plan(now)
             out.notify(AgentsMayBeFree())
 
     def _as_told(self, booking: HeldBooking, state: BookingState | None, now: Instant) -> HeldBooking:
-        """Adjust a booking to the lender's clock. The agreed duration, agent count and cost do not change."""
+        """Return the booking updated with the start time or the early end that the lender reports.
+
+        The agreed duration, agent count and cost do not change.
+        """
         if state is None or state.ended:
             return replace(booking, ended=UNKNOWN if state is None else state.ended)
         wall_ms = self._context.wall_ms(now)
@@ -147,7 +152,7 @@ class HeldBookings(Service):
         )
 
     def _is_queen(self) -> bool:
-        """Return True if this node has all bookings of its swarm. A backup may not have them yet."""
+        """Return True if this node knows all of its swarm's bookings. A backup's copy may be incomplete."""
         return self._context.queen or self._context.is_out()
 
     def _send(self, lender: PeerId, released: tuple[bytes, ...], now: Instant, out: Outbox) -> None:
@@ -159,7 +164,8 @@ class HeldBookings(Service):
         wall_ms = self._context.wall_ms(now)
         starts = [one.starts_ms for one in self._bookings.values() if one.starts_ms > wall_ms]
         next_ms = min([*starts, *(one.ends_ms for one in self._bookings.values())], default=None)
-        if next_ms is not None:  # after a change of the clock, the lender's list may still show that it is not over
+        # After a clock change, the lender's list may show that an expired booking is still open.
+        if next_ms is not None:
             wait_ms = next_ms - wall_ms if next_ms > wall_ms else BOOKING_SLACK_MS
             self._context.timers.set(self.name, now + wait_ms * MILLISECOND, self._look)
 
@@ -169,7 +175,8 @@ class HeldBookings(Service):
             if booking.ends_ms <= wall_ms:
                 self._save(replace(booking, ends_ms=0), out)
             elif booking.is_open(wall_ms) and not self._direct.reaches(booking.lender):
-                self._context.dialer.visit([booking.lender], out)  # a large federation has few links
+                # In a large federation, most members are not connected.
+                self._context.dialer.visit([booking.lender], out)
         self._plan(now)
         out.notify(AgentsMayBeFree())
 

@@ -29,25 +29,29 @@ class HeldBooking(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class Forecast:
-    """Estimates when agents become available. Times use this node's wall clock. `HeldBookings` writes `bookings`."""
+    """Estimates when agents will become available, by this node's wall clock.
+
+    `HeldBookings` keeps the `bookings` attribute up to date.
+    """
 
     def __init__(self, context: Context, offers: ReceivedOffers) -> None:
         self._context = context
         self._offers = offers
         self._free_ms: dict[PeerId, dict[str, int]] = {}  # by lender and type
-        self._memo: tuple[Instant, dict[Requirements, int | None]] = 0, {}  # a list may ask for thousands of tasks
+        # A task listing may need estimates for thousands of tasks.
+        self._memo: tuple[Instant, dict[Requirements, int | None]] = 0, {}
         self.bookings: dict[bytes, HeldBooking] = {}
         # The lenders and types for which a booked agent was just refused.
         self.denied: set[tuple[PeerId, str]] = set()
 
     def free_ms(self, peer: PeerId, refusal: LeaseRefusal, now: Instant) -> int | None:
-        """Return the latest time at which a lender that refused will have an agent, if the refusal states one."""
+        """Return the time by which the lender expects to have a free agent, or None if its refusal does not say."""
         if refusal.window is not None:
             return self._context.wall_ms(now) + max(0, refusal.window.starts_in_ms)
         return self._by_own_clock(peer, refusal.resumes_ms) if refusal.resumes_ms else None
 
     def refused(self, peer: PeerId, type_: str, refusal: LeaseRefusal, now: Instant) -> bool:
-        """Record the time stated in a refusal. Return True if the estimate changed."""
+        """Update the estimate from the time stated in a lender's refusal. Return True if the estimate changed."""
         times = self._free_ms.setdefault(peer, {})
         before, free_ms = times.get(type_, 0), self.free_ms(peer, refusal, now) or 0
         if free_ms < self._context.wall_ms(now) + BOOKING_SLACK_MS:  # an agent is starting or cleaning up
@@ -63,7 +67,7 @@ class Forecast:
         self._free_ms.pop(peer, None)
 
     def expected_ms(self, want: Requirements, now: Instant) -> int | None:
-        """Return the latest time at which the next matching agent will be free, or None if unknown."""
+        """Return the time by which a matching agent is expected to be free, or None if unknown."""
         if self._memo[0] != now:
             self._memo = now, {}
         if want not in (memo := self._memo[1]):

@@ -39,7 +39,7 @@ LAST_TRY = seconds(30)  # no further lender is asked this long after the command
 
 
 class Quote(NamedTuple):
-    """A lender's offer, with its start by this node's clock."""
+    """A lender's booking offer, with the start time converted to this node's clock."""
 
     lender: PeerId
     starts_ms: int
@@ -48,7 +48,7 @@ class Quote(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class _Order:
-    """A pending command."""
+    """A `booking/request` operation that is in progress."""
 
     request_id: int
     operation: BookAgents
@@ -118,7 +118,10 @@ class BookingOrders(Service):
         self._go_on(order, now, out)
 
     def _ask(self, order: _Order, lender: PeerId, quote: Quote | None, now: Instant, out: Outbox) -> None:
-        """Ask for an offer, or with `quote` for a booking that starts no later and costs no more."""
+        """Ask a lender for a booking offer.
+
+        If `quote` is given, ask instead for a binding booking that starts no later and costs no more than the quote.
+        """
         wanted, wall_ms = order.operation, self._context.wall_ms(now)
         earliest_ms, latest_ms = order.earliest_ms, order.latest_ms if quote is None else quote.starts_ms
         request = BookingRequest(

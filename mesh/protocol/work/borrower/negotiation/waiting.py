@@ -18,7 +18,7 @@ from wire.time import Instant
 
 
 class WaitingTasks(Service):
-    """Keeps the order of the queue, and the clients that watch it, up to date."""
+    """Reorders the queue when priorities change, and wakes the clients that are watching queued tasks."""
 
     def __init__(self, context: Context, store: TaskStore, tasks: Tasks) -> None:
         self._context = context
@@ -36,7 +36,10 @@ class WaitingTasks(Service):
             self._tasks.waiters.many_changed(now, out)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Apply a lease's priority to the tasks that run on it or wait for it, unless they have their own."""
+        """Apply a lease's decided priority to the tasks that run on the lease or wait for it.
+
+        A task whose own priority was decided by the federation keeps that priority.
+        """
         chain, queue = self._context.chain, self._tasks.queue
         if (decided := chain.standing.priorities) is self._decided:
             return

@@ -1,9 +1,10 @@
-"""Calls from a running task: shared memory under one prefix, subtasks, and other projects.
+"""Handles calls from a running task: shared memory under one prefix, subtasks, and other projects.
 
     TASK_CALL ──► ExecuteCall ──the control API parses it──► ForTask ──its Reply──► CallExecuted ──► CALL_ANSWER
 
-A call's fields are validated like those of a local request. It then comes back as `ForTask`, and this service checks
-the task's permissions. A call acts on behalf of the borrower, and is accepted only from the task's current run.
+The control API validates a call's fields as it does for a local request. The call then returns to this service as
+`ForTask`, and is checked against the task's permissions. A call acts on behalf of the borrower, and is accepted only
+from the task's current run.
 """
 
 from __future__ import annotations
@@ -60,7 +61,7 @@ _BLOCKED = "the borrower no longer accepts calls from this task"
 
 
 class Calls(Service):
-    """Executes each call once, with its task's permissions."""
+    """Executes each call from a running task once, with that task's permissions."""
 
     def __init__(
         self,
@@ -141,7 +142,10 @@ class Calls(Service):
         self._send(call.peer, answer, now, out)
 
     def _send(self, peer: PeerId, answer: CallAnswer, now: Instant, out: Outbox) -> None:
-        """Send an answer, unless the lender was blocked while its call waited."""
+        """Send the answer to a call.
+
+        If the lender was blocked while the call was pending, send a rejection instead.
+        """
         if self._is_blocked(answer.run, peer):
             kind = FailureKind.REJECTED.name.lower()
             answer = CallAnswer(run=answer.run, number=answer.number, failure=kind, message=_BLOCKED)
@@ -188,7 +192,10 @@ class Calls(Service):
         self._deadlocks.watch(request_id, task, now)
 
     def _check_subtasks(self, parent: Task, *ids: str) -> None:
-        """Raise Refused unless all IDs are subtasks of `parent`. Foreign and unknown IDs produce the same error."""
+        """Raise Refused unless all IDs are subtasks of `parent`.
+
+        An unknown ID and the ID of an unrelated task produce the same error.
+        """
         keys = subtask_keys(parent)
         for id_ in ids:
             task = self._store.get(id_)

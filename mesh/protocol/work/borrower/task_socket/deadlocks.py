@@ -1,8 +1,8 @@
-"""Detects tasks that wait for subtasks while holding every agent that could run them.
+"""Detects tasks that wait for subtasks while holding every agent that could run those subtasks.
 
-The search starts with all tasks that are blocked in a call, and drops each one whose wait can still end. What remains
-is a deadlock. The youngest task's queued subtasks are failed, so that it receives an error and the others can
-continue.
+The search starts with all tasks that are blocked in a call, and repeatedly drops each task whose wait can still end.
+Any tasks that remain are deadlocked. The node fails the queued subtasks of the newest deadlocked task, so that this
+task receives an error and the other tasks can continue.
 
 This node sees only its own tasks, so it cannot detect a deadlock among the tasks of several borrowers.
 """
@@ -33,7 +33,7 @@ class Deadlocks:
         self._waiting: dict[int, Task] = {}  # by request
 
     def watch(self, request_id: int, parent: Task, now: Instant) -> None:
-        """Record that this request of a task may wait for its subtasks."""
+        """Start watching a call from `parent` for deadlocks, if the call is waiting for subtasks."""
         if self._tasks.waiters.awaited(request_id):
             if not self._waiting:
                 self._context.timers.set("deadlocks", now + CHECK_EVERY, self._check)

@@ -33,20 +33,20 @@ class Record(Protocol):
 
 
 class BestOf:
-    """A task's view of its comparison, or of the comparison in which it is an attempt."""
+    """The view of a task's best-of fields, for both the task that compares attempts and the attempts themselves."""
 
     def __init__(self, task: Record) -> None:
         self._task = task
 
     @property
     def is_check(self) -> bool:
-        """True if it compares tasks that were given to it, as `task check` does."""
+        """True if the task compares existing tasks, as `task check` does, rather than starting its own attempts."""
         comparison = self._task.comparison
         return comparison is not None and not comparison.best_of
 
     @property
     def start(self) -> bytes | None:
-        """The root of the changes that all its attempts began with."""
+        """The root hash of the changes that all of the task's attempts started from."""
         comparison = self._task.comparison
         return None if comparison is None else comparison.start
 
@@ -61,7 +61,10 @@ class BestOf:
         task.comparison = None
 
     def begin(self, attempts: Sequence[Record]) -> None:
-        """Record the attempts. The deadline moves to them, so that one slow attempt does not fail the task."""
+        """Record the task's attempts, and clear its own deadline.
+
+        Each attempt has the deadline instead, so that one slow attempt does not fail the whole task.
+        """
         task = self._task
         assert task.comparison is not None, "only a best-of has attempts"
         task.comparison.candidates = tuple(Candidate(task=one.id, type=one.type) for one in attempts)
@@ -70,14 +73,14 @@ class BestOf:
         task.deadline_ms = None
 
     def reserve_for(self, attempt: Record) -> bool:
-        """Hold the reservations that an ended attempt still has. Return False if nothing changes."""
+        """Copy the outstanding reservations of an ended attempt to this task. Return True if anything changed."""
         before = self._task.reserved
         of_others = [one for one in before if task_of(one.run) != attempt.id]
         self._task.reserved = (*of_others, *attempt.reserved)
         return self._task.reserved != before
 
     def take_usage(self) -> None:
-        """Count the usage of its attempts as its own, and no longer as that of subtasks."""
+        """Reclassify the attempts' usage from subtask usage to the task's own usage."""
         task = self._task
         if task.comparison is None or not task.subtask_tokens:
             return

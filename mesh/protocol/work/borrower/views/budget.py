@@ -19,7 +19,8 @@ from zenmesh.codes import Code, Coded
 class Reservation(Struct, frozen=True, array_like=True):
     """An amount that a run may spend but has not reported. It is held until the run reports its final usage.
 
-    A turn also has one for each change that it has requested. In that case, `run` is the ID of the request's task.
+    A turn also has a reservation for each change request that it has made. In that case, `run` is the ID of the
+    request's task.
     """
 
     run: str
@@ -58,7 +59,7 @@ class Record(Protocol):
 
 
 class Budget:
-    """A task's view of its limits. None means that there is no limit."""
+    """The view of a task's spending limits, usage and reservations. An amount of None means unlimited."""
 
     def __init__(self, task: Record) -> None:
         self._task = task
@@ -99,7 +100,7 @@ class Budget:
 
     @property
     def free(self) -> Allowance:
-        """The part of its limits that is neither spent nor reserved for an earlier run."""
+        """The part of the task's limits that is neither spent nor reserved for an earlier run."""
         left = Allowance(self.tokens_left, self.micro_usd_left)
         if not (held := self._held):
             return left
@@ -120,7 +121,7 @@ class Budget:
 
     @property
     def limit_code(self) -> Code:
-        """The code of the limit in `used_up`."""
+        """The error code for the limit that `used_up` describes."""
         if self._conversation_left == 0:
             return Code.CONVERSATION_LIMIT
         if self._own_left == 0:
@@ -129,7 +130,7 @@ class Budget:
 
     @property
     def is_bound_by_conversation(self) -> bool:
-        """True if the conversation's limit in dollars is reached no later than the task's own."""
+        """True if the conversation's dollar limit leaves no more to spend than the task's own dollar limit."""
         return self._conversation_left is not None and self._conversation_left == self.micro_usd_left
 
     def warnings(self) -> Iterator[Coded]:
@@ -155,7 +156,7 @@ class Budget:
 
     @property
     def is_all_reserved(self) -> bool:
-        """True if no new run could spend anything before an earlier one has reported."""
+        """True if the whole remaining budget is reserved, so a new run must wait for an earlier run to report."""
         if not self._task.reserved or self.used_up:
             return False
         return self.free.tokens == 0 or self.free.micro_usd == 0
@@ -173,10 +174,11 @@ class Budget:
         )
 
     def reserve(self, *, in_parts: bool = True, shared: Sequence[Limits] = ()) -> None:
-        """Reserve half of the free budget for this run, so that another lender can continue if it is lost.
+        """Reserve half of the free budget for the current run. If the run is lost, the other half pays for a retry.
 
-        `shared` is what remains of the limits that the task shares with other runs. A run always gets enough to start
-        one request, because a parent that is only waiting would otherwise starve its subtasks.
+        `shared` is what remains of the limits that the task shares with other runs. Even if those are fully reserved,
+        the run gets enough to start one model request. Otherwise a parent that is only waiting could starve its
+        subtasks.
         """
 
         def part(free: int | None, others_leave: list[int | None]) -> int:
@@ -204,7 +206,7 @@ class Budget:
         return self._task.reserved != before
 
     def hold_for(self, request: Record, *, is_open: bool) -> bool:
-        """Reserve all that a task at another project may still spend. Return False if nothing changes."""
+        """Reserve the full amount that a change request's task may still spend. Return True if anything changed."""
         before, left = self._task.reserved, Budget(request)
         unreported = sum(one.tokens for one in request.reserved), left.micro_usd_reserved
         amounts = (left.tokens_left or 0, left.micro_usd_left or 0) if is_open else unreported
@@ -237,7 +239,10 @@ class Budget:
         self._task.conversation_limit = replace(limit, spent=spent, reserved=_reserved_by(earlier))
 
     def count_replaced(self, last: Record) -> None:
-        """Count another conversation, up to its turn `last`, as spent. Its reservations are never reported here."""
+        """Count the cost of a replaced conversation, up to its turn `last`, against this conversation's limit.
+
+        Its reservations count as spent too, because their final usage will never be reported to this conversation.
+        """
         if (limit := self._task.conversation_limit) is None:
             return
         spent = _spent_by([last]) + _reserved_by([last])
@@ -246,7 +251,10 @@ class Budget:
         self._task.conversation_limit = replace(limit, spent=spent)
 
     def count_removed(self, turns: Sequence[Record], removed: Container[str]) -> None:
-        """Count all other turns as spent, including removed turns' reservations, which never settle."""
+        """Recompute how much of the conversation's limit the other turns have spent, before some of them are removed.
+
+        The reservations of the `removed` turns count as spent, because their final usage can no longer be recorded.
+        """
         if (limit := self._task.conversation_limit) is None:
             return
         unreported = _reserved_by([turn for turn in turns if turn.id in removed])
@@ -254,7 +262,7 @@ class Budget:
 
 
 def _spent_by(turns: Sequence[Record]) -> int:
-    """Return the cost of these turns, including the removed turns that they account for."""
+    """Return the total cost of these turns, including the cost that they recorded for turns since removed."""
     spent = sum(Budget(turn).micro_usd_spent for turn in turns)
     for turn in turns:
         if turn.conversation_limit is not None:

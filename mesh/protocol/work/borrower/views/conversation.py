@@ -48,14 +48,17 @@ class Record(Protocol):
 
 
 class Turn:
-    """A task's view of its conversation."""
+    """The view of a task as one turn of a conversation."""
 
     def __init__(self, task: Record) -> None:
         self._task = task
 
     @property
     def conversation_id(self) -> str:
-        """The conversation ID, if any. A task with a repository starts one, unless it is in a batch or a subtask."""
+        """The conversation ID, or "" if the task is not part of a conversation.
+
+        A task with a repository starts a conversation, unless it is a subtask or part of a batch.
+        """
         task = self._task
         if task.conversation:
             return task.conversation
@@ -64,7 +67,7 @@ class Turn:
         return ""
 
     def open_conversation(self) -> None:
-        """Make it the first turn of a conversation, unless it belongs to one."""
+        """Make the task the first turn of a new conversation, unless it already belongs to one."""
         self._task.conversation = self._task.conversation or self._task.id
 
     def pin_to_lender(self, lender: str) -> None:
@@ -93,12 +96,16 @@ class Turn:
 
     @property
     def has_history(self) -> bool:
-        """True if this node has the agent's history, so that any lender of that agent can continue."""
+        """True if this node has the agent's history, so the conversation can continue at another lender."""
         checkpoint = self._task.checkpoint
         return checkpoint is not None and checkpoint.state is not None
 
     def takes(self, lender: str, run: str, number: int) -> bool:
-        """Return True if the task accepts this checkpoint: a newer one from its last attempt, unless it is DONE."""
+        """Return True if the task accepts this checkpoint.
+
+        The checkpoint must come from the task's last attempt, and be newer than that attempt's earlier checkpoints. A
+        task that is DONE accepts none.
+        """
         if self._task.state is TaskState.DONE or not self._task.attempts:
             return False
         last = self._task.attempts[-1]
@@ -136,7 +143,10 @@ class Turn:
             self.pin_to_lender(attempt.lender)
 
     def progress_for(self, lender: str) -> Checkpoint | None:
-        """Return the saved progress for the next attempt. Its number is 0 unless `lender` had the last one."""
+        """Return the saved progress from which the next attempt should start.
+
+        Its checkpoint number is reset to 0 unless `lender` also ran the previous attempt.
+        """
         saved = self._task.saved_progress
         if saved is None or self._task.attempts[-1].lender == lender:
             return saved

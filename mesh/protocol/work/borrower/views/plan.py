@@ -34,13 +34,16 @@ class Record(Protocol):
 
 
 class Step:
-    """A task's view of its dependencies."""
+    """The view of a task's dependencies on other tasks."""
 
     def __init__(self, task: Record) -> None:
         self._task = task
 
     def wait_for(self, ids: Sequence[str], *, merges: bool) -> None:
-        """Block the task until these tasks are done. With `merges`, it needs an agent only after a conflict."""
+        """Block the task until the tasks `ids` are done.
+
+        With `merges`, the task only merges their changes, and needs an agent only if the changes conflict.
+        """
         self._task.after = tuple(ids)
         self._task.blocked = bool(ids)
         self._task.merges = merges
@@ -61,19 +64,19 @@ class Step:
 
     @property
     def outcomes(self) -> After | None:
-        """The outcomes of the earlier tasks, for its lender. None if it runs after no task."""
+        """The outcomes of the task's dependencies, which are sent to its lender. None if it has no dependencies."""
         if not self._task.after:
             return None
         return self._task.given or After()
 
     @property
     def changes(self) -> bytes | None:
-        """The root of the changes that it starts from, until it ends."""
+        """The root hash of the merged changes that the task starts from. None once the task has ended."""
         return changes_of(self._task.given)
 
     @property
     def unresolved(self) -> bytes | None:
-        """The root of the merged changes, while they have conflicts."""
+        """The root hash of the merged changes if they still have conflicts, otherwise None."""
         combination = self._task.combination
         if combination is None or not combination.conflicts:
             return None

@@ -59,7 +59,7 @@ RecordT = TypeVar("RecordT", bound=Record)
 
 
 class Change:
-    """A task's view of its change to a lender's project."""
+    """The view of a task's proposed change to a lender's project."""
 
     def __init__(self, task: Record) -> None:
         self._task = task
@@ -78,19 +78,19 @@ class Change:
 
     @property
     def bases(self) -> tuple[str, ...]:
-        """The earlier conversations whose accepted changes its agent starts from."""
+        """The IDs of the earlier conversations whose accepted changes the task's agent starts from."""
         task = self._task
         if not task.works_on:
             return ()
         return tuple(one.conversation for one in task.builds_on if task.admits(one.swarm))
 
     def begin_at(self, owner: bytes) -> None:
-        """Record that the agent works on this swarm's project, which pins the task and later turns there."""
+        """Record that the agent works on the project of the swarm `owner`, and pin the conversation to that swarm."""
         self._task.works_on = True
         self._task.swarms = (owner,)
 
     def build_on(self, turns: Sequence[Record]) -> None:
-        """Record the conversations that changed a lender's project, among `turns` and their dependencies."""
+        """Record the conversations, among `turns` and their dependencies, that changed a lender's project."""
         proposed = [one for turn in turns for one in turn.builds_on]
         proposed += [Proposed(turn.swarms[0], turn.conversation) for turn in turns if turn.review is not None]
         self._task.builds_on = tuple(dict.fromkeys(proposed))[-MAX_BUILDS_ON:]
@@ -128,7 +128,11 @@ class Change:
 
 
 def judged_turn(turns: Sequence[RecordT]) -> RecordT:
-    """Return the turn whose outcome counts: the last one or, once that is done, the last one with a review."""
+    """Return the turn that determines the overall outcome of a sequence of turns.
+
+    This is normally the last turn. If the last turn succeeded and has no successor, it is the latest turn with a
+    review, if any.
+    """
     last = turns[-1]
     if last.state is not TaskState.DONE or last.next_turn:
         return last

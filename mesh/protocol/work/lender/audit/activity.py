@@ -1,6 +1,7 @@
-"""The commands, changed files and questions of the runs in the lender's history.
+"""Stores the commands, changed files and questions of the runs in the lender's history.
 
-They are appended as separate records, because a run's entry is rewritten after each model request.
+This activity is appended in separate records rather than stored in the run's history entry, because that entry is
+rewritten after each model request.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The history of runs that used the lender's API key or projects: borrower, task, time, models, activity and cost.
 
 Only runs with a gateway or a project are recorded. Other agents spend nothing, and may run thousands of tasks a
-second. An entry is written whenever it changes, so a crash loses no cost that the ledger has recorded.
+second. An entry is written whenever it changes, so even after a crash the history includes every cost that is in the
+ledger.
 """
 
 from __future__ import annotations
@@ -152,7 +153,7 @@ class History(Service):
         self._forget_old(now)
 
     def began(self, run: Run, now: Instant, out: Outbox) -> None:
-        """Open the entry of a run, if its pool has a gateway or a project."""
+        """Create the history entry for a run, if its pool has a gateway or a project."""
         if run.pool.model_api or run.pool.allow_hosts or run.pool.project:
             self._forget_old(now)
             run.entry = self._next
@@ -164,7 +165,10 @@ class History(Service):
             self._add(run, COMMANDS, [command for one in services for command in (one.command, one.ready)], out)
 
     def used(self, run: Run, report: RunUsage, now: Instant, out: Outbox) -> None:
-        """Record a run's usage. Merge its models and hosts here, since the gateway forgets them if a move fails."""
+        """Record a run's usage, and add the reported models and hosts to those already in its entry.
+
+        The lists are merged rather than replaced, because the gateway forgets them if a move fails.
+        """
         if (entry := self._entries.get(run.entry)) is not None:
             models, hosts = _joined(entry.models, report.models), _joined(entry.hosts, report.hosts)
             refused, counts = _joined(entry.refused_hosts, report.refused_hosts), entry.counts
@@ -316,7 +320,7 @@ def _joined(known: tuple[str, ...], more: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _counts(entry: Entry) -> Counts:
-    """Return an entry's counts. Older versions stored the hosts without a count."""
+    """Return an entry's activity counts, computing the host count for entries from versions that did not store it."""
     return replace(entry.counts, hosts=max(entry.counts.hosts, len(entry.hosts)))
 
 

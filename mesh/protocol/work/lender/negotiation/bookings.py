@@ -3,9 +3,9 @@
     BOOKING_REQUEST ──binding──► booked ──its start──► open ──its end──► forgotten
                                    └── released, unused, or no longer allowed ──► ended
 
-This node is the authority on what it has promised. It sends a swarm's queen the whole list after each change and on
-each new connection, and the queen releases any unknown booking. A lost message therefore never blocks an agent for
-long.
+This node's records are authoritative. After each change and on each new connection, it sends the borrowing swarm's
+queen the full list of that swarm's bookings, and the queen releases any that it does not recognise. A lost message
+therefore never blocks an agent for long.
 """
 
 from __future__ import annotations
@@ -215,7 +215,10 @@ class LentBookings(Service):
             self._look(now, out)
 
     def _answer(self, peer: PeerId, request: BookingRequest, now: Instant) -> BookingAnswer:
-        """Offer as many agents as are free in time. If none is, offer the first window for all of them."""
+        """Offer as many of the requested agents as are free by the requested start time.
+
+        If none is free in time, offer the earliest later window for as many of them as possible.
+        """
         if why := self._refusal(peer, request):
             return BookingAnswer(request.id, None, reason=why)
         pool = self._lender.roster.pools[request.type]
@@ -274,7 +277,7 @@ class LentBookings(Service):
         return ended
 
     def _look(self, now: Instant, out: Outbox) -> None:
-        """Open, expire and forget the bookings whose time has come, and set the timer for the next."""
+        """Open, expire or delete the bookings that are due, and set a timer for the next such change."""
         if not self._bookings:
             return
         wall_ms = self._context.wall_ms(now)

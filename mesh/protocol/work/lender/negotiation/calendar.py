@@ -1,7 +1,8 @@
 """The lender's calendar: when a pool's agents are leased, booked or free.
 
-A booking is offered only for a time when the agents are otherwise free. A later lease is promised only until a
-booking needs its agent. While a booking is open, its agents are set aside, and only its swarm can lease them.
+A booking is offered only for a time when the agents are otherwise free. A lease that is granted after a booking is
+guaranteed only until the booking needs its agent. While a booking is open, its agents are set aside, and only the
+booking's swarm can lease them.
 
 All times use this node's wall clock, because bookings survive a restart.
 """
@@ -31,7 +32,7 @@ class Booking(Struct, frozen=True, array_like=True, kw_only=True):
     """The body of a LENT_BOOKING record. An `ends_ms` of 0 deletes the booking."""
 
     id: Bytes16
-    swarm: SwarmId  # not a node, so that a backup inherits it
+    swarm: SwarmId  # a swarm rather than a node, so that a backup inherits the booking
     type: str
     count: Natural
     starts_ms: Natural
@@ -59,7 +60,10 @@ class Use(NamedTuple):
 
 
 class Calendar:
-    """Computes future availability from the leases and bookings. `LentBookings` writes `bookings`."""
+    """Computes when agents will be available, from the current leases and bookings.
+
+    `LentBookings` keeps the `bookings` attribute up to date.
+    """
 
     def __init__(
         self, context: Context, roster: Roster, entitlement: Entitlement, availability: Availability
@@ -99,7 +103,10 @@ class Calendar:
         return None
 
     def promise(self, agent: Agent, duration_s: int, now: Instant) -> int:
-        """Return how much of `duration_s` passes before a later booking needs the agent, but at least one second."""
+        """Return for how many seconds a lease on this agent can be guaranteed.
+
+        This is `duration_s`, shortened if a later booking needs the agent sooner, but at least one second.
+        """
         if not self.bookings:
             return duration_s
         wall_ms, type_ = self._context.wall_ms(now), agent.pool.type
@@ -119,7 +126,10 @@ class Calendar:
         return any(one.starts_ms < until and since < one.ends_ms for one in others)
 
     def _uses(self, type_: str | None, now: Instant, *, interrupts: bool) -> Iterator[Use]:
-        """Yield the uses of a pool, or of all. With `interrupts`, a run counts only for its promised time."""
+        """Yield the intervals during which bookings and leases use agents of this type, or of any type if it is None.
+
+        With `interrupts`, runs are assumed to be interruptible, so a lease counts only until its guaranteed end time.
+        """
         wall_ms = self._context.wall_ms(now)
         for one in self.bookings.values():
             if type_ in (None, one.type) and not one.ended:
@@ -156,7 +166,10 @@ class Calendar:
                 self._aside.append(agent)
 
     def _rank(self, agent: Agent, booking: Booking, now: Instant) -> tuple[int, ...]:
-        """Return a sort key. Agents leased to another swarm come last, ordered by when their promised time ends."""
+        """Return a sort key for choosing which agents to set aside for a booking.
+
+        Agents that are leased to another swarm come last, ordered by when their guaranteed time ends.
+        """
         if (lent := agent.loan) is None:
             return 1, bool(agent.problem)
         is_own = self._entitlement.swarm_of(lent.borrower) == booking.swarm
@@ -169,7 +182,7 @@ class Calendar:
         return 4, lent.promised
 
     def claimable(self, peer: PeerId, type_: str) -> list[Agent]:
-        """Return the agents that are set aside for the swarm of `peer`, and that it does not have yet."""
+        """Return the agents that are set aside for the swarm of `peer`, and that the swarm has not leased yet."""
         swarm = self._entitlement.swarm_of(peer) if self._aside else None
 
         def is_taken(lent: LentLease | None) -> bool:

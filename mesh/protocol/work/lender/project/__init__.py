@@ -1,1 +1,1 @@
-"""Work on a project of this node: its drafts, and the reviews of its changes."""
+"""Borrowers' work on this node's own projects: the drafts, and the reviews of their changes."""

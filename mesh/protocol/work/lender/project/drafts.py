@@ -29,7 +29,7 @@ from wire import cbor
 from wire.ids import PeerId
 from wire.time import Instant, seconds
 
-MAX_DRAFTS = 50  # per borrower; questions are dropped first, then the oldest whose change awaits no review
+MAX_DRAFTS = 50  # per borrower; questions are dropped first, then the oldest drafts not awaiting review
 MAX_REQUEST = 16_000  # characters of one request that are kept
 MAX_REQUESTS = 64_000  # characters of all requests together; the first one and the newest are kept
 LOOK_FOR_OLD = seconds(600)
@@ -47,7 +47,7 @@ class Request(Struct, frozen=True, array_like=True):
 
 
 class Needed(NamedTuple):
-    """The changes from earlier tasks that an order needs. `warning` lists those that are unavailable."""
+    """The accepted changes from earlier tasks that an order builds on. `warning` names any that are unavailable."""
 
     accepted: tuple[Accepted, ...] = ()
     warning: str = ""
@@ -57,7 +57,7 @@ NOTHING = Needed()
 
 
 class Draft(Struct, frozen=True, array_like=True, kw_only=True):
-    """The body of a DRAFT record. `task` and `run` are those of its last turn."""
+    """The body of a DRAFT record: one conversation's work on a project. `task` and `run` identify its last turn."""
 
     borrower: PeerId
     conversation: str
@@ -77,14 +77,14 @@ class Draft(Struct, frozen=True, array_like=True, kw_only=True):
     start: Start = Start()  # until there is a base, it has only the changes to build on
     lacks: str = ""  # a warning about changes of earlier tasks that the base lacks
     size: Natural = 0  # bytes of `changes`
-    read_only: bool = False  # its turns are questions. Each gets the newest base, and leaves no change
+    read_only: bool = False  # its turns are questions, each of which starts from the newest base and changes nothing
 
     @property
     def key(self) -> tuple[PeerId, str]:
         return self.borrower, self.conversation
 
     def asked(self, id_: str, text: str) -> Draft:
-        """Return the draft with this request added, unless an earlier attempt has added it."""
+        """Return a copy of the draft with this request added, unless an earlier attempt already added it."""
         by_owner = bool(text) and text == self.comment
         if len(text) > MAX_REQUEST:
             text = text[:MAX_REQUEST] + "…"
@@ -130,7 +130,7 @@ class Drafts(Service):
         return {one.conversation for one in self._of(borrower) if self._roster.has_turn(*one.key)}
 
     def of_run(self, run: Run) -> Draft | None:
-        """Return the draft that a run works on. Looks it up by conversation, because run names may be reused."""
+        """Return the draft that a run works on. The lookup is by conversation, because run names may be reused."""
         return self._get(run.borrower, run.order.conversation) if run.order.works_on else None
 
     def of_turn(self, turn: Conversation) -> Draft | None:
@@ -141,7 +141,7 @@ class Drafts(Service):
     def prepare(
         self, borrower: PeerId, order: TaskOrder, pool: Pool, now: Instant, out: Outbox, needed: Needed = NOTHING
     ) -> TaskOrder:
-        """Add an order's request to its draft. Return the order with this node's files added."""
+        """Record an order's prompt in its draft, and return the order with the project's files added."""
         draft = self._drafts.get((borrower, order.conversation))
         if draft is None or (draft.type, draft.repo, draft.read_only) != (pool.type, pool.works_on, order.read_only):
             draft = Draft(borrower=borrower, conversation=order.conversation, type=pool.type, repo=pool.works_on)
@@ -209,7 +209,7 @@ class Drafts(Service):
             self._save(replace(draft, ends_ms=0, requests=()), out)
 
     def delete(self, covers: Covers, out: Outbox) -> list[bytes]:
-        """End the drafts of these conversations, and return their changes."""
+        """End the drafts of the conversations that `covers` selects, and return the root hashes of their changes."""
         found = [draft for draft in self._drafts.values() if covers(draft.borrower, "", draft.conversation)]
         self.end(found, out)
         return [draft.changes for draft in found if draft.changes]

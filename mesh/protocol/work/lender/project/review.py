@@ -101,7 +101,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         return self.draft.requests[0].text.strip().partition("\n")[0][:200]
 
     def outcome_only(self) -> Review:
-        """Return a decided review without any content written by the borrower or the agent."""
+        """Return a copy of a decided review with all content from the borrower and the agent removed."""
         draft, change = replace(self.draft, changes=None, requests=(), comment="", size=0), self.change
         counts = Change(change.files, added=change.added, removed=change.removed, commits=change.commits)
         owed = self.result and TaskResult(
@@ -110,7 +110,10 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         return replace(self, draft=draft, change=counts, answer="", check=None, result=owed)
 
     def proposal(self, beside: TaskResult) -> Proposal:
-        """Build the message for the borrower. The diff is truncated to the space left by the agent's answer."""
+        """Build the `Proposal` that is sent to the borrower with the result `beside`.
+
+        The diff is truncated to the space that the agent's answer leaves in the message.
+        """
         change, room = self.change, MAX_VALUE - len(beside.value or b"") - len(beside.output or b"")
         diff = clipped(change.diff, room)
         counts = change.files, change.added, change.removed
@@ -135,7 +138,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
         return Coded(Code.UNCHECKED, f"{lacks}. The check did not run on a merge of both") if self.check else lacks
 
     def row(self, *, with_diff: bool = True, moved: str = "") -> results.Review:
-        """Return the review as a row of the API. `moved` is the commit of a base that moved."""
+        """Format the review as an API result row. If the base branch has advanced, `moved` is its new commit."""
         draft, change = self.draft, self.change
         warnings = [
             draft.lacks,
@@ -188,7 +191,7 @@ class Review(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 def first_of(warnings: Sequence[str], most: int) -> list[str]:
-    """Return at most `most` warnings. If there are more, the last one counts them."""
+    """Return at most `most` warnings. If some are omitted, the last entry says how many."""
     more = len(warnings) - most + 1
     return list(warnings) if more <= 1 else [*warnings[: most - 1], f"{more:,} more warnings are not shown"]
 

@@ -133,7 +133,10 @@ class Reviews(Service):
         return None
 
     def needed_by(self, borrower: PeerId, order: TaskOrder, pool: Pool) -> Needed:
-        """Return the accepted changes that an order starts from: only those of its borrower, at its project."""
+        """Return the accepted changes that an order starts from.
+
+        Only changes that the same borrower proposed to this pool's project are included.
+        """
         reviews, found, lacking = self._of(borrower), list[Review](), list[str]()
         # An old borrower lists only its direct dependencies.
         needed = {one.task for one in order.after.earlier} if order.after else set()
@@ -154,7 +157,7 @@ class Reviews(Service):
         return Needed(tuple(dict.fromkeys(changes)), warning if lacking else "")
 
     def _has_project(self, draft: Draft, pool: Pool) -> bool:
-        """Return True if a draft is of this pool, or of another one with the same repository and base."""
+        """Return True if a draft belongs to this pool, or to a pool with the same repository and base branch."""
         other = self._roster.pools.get(draft.type)
         return draft.repo == pool.works_on and (other.base if other else draft.start.branch) == pool.base
 
@@ -225,14 +228,18 @@ class Reviews(Service):
         return any(review.state is ReviewState.ACCEPTING for review in self._covered(covers))
 
     def delete(self, covers: Covers) -> list[bytes]:
-        """Forget the reviews of these conversations, and return their changes. A compaction makes that durable."""
+        """Forget the reviews of the conversations that `covers` selects, and return the root hashes of their changes.
+
+        The deletion becomes durable with the next journal compaction.
+        """
         found = [self._reviews.pop(review.id) for review in self._covered(covers)]
         return [review.draft.changes for review in found if review.draft.changes]
 
     def close_all(self, covers: Covers, now: Instant, out: Outbox) -> list[bytes]:
-        """End a former member's reviews, and return their changes. Only each review's outcome is kept.
+        """End a former member's reviews, and return the root hashes of their changes. Only each outcome is kept.
 
-        If it is this swarm that left, the open reviews remain, because their owner can still decide on them.
+        If this node's own swarm is the one that left the federation, open reviews are kept, because the project's
+        owner can still decide on them.
         """
         found = [one for one in self._covered(covers) if not (one.is_open and self._context.is_out())]
         for review in found:
