@@ -224,7 +224,7 @@ def test_the_agent_is_steered_interrupted_and_answered(bob: Home, shop: Path) ->
         chat.shows("colour: green, please")
         chat.shows("A begun")
         chat.press(f"a draft{CTRL_C}{CTRL_C}")
-        chat.wait_until(lambda: b"leaves" in chat.raw, "the hint")  # the screen has it for two seconds only
+        chat.wait_until(lambda: b"again to exit" in chat.raw, "the hint")  # the screen has it for two seconds only
         chat.press(CTRL_C * 2)
         assert chat.exit_status() == 0
 
@@ -311,7 +311,7 @@ def test_unattended_plan_is_offered_in_the_next_chat(bob: Home, shop: Path) -> N
         chat.shows("Carry out this plan?")
         assert "  ., on branch" not in chat.text, "the heading has the whole path"
         chat.enter("yes")
-        chat.shows("› The plan was approved")
+        chat.shows("› The plan is approved")
         chat.shows("cat history")
         assert "plan mode" not in chat.footer
 

@@ -193,7 +193,7 @@ def test_unattended_plan_can_be_approved_later(scene: Scene) -> None:
     task.wait()
     scene.page.goto(f"{scene.url}/#/conversations/{task.id}")
     scene.page.get_by_role("button", name="Approve").click()
-    expect(scene.page.locator(".bubble").nth(1)).to_contain_text("The plan was approved")
+    expect(scene.page.locator(".bubble").nth(1)).to_contain_text("The plan is approved")
     scene.ended(2)
     expect(scene.page.get_by_role("button", name="Approve")).to_have_count(0)
 

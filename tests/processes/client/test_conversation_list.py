@@ -127,7 +127,7 @@ def test_rewind_applies_to_other_clients_and_changes_nothing_on_conflict(node: z
     told: list[str] = []
     node._session.warn, talk = told.append, zenmesh.Conversation(node, talk.id)
     assert talk.apply() == []
-    assert f"changes to app.py: run `zenmesh task apply {talk.id[:8]}`" in told[0]
+    assert f"app.py are missing from your files: run `zenmesh task apply {talk.id[:8]}`" in told[0]
     talk.rewind(3)
     assert talk.send("true").info["continues"] is None
 

@@ -71,7 +71,7 @@ async def test_changes_are_reviewed_applied_undone_and_put_on_a_branch(bob, shop
             await say(agent, session, f"{FIX}; rm unused.py; printf '\\0' > logo; ln -s cart.py link") == "end_turn"
         )
         assert "Let me look.\n" in screen.text()
-        assert "*small of alice*" in screen.text()
+        assert "*small from alice*" in screen.text()
         diff, symlink, logo, gone = screen.asked[0]["content"]
         assert diff == {"type": "diff", "path": str(cart), "oldText": CART, "newText": FIXED}
         assert symlink["content"]["text"] == "`link` becomes a symlink to `cart.py`"
@@ -167,7 +167,7 @@ async def test_a_cancelled_request_stops_its_turn_and_steering_starts_one(bob, s
 @in_asyncio
 async def test_turn_supports_steering_questions_attachments_and_model_choice(bob, shop):
     (shop / ".env").write_text("KEY=attached\n")
-    async with editor(screen := Screen("Send it", "Blue"), bob.directory) as agent:
+    async with editor(screen := Screen("Send", "Blue"), bob.directory) as agent:
         session = await new_session(agent, shop)
         steering = {"sessionId": session, "prompt": [{"type": "text", "text": "Not like that, wait"}]}
         if_idle = {"_meta": {"steering": {"idleBehavior": "promptRequired"}}}
@@ -237,11 +237,11 @@ async def test_errors_explain_what_blocks_a_session(bob, shop, tmp_path):
     async with editor(Screen(), tmp_path / "no home") as agent:
         assert "start one with `zenmesh up`" in await refusal(agent, shop)
     async with editor(Screen(), bob.directory, "--type", "smal") as agent:
-        assert "Available: small of alice" in await refusal(agent, shop)
+        assert "Available: small from alice" in await refusal(agent, shop)
         assert "git" in await refusal(agent, tmp_path)
         assert "nothing to undo" in await refusal(agent, shop, "/undo")
         for session in ("../x", "0" * 32):
-            with pytest.raises(acp.RequestError, match=r"no (session|task|conversation)"):
+            with pytest.raises(acp.RequestError, match=r"invalid zenmesh session ID|no (session|task|conversation)"):
                 await agent.load_session(cwd=str(shop), session_id=session)
     assert "must be started by an editor" in typed(bob, "acp", check=False).err
 

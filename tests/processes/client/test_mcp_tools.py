@@ -145,7 +145,7 @@ def test_a_plan_runs_and_sends_nothing_that_a_task_could_not(call: Call, repo: P
     (repo / "p.toml").write_text(step("a", "one", 'repo = "."') + step("b", "two", 'repo = "."\nneeds = "a"'))
     started = json.loads(data_in(call("run_plan", file="p.toml")))
     assert (started["name"], started["new"]) == ("p", ["a", "b"])
-    assert "is not fully checked" in started["warnings"][0]
+    assert "is not checked" in started["warnings"][0]
     ended = call("wait_plan", name="p")
     assert "is DONE" in ended
     last = json.loads(data_in(ended))["steps"][-1]["task"]
