@@ -37,7 +37,7 @@ class JoinRequest(Struct, frozen=True, array_like=True):
 
 
 class JoinResponse(Struct, frozen=True, array_like=True):
-    """The answer to a joiner: [status, reason, genesis, height, retry delay, members' multiaddrs with /p2p/]."""
+    """A JOIN_RESPONSE: [status, reason, genesis, height, retry delay, member multiaddrs with /p2p/]."""
 
     status: JoinStatus
     reason: Annotated[str, Meta(max_length=512)]

@@ -87,7 +87,7 @@ class Certificate(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tr
 class JoinTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """Admit a swarm.
 
-    `grant` and `join` come from a ticket. `approved` means that the creator admitted it directly.
+    `grant` and `join` are derived from a ticket. `approved` is set if the creator admitted the swarm directly.
     """
 
     grant: Sealed | None
@@ -104,7 +104,7 @@ class PromoteTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
 
 
 class PromoteStatement(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A learner's signed proof that it is alive at a recent block."""
+    """A learner's signed proof of liveness, which refers to a recent block."""
 
     federation: Bytes32
     swarm: Bytes16
@@ -128,7 +128,7 @@ class TermBumpStatement(Struct, frozen=True, array_like=True, forbid_unknown_fie
 
 
 class RestoreTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Start a new term for a swarm when no quorum is possible without its lost queen. See `consensus.takeover`."""
+    """Start a new term for a swarm whose lost queen is required for a quorum. See `consensus.takeover`."""
 
     statement: Sealed
 
@@ -168,7 +168,7 @@ class GovernTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True)
 
 
 class SupportStatement(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A queen's statement that it is ready to govern with the others."""
+    """A queen's statement that it is ready to take part in governance."""
 
     federation: Bytes32
     swarm: Bytes16
@@ -207,9 +207,9 @@ class SuspendTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
 
 
 class FailoverTx(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """Replace a failed queen by a backup, with the backup's statement and an accusation certificate.
+    """Replace a failed queen with a backup, given the backup's statement and an accusation certificate.
 
-    A suspended swarm needs no accusations, since the chain has already confirmed its failure.
+    No accusations are required for a suspended swarm, since the chain has already confirmed its failure.
     """
 
     statement: Sealed
@@ -343,7 +343,10 @@ def sign_core(core: Core, key: keys.SigningKey, content: ContentType = ContentTy
 
 
 def make_certificate(core: Core, signers: list[int], signatures: list[bytes], validators: int) -> bytes:
-    """Encode a certificate. `signers` are ascending positions in a validator set of the size `validators`."""
+    """Encode a certificate.
+
+    `signers` lists indexes into the validator set, ascending. `validators` is the set's size.
+    """
     bitmap = bytearray((validators + 7) // 8)
     for position in signers:
         bitmap[position // 8] |= 1 << position % 8

@@ -27,7 +27,7 @@ NO_FEDERATION = bytes(32)
 
 
 class Backup(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A backup queen. It is passive until a FAILOVER names it."""
+    """A backup queen, which is passive until a FAILOVER transaction promotes it."""
 
     key: Bytes32
     peer: PeerText
@@ -53,10 +53,11 @@ class CertBody(Struct, frozen=True, array_like=True, forbid_unknown_fields=True)
 
 
 def year_from(wall_ms: int, known_ms: int = 0) -> int:
-    """Return the expiry of a new certificate: one year from now.
+    """Return the expiry time of a new certificate, normally one year from now.
 
-    `known_ms` is a time that other nodes have set. If it is about a year or more ahead of the local clock, one of the
-    clocks is or was wrong. The chain follows `known_ms`, so the year is then counted from `known_ms`.
+    `known_ms` is a timestamp from other nodes. If it is about a year or more ahead of the local clock, one of the
+    clocks is or was wrong. Expiry is checked against chain time, which follows `known_ms`, so in that case the year
+    is counted from `known_ms`.
     """
     return (known_ms if known_ms > wall_ms + YEAR_MS - 30 * DAY_MS else wall_ms) + YEAR_MS
 

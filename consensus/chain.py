@@ -61,7 +61,7 @@ _JUDGED = 8  # blocks whose resulting state is cached between the vote and the d
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """A candidate for the next block, its transactions, and the refused ones with their errors."""
+    """A candidate for the next block, with the included transactions and the errors of the rejected ones."""
 
     block: bytes
     included: tuple[bytes, ...]
@@ -107,7 +107,7 @@ class Chain(Reader):
         return twin
 
     def adopt(self, other: Chain) -> None:
-        """Replace this chain's content by that of `other`, a longer copy of it. `other` must not be used again."""
+        """Replace this chain's content with that of `other`, a longer copy. Do not use `other` afterwards."""
         self._history, self.checkpoints, self.replays = other._history, other.checkpoints, other.replays
         self.growth = other.growth
         self._last, self.state, self.head_hash = other._last, other.state, other.head_hash
@@ -174,7 +174,7 @@ class Chain(Reader):
 
     @property
     def whole(self) -> bool:
-        """Whether a node can run on this chain.
+        """Whether this copy of the chain is complete enough to run a node.
 
         The state must include its proposal outcomes. Also, enough blocks must follow the last state sync, because new
         transactions refer to recent blocks.
@@ -201,15 +201,16 @@ class Chain(Reader):
         return self._clock.read(self.height, self.time_ms, now, wall_ms)
 
     def blocks(self, from_height: int, max_bytes: int) -> list[tuple[bytes, bytes]]:
-        """Return (block, certificate) pairs from `from_height` on: at least one, up to `max_bytes` and 256 blocks.
+        """Return (block, certificate) pairs starting at `from_height`.
 
-        The list is empty if `from_height` is below `first`.
+        The list is limited to 256 blocks and `max_bytes`, but an oversized first block is still returned. It is empty
+        if `from_height` is below `first`.
         """
         held = self._history.tail(from_height) if max(from_height, 1) >= self.first else []
         return [record[:2] for record in bounded(held, max_bytes, _PAGE)]
 
     def all_blocks(self) -> list[tuple[bytes, bytes]]:
-        """Return every (block, certificate) from the height `first` on, lowest first."""
+        """Return every (block, certificate) pair starting at the height `first`, in ascending order."""
         return self.tail(self.first)
 
     def tail(self, from_height: int) -> list[tuple[bytes, bytes]]:
@@ -223,7 +224,7 @@ class Chain(Reader):
             from_height -= 1
 
     def changes(self, after: int) -> list[bytes]:
-        """Return the blocks above the height `after` that changed the membership. Each ended an epoch."""
+        """Return the blocks above the height `after` that changed the membership and therefore ended an epoch."""
         return [self._history.nth(turn.position).block for turn in self.checkpoints.turns.between(after, self.height)]
 
     def epoch_ends(self, epoch: int, max_bytes: int) -> list[HistoryRecord]:
@@ -250,9 +251,10 @@ class Chain(Reader):
         return self.checkpoints.proof(self._history, since) + self._history.tail(since + 1)[: height - since]
 
     def course(self, height: int, pass_not: int | None, max_bytes: int) -> list[HistoryRecord]:
-        """Return the state sync records that advance a chain from `height` to the last checkpoint up to `pass_not`.
+        """Return the state sync records that advance a chain from `height` to the latest checkpoint.
 
-        The list is limited to 256 records and `max_bytes`.
+        If `pass_not` is given, checkpoints above that height are ignored. The list is limited to 256 records and
+        `max_bytes`.
         """
         end = self.height if pass_not is None else pass_not
         return bounded(self.checkpoints.course(self._history, height, end), max_bytes, _PAGE)
@@ -359,13 +361,13 @@ class Chain(Reader):
         return Draft(raw, tuple(included), tuple(refused), step.decided > 0, urgent)
 
     def check_block(self, raw: bytes) -> Block:
-        """Validate `raw` as the next block and return it. Raises RemoteError, which names the broken rule."""
+        """Validate `raw` as the next block and return it. Raises RemoteError, which names the violated rule."""
         block = cbor.decode_as(raw, Block, MAX_BLOCK)
         self._judge(block, block_hash(raw))
         return block
 
     def core(self, digest: Digest, view: int) -> Core:
-        """Return the core that validators sign for the next block, `digest`, in `view`."""
+        """Return the core that validators sign to vote for `digest` as the next block in `view`."""
         return Core(self.federation_id, self.epoch, view, self.height + 1, digest)
 
     def check_transaction(self, tx: bytes, time_ms: int) -> None:
@@ -375,7 +377,7 @@ class Chain(Reader):
         self.next_step(time_ms).transact(tx)
 
     def next_step(self, time_ms: int) -> BlockApplication:
-        """Start the transition to the next block: proposals have expired, and no transaction is applied yet."""
+        """Start applying the next block: expire overdue proposals, but apply no transactions yet."""
         step = BlockApplication(self.state, self.height + 1, max(time_ms, self.time_ms + 1), self._context)
         step.expire()
         return step
@@ -408,9 +410,10 @@ class Chain(Reader):
             raise ProtocolViolation("block's previous state hash does not match this node's state", Offence.CHAIN)
 
     def _known(self, block: Block, raw: bytes, certificate: bytes) -> bool:
-        """Handle a block at a decided height: return False, or raise Equivocation if it proves a fork.
+        """Handle a block at a decided height: return False, or raise Equivocation if the block proves a fork.
 
-        Anyone can send such a block, so the check must be cheap: it looks up that height's validators in an index.
+        Anyone can send such a block, so the check must be cheap. The validators at that height are therefore looked
+        up in an index.
         """
         known = self._history.at(block.height)
         if known is None or known.block == raw:  # a fork is proven only if we hold a different block there

@@ -1,12 +1,12 @@
-"""The time for the next block.
+"""Chain time, which provides the timestamp of the next block.
 
-Normally this is the wall clock. But chain time never goes back. If a block was decided by a clock that was ahead, it
-can lie years in the future. Chain time then runs on from that block at the pace of the monotonic clock, until the
-wall clock catches up. Deadlines, tickets and certificates all use chain time.
+Chain time is normally the wall clock, but it never goes backwards. If a block was decided while clocks were ahead,
+its timestamp can be years in the future. Chain time then advances from that timestamp at the rate of the monotonic
+clock, until the wall clock catches up. Deadlines, tickets and certificates all use chain time.
 
-Each node counts on its own and starts again after a restart, so nodes can differ. A node adopts the time of each new
-block, unless that time is ahead of its own by at most `WINDOW_MS`. Without this exception, a leader could push the
-time forward by one window per block.
+Each node keeps its own estimate and resets it after a restart, so nodes can differ. A node adopts the timestamp of
+each new block, unless the timestamp is ahead of its estimate by at most `WINDOW_MS`. Without this exception, a leader
+could push the time forward by one window per block.
 """
 
 from __future__ import annotations

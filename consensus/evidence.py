@@ -60,7 +60,10 @@ def _two_votes(one: Core, two: Core) -> bool:
 
 
 def _denied(commit: Core, change: ViewChangeHeader) -> bool:
-    """Whether a VIEW_CHANGE hides a lock. After a COMMIT it must report a lock of that view or a later one."""
+    """Whether a VIEW_CHANGE hides a lock.
+
+    A replica that sent a COMMIT must report a lock from the same view or a later one in its view changes.
+    """
     later = change.epoch == commit.epoch and change.new_view > commit.view
     at_height = change.committed_height == commit.height - 1
     return later and at_height and change.prepared_view < commit.view
@@ -72,5 +75,5 @@ def _two_ballots(one: BallotBody, two: BallotBody) -> bool:
 
 
 def _two_batches(one: object, two: object) -> bool:
-    """Whether two batch headers conflict. Only their start is read: [federation, swarm, term, seq]."""
+    """Whether two batch headers differ although they start with the same [federation, swarm, term, seq]."""
     return isinstance(one, list) and isinstance(two, list) and one[:4] == two[:4] and one != two

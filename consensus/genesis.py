@@ -90,7 +90,7 @@ def parse_genesis(raw: bytes, verify: keys.Verify = keys.verify) -> Genesis:
 
 
 def _check_version(payload: bytes) -> None:
-    """Check the version before the layout, which another version may change."""
+    """Check the version before decoding the other fields, because other versions may use a different layout."""
     fields = cbor.decode(payload)
     version = fields[0] if isinstance(fields, list) and fields else None
     if type(version) is not int or not 1 <= version <= NEWEST:

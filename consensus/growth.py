@@ -1,8 +1,9 @@
 """Rate-limits how much each member adds to the chain.
 
-Every node stores the chain, and the rules allow any number of proposals, certificates and terms in sequence. So one
-member could grow the chain without bound. Queens therefore neither propose nor vote for more than a few MiB per
-member and hour. As with `consensus.replays`, this is not a validity rule: a block that a quorum decided stays valid.
+Every node stores the chain, and the rules allow any number of proposals, certificates and terms in sequence, so one
+member could grow the chain without bound. To prevent this, queens neither propose nor vote for more than a few MiB
+per member per hour. As with `consensus.replays`, this is not a validity rule: a block that a quorum decided stays
+valid.
 """
 
 from __future__ import annotations

@@ -1,14 +1,14 @@
 """Governance transfer from the creator to the queens: GOVERN, or TAKEOVER if the creator is lost.
 
-Queens that signed a support statement keep their votes, and the others become learners again. The queens certify all
-blocks after this one. A certificate that has expired, or expires within 30 days, is extended to 30 days after the
-block.
+Queens that signed a support statement keep their votes, and the other members become learners again. The queens
+certify all blocks after the transfer. As a grace period, every member certificate is extended so that it is valid for
+at least 30 days after the transfer.
 
 The grace period is needed because certificate expiry is not enforced while the creator governs, so in a federation
-older than a year most certificates have expired unnoticed. The queens do enforce it. Without a grace period, members
-would lose their votes immediately and no learner could get one. The new expiry is computed from the block's time and
-written into the membership, so all rules and all nodes see the same value, including nodes that start from a later
-snapshot. A swarm that joins afterwards must present a valid certificate.
+older than a year most certificates have expired unnoticed. The queens do enforce expiry. Without a grace period,
+members would lose their votes immediately and no learner could get one. The new expiry is computed from the block's
+time and written into the membership, so all rules and all nodes see the same value, including nodes that start from a
+later snapshot. A swarm that joins afterwards must present a valid certificate.
 """
 
 from __future__ import annotations
@@ -37,7 +37,8 @@ def govern(view: View, tx: GovernTx) -> tuple[Membership, GovernanceState]:
 def take_over(view: View, tx: TakeoverTx) -> tuple[Membership, GovernanceState]:
     """Apply TAKEOVER: transfer governance to the supporting queens. All other members become learners.
 
-    The block's certificate, not this function, proves that the root keys agreed.
+    This function does not check that the members' root keys approved the takeover. The block's certificate proves
+    that.
     """
     ready = [_supporter(view, statement) for statement in tx.supports]
     if ready != sorted(set(ready)):
@@ -46,7 +47,7 @@ def take_over(view: View, tx: TakeoverTx) -> tuple[Membership, GovernanceState]:
 
 
 def _handed_over(view: View, ready: Sequence[SwarmId]) -> tuple[Membership, GovernanceState]:
-    """Transfer governance to the `ready` members. The others become learners until they prove liveness."""
+    """Transfer governance to the `ready` members. Other active members become learners until they prove liveness."""
     if view.standing.governed:
         raise Stale("governance has already been transferred to the queens")
     membership = view.membership

@@ -31,7 +31,10 @@ _CACHED = _KEPT + 1  # snapshots
 
 
 class HistoryRecord(NamedTuple):
-    """A block and its certificate. After a gap, `state` is the snapshot of the state before it."""
+    """A block and its certificate.
+
+    If the preceding block is missing, `state` is the snapshot from before this one.
+    """
 
     block: bytes
     certificate: bytes
@@ -106,7 +109,7 @@ class Checkpoint(NamedTuple):
 
 
 class CheckpointIndex:
-    """The states that state sync uses: the one before each epoch's last block, and the latest checkpoints."""
+    """Indexes the states for state sync: the latest checkpoints, and the state before each epoch's last block."""
 
     def __init__(self, spacing: int = SPACING) -> None:
         self.spacing = spacing
@@ -134,7 +137,7 @@ class CheckpointIndex:
         self.turns, self._checkpoints, self.saved = EpochEnds(turns), {height: checkpoint}, height
 
     def during(self, height: int, genesis: Genesis) -> State | None:
-        """Return a state of the epoch that contains `height`; None for the current epoch."""
+        """Return a state from the epoch that contains `height`, or None if that is the current epoch."""
         turn = self.turns.next(height)
         return None if turn is None else snapshot.decode(self.turns.snapshot(turn), genesis, turn.epoch)[0]
 
@@ -147,7 +150,7 @@ class CheckpointIndex:
         return self._checkpoints[height]
 
     def whole_snapshot(self, height: int) -> bytes:
-        """Return a checkpoint's whole snapshot, cached."""
+        """Return the whole snapshot of the checkpoint at `height`. The result is cached."""
         raw = self._snapshots.get(height)
         if raw is None:
             raw = snapshot.encode(self._checkpoints[height].state, whole=True)
@@ -159,8 +162,9 @@ class CheckpointIndex:
     def course(self, history: History, height: int, pass_not: int) -> list[HistoryRecord]:
         """Return the state sync records from `height` to the last settled checkpoint at or below `pass_not`.
 
-        If there is no such checkpoint and this node lacks the blocks after `height`, return the epoch ends up to
-        `pass_not`. In all other cases, or if a snapshot is too large, return an empty list.
+        If there is no such checkpoint, the result is empty, because the requester can fetch ordinary blocks. The
+        exception is when this node lacks the blocks after `height`: it then returns the last block of each epoch up
+        to `pass_not`. The result is also empty if a required snapshot is too large.
         """
         found = [at for at in self._settled(history.height) if height <= at <= pass_not]
         if not found:  # no checkpoint: if we lack the next blocks, send the epoch ends up to `pass_not`
@@ -173,10 +177,10 @@ class CheckpointIndex:
         return steps if _all_fit(steps) else []
 
     def proof(self, history: History, height: int) -> list[HistoryRecord]:
-        """Return the records that prove the held block at `height`.
+        """Return the records that prove the block at `height` to a node that has only the genesis.
 
-        They lead from the genesis over the epoch ends and the nearest checkpoint. If this history has a gap or a
-        snapshot is too large, they are all the records up to `height`.
+        The proof normally skips ahead by way of the epoch ends and the nearest checkpoint. If this history has a gap
+        or a snapshot is too large, the proof consists of every record up to `height`.
         """
         if history.first > 1:
             return history.up_to(height)
@@ -213,7 +217,7 @@ def _all_fit(steps: Iterable[HistoryRecord]) -> bool:
 
 
 def bounded(records: Iterable[HistoryRecord], max_bytes: int, most: int) -> list[HistoryRecord]:
-    """Return the leading records that fit into `max_bytes`: at most `most`, and at least one."""
+    """Return as many leading records as fit into `max_bytes`, up to `most`. The first record is always included."""
     found: list[HistoryRecord] = []
     size = 0
     for record in records:

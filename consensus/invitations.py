@@ -1,13 +1,14 @@
 """Limits on invitations. A ticket immediately admits its holder as a learner with weight 0.
 
 The learner gets a vote once its node has caught up, provided that the inviter has invited fewer than
-`max_unvouched_per_inviter` voters and the inviter's group stays below a third of the weight. Otherwise it needs an
-approved `set_weight` proposal. Once the inviter's group has `MAX_WITHOUT_VOTE` non-voting members, the members must
-vote on each further join.
+`max_unvouched_per_inviter` voters and the inviter's group stays below a third of the weight. If either limit is
+reached, the learner needs an approved `set_weight` proposal. Once the inviter's group has `MAX_WITHOUT_VOTE`
+non-voting members, the members must vote on each further join.
 
 A group is a member admitted by the creator or by a proposal, plus everyone it invited, directly or indirectly, even
-through members that have left. A chain of invitations therefore gains nothing. The creator is in no group, because at
-first nobody else could vote on its invitees. Only the limit on their number applies to them.
+through members that have left. A chain of invitations therefore cannot bypass the limits. The creator belongs to no
+group, because a new federation has no other voters to approve the creator's invitees. Only
+`max_unvouched_per_inviter` limits how many of them get a vote.
 """
 
 from __future__ import annotations
@@ -22,7 +23,10 @@ _NEXT = SwarmId(bytes(16))  # a placeholder for the next joiner
 
 
 def with_invitees(membership: Membership, swarm: SwarmId, creator: SwarmId) -> set[SwarmId]:
-    """Return `swarm` and every swarm that it invited, directly or not: past members too, but never the creator."""
+    """Return `swarm` and every swarm that it invited, directly or indirectly.
+
+    The result includes former members. The creator never counts as an invitee.
+    """
     guests: dict[SwarmId | None, list[SwarmId]] = {}
     for member in membership.everyone.values():
         guests.setdefault(member.inviter, []).append(member.swarm)
@@ -62,7 +66,10 @@ def against_vote(
 
 
 def without_vote(membership: Membership, inviter: SwarmId, creator: SwarmId) -> int:
-    """Count the members without a vote in the inviter's group, or among the creator's own guests."""
+    """Count the non-voting members in the inviter's group.
+
+    If the inviter is the creator, count its direct invitees.
+    """
     if inviter == creator:
         return sum(1 for m in membership.members() if m.inviter == creator and not m.certified_weight)
     group = with_invitees(membership, _first_of_group(membership, inviter, creator), creator)
@@ -70,9 +77,10 @@ def without_vote(membership: Membership, inviter: SwarmId, creator: SwarmId) -> 
 
 
 def _first_of_group(membership: Membership, swarm: SwarmId, creator: SwarmId) -> SwarmId:
-    """Return the root of `swarm`'s group: the member that the creator or a decision admitted.
+    """Return the root of `swarm`'s group: the member that was admitted by the creator or by a proposal.
 
-    A member that left and rejoined through its own guest forms a cycle. Then any member of the cycle is the root.
+    If a member left and was invited back by its own invitee, the invitations form a cycle. Any member of the cycle
+    can then serve as the root.
     """
     passed = {swarm}
     while True:
@@ -85,7 +93,7 @@ def _first_of_group(membership: Membership, swarm: SwarmId, creator: SwarmId) ->
 
 
 def _returns(member: Member, group: set[SwarmId]) -> bool:
-    """Whether `member` is in the group and has a vote, or can regain it without a decision."""
+    """Whether `member` is in the group and either has a vote or can regain its vote without a proposal."""
     return member.swarm in group and member.certified_weight > 0 and member.state is not MemberState.QUARANTINED
 
 

@@ -1,21 +1,23 @@
-"""Membership: a pure fold over the chain's transactions.
+"""The federation's membership, computed as a pure fold over the chain's transactions.
 
-`Membership` is immutable. Each change returns the next value or raises the reason why it is invalid. A change in the
-block at height h takes effect at h+1, which starts a new epoch. Names are unique among current members. Queen keys of
-past terms are kept forever, since the batches that they signed must stay verifiable.
+`Membership` is immutable. Each change returns a new value, or raises an error that explains why the change is
+invalid. A change in the block at height h takes effect at h+1, which starts a new epoch. Names are unique among
+current members. Queen keys of past terms are kept forever, since the batches that they signed must stay verifiable.
 
 Frequent lookups (members, by name, by peer) are computed once per value and cached. A block can make many changes but
-needs the weights once. So changes leave the weights alone, and `weighed` updates them.
+needs the weights only once, so individual changes do not update the weights. `weighed` does that afterwards.
 
 Only voting members have a weight. With four or more members, each weight is capped at ⌊(W-1)/3⌋ of the total W, so
-that no single member can block. All larger weights are cut to that cap together. With up to four members, a SUSPENDED
-member does not vote but its weight stays in the total: an absence must not shrink the quorum. An EXPIRED member's
-weight stays in the total at any size: time alone must not relax a quorum.
+that no single member can block decisions. All weights above the cap are reduced to the same value. With up to four
+members, a SUSPENDED member does not vote but its weight stays in the total, because an absence must not shrink the
+quorum. An EXPIRED member's weight stays in the total at any size, because the passage of time must not shrink it
+either.
 
 A learner with a certified weight of 0 is a member without a vote: see `consensus.invitations`.
 
-The quorum rule depends on the number of members that have or had a vote, in any state. It never relaxes when they
-leave, because `peak` keeps the highest number. Only a decision about the quorum itself resets it.
+The quorum rule depends on the number of members that have or had a vote, in any state. The rule does not relax when
+members leave, because `peak` records the highest such number. Only an approved proposal that sets the `quorum`
+parameter resets `peak`.
 """
 
 from __future__ import annotations
@@ -57,7 +59,7 @@ SUSPENDED_COUNTS = 4  # with up to this many members, a suspended member's weigh
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Term:
-    """One term of a swarm, with its queen. Once it has ended, `close` is the (seq, hash) of its last valid batch."""
+    """One term of a swarm and its queen. Once the term has ended, `close` is its last valid batch's (seq, hash)."""
 
     queen_key: PublicKey
     peer: PeerId
@@ -93,7 +95,7 @@ class Member:
 
 @dataclass(frozen=True, kw_only=True)
 class Membership:
-    """All current and past members, and the used tickets. A new value inherits no cached lookups."""
+    """All current and past members, and the tickets that have been used. Lookups are cached per instance."""
 
     setting: QuorumSetting
     everyone: Mapping[SwarmId, Member] = field(default_factory=dict)
@@ -128,7 +130,7 @@ class Membership:
         return QuorumRule(self.setting, max(self.peak, self.electorate))
 
     def validators(self, epoch: int) -> ValidatorSet:
-        """Return the validator set of `epoch`, which this membership starts: the queens of the voting members."""
+        """Return the queens of the voting members, as the validator set of `epoch`."""
         voting = (m for m in self.members() if m.state in VOTING)
         return ValidatorSet(
             epoch=epoch,
@@ -241,7 +243,7 @@ class Membership:
         return self._with(_certified(changed, cert))
 
     def renew(self, cert: MemberCert) -> Membership:
-        """Replace a swarm's certificate by one of the same term that expires later."""
+        """Replace a swarm's certificate with one for the same term that expires later."""
         member = self._require(cert.swarm)
         if cert.body.root_key != member.root_key or cert.name != member.name:
             raise ProtocolViolation("a renewed certificate cannot change the swarm's root key or name")
@@ -267,7 +269,10 @@ class Membership:
 
     @staticmethod
     def _late_bump(member: Member, cert: MemberCert) -> RemoteError:
-        """Return the error for a reused term: Stale if the same bump is already on the chain, else a violation."""
+        """Return the error for a term bump that reuses a term number.
+
+        The error is Stale if the same bump is already on the chain, and ProtocolViolation if it is a different one.
+        """
         detail = f"{member.name} is already in term {member.term}"
         known = member.terms.get(cert.term)
         ordered = known is not None and (known.queen_key, known.peer) == (cert.queen_key, cert.peer)
@@ -277,7 +282,11 @@ class Membership:
         return self._with(replace(self._require(swarm), state=state))
 
     def leave(self, swarm: SwarmId) -> Membership:
-        """Let a member leave. Raises Stale for a quarantined member, which could escape by rejoining by ticket."""
+        """Remove a member at its own request.
+
+        Raises Stale for a quarantined member, which could otherwise escape quarantine by leaving and rejoining with a
+        ticket.
+        """
         if self._require(swarm).state is MemberState.QUARANTINED:
             raise Stale("a quarantined swarm cannot leave: the other members must reinstate or expel it")
         return self.put(swarm, MemberState.LEFT)
@@ -296,10 +305,10 @@ class Membership:
         return self._with(replace(past, state=MemberState.LEARNER))
 
     def reweigh(self, swarm: SwarmId, weight: int) -> Membership:
-        """Set a member's weight before the cap. With 0 it becomes a permanent learner, unless it is quarantined.
+        """Set a member's uncapped weight. With 0, the member becomes a permanent learner, unless it is quarantined.
 
-        A removed vote is not passed to another member. Otherwise it would free a slot for an invitee, such as a
-        second node run by the same owner.
+        Removing a vote also marks all current members without a vote as `no_vote`. Without this, the freed slot would
+        pass automatically to a waiting invitee, such as a second node run by the same owner.
         """
         member = self._require(swarm)
         state = member.state if weight or member.state is MemberState.QUARANTINED else MemberState.LEARNER
@@ -324,7 +333,7 @@ class Membership:
         return self.by_peer(peer) or self.by_backup(peer)
 
     def _check_nodes(self, cert: MemberCert) -> None:
-        """Check that a certificate names each node once, and no node of another member."""
+        """Check that a certificate lists no node twice, and no node that belongs to another member."""
         nodes = [cert.peer, *(PeerId(backup.peer) for backup in cert.body.backups)]
         if len(set(nodes)) < len(nodes):
             raise ProtocolViolation("a certificate names a node twice")
@@ -338,7 +347,7 @@ class Membership:
         return replace(self, everyone=everyone, consumed=self.consumed if consumed is None else consumed)
 
     def weighed(self) -> Membership:
-        """Return a copy with the effective weights: the certified ones after the cap, or 1 in a small federation."""
+        """Return a copy with updated weights: the capped certified weights, or 1 each in a small federation."""
         members = self.members()
         counted = [*VOTING, MemberState.EXPIRED]
         if self.electorate <= SUSPENDED_COUNTS:
@@ -371,8 +380,8 @@ def _next_term(member: Member, number: int, term: Term, close: tuple[int, bytes]
 def hash_of(membership: Membership) -> Digest:
     """Hash all fields of `membership`.
 
-    Values that most chains never have (a peak above the electorate, backups, `no_vote`) are hashed only if present,
-    so chains without them keep their hashes.
+    Values that most chains never have (a peak above the electorate, backups, `no_vote`) are hashed only if present.
+    This keeps the hashes of older chains, which lack these fields, unchanged.
     """
     everyone = [member for _, member in sorted(membership.everyone.items())]
     grown: list[object] = [membership.peak] if membership.peak > membership.electorate else []

@@ -77,7 +77,7 @@ def clamped(weights: dict[SwarmId, int]) -> dict[SwarmId, int]:
     def too_much(level: int) -> bool:
         return 3 * level >= sum(min(weight, level) for weight in weights.values())
 
-    # With four or more members, level 1 is never too high, and every level above one that is too high is too high. So
-    # a binary search finds the cap, however large a weight a certificate claims.
+    # With four or more members, level 1 is never too high, and `too_much` is monotonic in the level. So a binary
+    # search finds the cap quickly, however large a weight a certificate claims.
     level = bisect_left(range(1, max(weights.values()) + 1), True, key=too_much)
     return {swarm: min(weight, level) for swarm, weight in weights.items()}

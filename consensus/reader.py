@@ -39,7 +39,7 @@ class Reader:
 
     @property
     def governed(self) -> bool:
-        """Whether the queens govern. Otherwise the creator governs alone."""
+        """Whether the queens govern the federation. False while the creator governs alone."""
         return self.state.standing.governed
 
     def validators(self) -> ValidatorSet:
@@ -49,7 +49,7 @@ class Reader:
         return alone(self.creator, self.creator.queen_key, self.epoch)
 
     def decides_alone(self, swarm: SwarmId) -> bool:
-        """Whether `swarm` can decide without any other member."""
+        """Whether `swarm` can decide blocks without any other member."""
         if self.governed:
             return self.validators().is_quorum([swarm])
         return [member.swarm for member in self.members()] == [swarm]
@@ -109,6 +109,6 @@ class HistoricalState(Reader):
 
 
 def alone(creator: Member, key: PublicKey, epoch: int) -> ValidatorSet:
-    """Return a validator set whose only validator is the creator, with `key`."""
+    """Return a validator set in which the creator, signing with `key`, is the only validator."""
     validator = Validator(swarm=creator.swarm, term=creator.term, key=key, weight=1)
     return ValidatorSet(epoch, (validator,), QuorumRule(QuorumSetting.AUTO, 1))

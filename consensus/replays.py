@@ -1,10 +1,11 @@
-"""Replay protection for decided proposals whose outcomes the state has already evicted.
+"""Replay protection for decided proposals whose outcomes have already been evicted from the state.
 
-A ballot names only its proposal. An attacker could resubmit an evicted proposal before its deadline, with the ballots
-from old blocks, and have it decided again without any voter's consent. This index is not a validity rule, because a
-node that caught up by state sync lacks it. Like the clock check, it only stops a queen from voting for a block that
-reopens such a proposal, and from casting a ballot on one. Once a third of the weight knows the proposal, the replay
-cannot be decided.
+A ballot refers only to its proposal, not to a block. So an attacker could resubmit an evicted proposal before its
+deadline, together with the ballots from old blocks, and have it decided again without any voter's consent.
+
+This index is not a validity rule, because a node that caught up by state sync does not have it. Like the clock check,
+it only affects how a queen votes: the queen neither votes for a block that reopens such a proposal, nor casts a
+ballot on the proposal. The replay cannot be decided if queens with a third of the weight remember the proposal.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ MOST = 1 << 16
 
 
 class Replays:
-    """Keeps evicted proposals until their deadlines. When it is full, the earliest deadlines are dropped first."""
+    """Remembers evicted proposals until their deadlines. When full, it drops those with the earliest deadlines."""
 
     def __init__(self, until_ms: dict[ProposalId, int] | None = None) -> None:
         self._until_ms = until_ms or {}
@@ -33,7 +34,7 @@ class Replays:
         return Replays(dict(self._until_ms))
 
     def note(self, before: GovernanceState, after: GovernanceState, time_ms: int) -> None:
-        """Record the outcomes that a block at `time_ms` evicted between `before` and `after`."""
+        """Record the proposals that are in the state `before` a block at `time_ms`, but were evicted from `after`."""
         if before.forgotten == after.forgotten:
             return
         gone = (outcome for key, outcome in before.outcomes.items() if key not in after.outcomes)

@@ -4,18 +4,19 @@
     state, whole = decode(raw, genesis, epoch)      # RemoteError if malformed; only the hash proves the content
     state.hash == block.prev_state_hash             # of the next block, which a quorum certified
 
-A snapshot is not trusted. The reader computes the hash of the decoded state. Every field that affects blocks is in
-that hash or follows from it. Three points need care:
+A snapshot is not trusted, so the reader computes the hash of the decoded state. Every field that affects blocks is
+covered by that hash or derived from fields that are. Three details matter:
 
-- Outcomes form a hash chain, newest last (`GovernanceState.history`). A *whole* snapshot holds the last 1024 and the
-  digest before them. It is complete if it has 1024 outcomes, or if none came before them.
-- A *light* snapshot has only the digest and no outcomes. It is enough to find the next epoch's validators, but a node
-  cannot run on it.
-- The encoding is canonical: open proposals are sorted by (height, id), and the rest by key. So each state has one
-  snapshot and any other encoding is refused. No byte of a decision file can be changed unnoticed.
+- Outcomes form a hash chain, newest last (`GovernanceState.history`). A *whole* snapshot contains the last 1024
+  outcomes and the digest of all earlier ones. It may contain fewer only if there are no earlier outcomes.
+- A *light* snapshot has only the digest and no outcomes. It is enough to find the next epoch's validators, but not to
+  run a node.
+- The encoding is canonical: open proposals are sorted by (height, ID), and everything else by key. Each state
+  therefore has exactly one snapshot, and any other encoding is rejected. As a result, changing any byte of a decision
+  file is detected.
 
 While the creator governs there are no decisions, and the hash covers only the membership. The snapshot's governance
-fields are then ignored, and the parameters are those of the genesis.
+fields are then ignored, and the parameters come from the genesis.
 """
 
 from __future__ import annotations
@@ -195,10 +196,12 @@ def encode(state: State, *, whole: bool) -> bytes:
 
 
 def decode(raw: bytes, genesis: Genesis, epoch: int, limit: int | None = None) -> tuple[State, bool]:
-    """Return the state in `raw` and whether it has its outcomes. It is untrusted until its hash is compared.
+    """Decode a snapshot. Return the state, and whether it includes the proposal outcomes.
+
+    The state must not be trusted until the caller has compared its hash with a certified block.
 
     Raises:
-        RemoteError: it is too large, malformed or not canonical, or a whole snapshot lacks outcomes.
+        RemoteError: the snapshot is too large, malformed or not canonical, or a whole snapshot lacks outcomes.
     """
     snapshot = cbor.decode_as(raw, ChainSnapshot, limit or MAX_SNAPSHOT)
     state = _state(snapshot, genesis, epoch)

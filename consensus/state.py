@@ -59,7 +59,10 @@ class State:
 
     @cached_property
     def hash(self) -> Digest:
-        """The state hash, equal on all nodes at one height. While the creator governs, it covers only membership."""
+        """The state hash, which is equal on all nodes at the same height.
+
+        While the creator governs, it covers only the membership.
+        """
         if not self.standing.governed:
             return self.membership.state_hash
         return tagged_hash("zenmesh/state", self.membership.state_hash, self.standing.hash)
@@ -143,13 +146,16 @@ class BlockApplication:
         self.membership, self.standing = membership, standing
 
     def expire(self) -> None:
-        """Expire the proposals whose deadline has passed. A ballot in this block is too late for them."""
+        """Expire the proposals whose deadline has passed.
+
+        This runs first, so ballots in this block arrive too late.
+        """
         for entry in self.standing.in_order():
             if entry.proposal.body.deadline_ms <= self.time_ms:
                 self._close(entry, Status.EXPIRED, _tally_of(entry, self.before.validators)[0])
 
     def tally(self) -> None:
-        """Close the proposals that their ballots decide, and apply the approved ones."""
+        """Close the proposals that have enough ballots to be approved or rejected, and apply the approved ones."""
         for entry in self.standing.in_order():
             tally, status = _tally_of(entry, self.before.validators)
             if status is Status.APPROVED:
@@ -201,7 +207,10 @@ class BlockApplication:
         self.decided += 1
 
     def _check_quorum_remains(self, membership: Membership) -> None:
-        """Check that the remaining voters form a quorum. Otherwise nothing could be decided again, not even a fix."""
+        """Check that the remaining voters can form a quorum.
+
+        Without a quorum, the federation could never decide anything again, not even to undo the change.
+        """
         if membership is self.membership or not self.before.standing.governed:
             return
         voters = membership.weighed().validators(self.before.epoch)
@@ -213,7 +222,7 @@ class BlockApplication:
             )
 
     def _fits_one_block(self, membership: Membership) -> bool:
-        """Whether the change of voters fits in one block. New voters and changed weights count as changes."""
+        """Whether the changes to the voters are small enough for one block. New voters and new weights both count."""
         if membership is self.membership or not self.before.standing.governed:
             return True
         old, new = _voters(self.before.membership), _voters(membership)

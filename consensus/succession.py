@@ -47,7 +47,8 @@ def suspend(view: View, tx: SuspendTx) -> Membership:
 def suspends(tx: bytes, swarm: SwarmId) -> bool:
     """Whether `tx` asks to suspend `swarm`. Signatures are not verified. Raises RemoteError if `tx` is malformed.
 
-    A replica never helps to order its own suspension: if the suspension needs its vote, so would its return.
+    A replica never votes for its own suspension. If the other voters cannot form a quorum to suspend it, they could
+    not form one to reactivate it either.
     """
     body = decode_tx(tx)
     if not isinstance(body, SuspendTx):
@@ -56,7 +57,7 @@ def suspends(tx: bytes, swarm: SwarmId) -> bool:
 
 
 def fail_over(view: View, tx: FailoverTx) -> Membership:
-    """Replace a failed queen by a backup that the swarm's root key named beforehand."""
+    """Replace a failed queen with a backup that the swarm's root key authorized in advance."""
     view.governed()
     statement, key = open_statement(
         tx.statement, ContentType.FAILOVER, FailoverStatement, view.federation, MAX_STATEMENT, view.verify
@@ -83,7 +84,10 @@ def renew(view: View, tx: RenewTx) -> Membership:
 
 
 def expire(view: View, tx: ExpireTx) -> Membership:
-    """Mark a member as EXPIRED. The block's time is the proof, so anyone may submit the same transaction."""
+    """Mark a member as EXPIRED.
+
+    The block's time proves the expiry, so anyone may submit this transaction unsigned.
+    """
     view.governed()
     member = view.membership.member(SwarmId(tx.swarm))
     if member is None or member.state not in VOTING or member.not_after_ms != tx.not_after_ms:
@@ -104,7 +108,7 @@ def _check_confirmed(view: View, member: Member, raws: tuple[bytes, ...]) -> Non
 
 
 def _failed(view: View, raws: tuple[bytes, ...], for_ms: int) -> SwarmId:
-    """Return the swarm that a certificate accuses. No accusation in it may be older than `for_ms`."""
+    """Return the swarm that the accusations `raws` confirm as failed. No accusation may be older than `for_ms`."""
     bodies = accusations.open_certificate(raws, view.voters, view.federation, view.verify)
     for body in bodies:
         _check_fresh(view, body.made_ms, for_ms, "an accusation")

@@ -64,7 +64,7 @@ def certifiers(chain: Reader, block: Block, verify: keys.Verify) -> tuple[Valida
 
 
 def _of_queens(chain: Reader, block: Block, verify: keys.Verify) -> tuple[ValidatorSet, ContentType]:
-    """Return the certifiers once the queens govern: the queens, or a single key for a RESTORE."""
+    """Return who certifies `block` after the governance transfer: the queens, or a single key for a RESTORE."""
     restored = [tx for raw in block.txs if isinstance(tx := decode_tx(raw), RestoreTx)]
     if not restored:
         return chain.validators(), ContentType.COMMIT
@@ -75,7 +75,10 @@ def _of_queens(chain: Reader, block: Block, verify: keys.Verify) -> tuple[Valida
 
 
 def roots(chain: Reader) -> ValidatorSet:
-    """Return a validator set of the voting members' root keys, each with weight 1. More than two thirds decide."""
+    """Return a validator set of the voting members' root keys, each with weight 1.
+
+    A quorum is more than two thirds.
+    """
     members = [member for member in chain.members() if member.certified_weight]
     return ValidatorSet(
         epoch=chain.epoch,

@@ -96,7 +96,8 @@ def make_ticket(
     grant = [federation, ticket_id, ticket_key.public, expires_ms, inviter, inviter_term, *([0] if no_vote else [])]
     sealed = cose.seal(ContentType.TICKET, cbor.encode(grant), inviter_key, federation)
     relays = relays[:MAX_RELAYS]
-    room = 15 - len(relays) if relays else 16  # old nodes count the items, also those that they ignore
+    # Old nodes limit the total number of items, including items that they ignore.
+    room = 15 - len(relays) if relays else 16
     whole = _Body(sealed, seed, tuple(addresses[:room]), anchor, federation_name, relays)
     fields = to_builtins(whole, builtin_types=(bytes,))
     body = cbor.encode(fields if relays else fields[:-1])
@@ -104,12 +105,12 @@ def make_ticket(
 
 
 def parse_ticket(text: str) -> Ticket:
-    """Parse a ticket. All characters but letters and digits are ignored, since it may be wrapped or quoted.
+    """Parse a ticket. Only letters and digits are read, since a pasted ticket may be wrapped or quoted.
 
-    The grant is not verified here, because that needs the federation's chain.
+    The grant is not verified here, because that requires the federation's chain.
 
     Raises:
-        UsageError: not a ticket, or mistyped.
+        UsageError: the text is not a ticket, or is mistyped.
     """
     if len(text) <= MAX_PASTED:
         text = "".join(filter(str.isalnum, text))

@@ -116,7 +116,10 @@ def _join(view: View, tx: JoinTx) -> Membership:
 
 
 def withholds_vote(membership: Membership, grant: bytes | None) -> bool:
-    """Whether a ticket is non-voting, as are all tickets from a non-voting member. The grant is not verified."""
+    """Whether a ticket admits its holder without a vote. The grant is not verified.
+
+    Every ticket issued by a non-voting member is non-voting.
+    """
     if grant is None:
         return False
     claimed = tickets.peek_grant(grant)
@@ -152,7 +155,10 @@ def _voucher(view: View, tx: JoinTx) -> tuple[SwarmId | None, bytes | None]:
 
 
 def _check_allowance(view: View, inviter: Member, *, approved: bool) -> None:
-    """Check the limit of members per inviter. Above it, a join needs a vote or a governing creator's approval."""
+    """Enforce the limit on invited members per inviter.
+
+    Above the limit, a join requires a vote, or the creator's approval while the creator governs.
+    """
     creator = view.genesis.creator
     if not view.standing.governed and (approved or inviter.swarm == creator):
         return
@@ -254,14 +260,20 @@ def _open_bump(tx: TermBumpTx, federation: bytes, verify: keys.Verify) -> tuple[
 
 
 def _check_fenced(member: Member | None, signer: bytes, what: str) -> None:
-    """Raise Stale if `signer` was the member's queen in an earlier term. It may be unaware of its replacement."""
+    """Raise Stale if `signer` was the member's queen in an earlier term.
+
+    This is not penalized, because the old queen may not know that it has been replaced.
+    """
     earlier = () if member is None else (known for term, known in member.terms.items() if term < member.term)
     if any(known.queen_key == signer for known in earlier):
         raise Stale(f"{what} is signed by the queen of an earlier term, which has since been replaced")
 
 
 def _check_known(member: Member | None, term: int, what: str) -> None:
-    """Raise Stale for a term that this chain has not reached yet. It may be valid on a node that is ahead."""
+    """Raise Stale if this chain has not reached the member's `term` yet.
+
+    The term may exist on a node that is ahead.
+    """
     if member is not None and term > member.term:
         raise Stale(f"{what} is from term {term} of {member.name}, which this node's chain has not reached yet")
 
@@ -327,7 +339,10 @@ def _vote(view: View, tx: BallotTx) -> GovernanceState:
 
 
 def _check_voter(view: View, swarm: SwarmId, term: int, signer: bytes, what: str) -> None:
-    """Check that a voter of this epoch signed. A voter of another epoch raises Stale, which is not penalized."""
+    """Check that `signer` is the key of a voter in this epoch.
+
+    A signature by a voter of another epoch raises Stale, which is not penalized.
+    """
     voter = view.voters.validator(swarm)
     if voter is not None and (term, signer) == (voter.term, voter.key):
         return

@@ -76,7 +76,7 @@ class ValidatorSet:
         return next((validator for validator in self.validators if validator.key == key), None)
 
     def leader(self, view: int, height: int) -> Validator:
-        """Return the leader of `height` in `view`. Within a view it changes every `ROTATION` heights."""
+        """Return the leader of `height` in `view`. Within a view, the leader rotates every `ROTATION` heights."""
         return self.validators[(view + height // ROTATION) % len(self.validators)]
 
     def weight(self, swarms: Iterable[SwarmId]) -> int:
@@ -87,7 +87,7 @@ class ValidatorSet:
         return self.rule.reached(self.weight(swarms), self.total)
 
     def is_weak(self, swarms: Iterable[SwarmId]) -> bool:
-        """Whether `swarms` form a weak quorum: one of them is honest if less than a third is Byzantine."""
+        """Whether `swarms` form a weak quorum, which includes an honest member if less than a third is Byzantine."""
         return reaches_weak_quorum(self.weight(swarms), self.total)
 
     def is_majority(self, swarms: Iterable[SwarmId]) -> bool:
@@ -97,13 +97,13 @@ class ValidatorSet:
 
     @property
     def crashes_tolerated(self) -> int:
-        """The number of validators that can crash, in the worst case, while the rest still decide."""
+        """The worst-case number of validators that can crash without stopping consensus."""
         left = accumulate(self._heaviest, sub, initial=self.total - self.silent)
         return sum(self.rule.reached(weight, self.total) for weight in islice(left, 1, None))
 
     @property
     def liars_tolerated(self) -> int:
-        """The number of validators that can be Byzantine, at worst, while the rest still decide and agree."""
+        """The worst-case number of validators that can be Byzantine without breaking safety or liveness."""
         if self.rule.name is QuorumName.MAJORITY:
             return 0
         lying, count = 0, 0

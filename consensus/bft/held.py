@@ -20,7 +20,7 @@ class Held:
         self._kept: dict[SwarmId, deque[tuple[MessageType, bytes]]] = {}
 
     def add(self, sender: SwarmId, kind: MessageType, body: bytes) -> None:
-        """Buffer a message unless it is a duplicate. Over a limit, the sender's oldest messages are dropped."""
+        """Buffer a message unless it is a duplicate. If the sender exceeds a limit, drop its oldest messages."""
         queue = self._kept.setdefault(sender, deque(maxlen=MAX_MESSAGES))
         if (kind, body) in queue:
             return

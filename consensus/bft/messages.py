@@ -92,7 +92,10 @@ class ViewChangeHeader(Statement, frozen=True):
 
 
 class ViewChange(Struct, frozen=True, array_like=True):
-    """A replica asks for a higher view. It attaches the certificate and block of its lock, if it has one."""
+    """A request to move to a higher view.
+
+    If the sender holds a lock, the lock's certificate and block are attached.
+    """
 
     header: Header
     certificate: RawCertificate | None
@@ -117,7 +120,7 @@ class NewView(Struct, frozen=True, array_like=True):
 
 
 class Heard(Struct, frozen=True, array_like=True):
-    """The receiver's own undecided votes, view changes and ballots, as the sender has recorded them."""
+    """A HEARD message, which echoes the receiver's own undecided votes, view changes and ballots back to it."""
 
     statements: Annotated[tuple[Shown, ...], Meta(max_length=MAX_HEARD)]
 

@@ -194,7 +194,8 @@ class NormalCase:
     def batch_deadline(self) -> Instant | None:
         """Return the time until which the leader waits for more transactions.
 
-        Ballots arrive about one round after their governance proposal. By waiting, the leader puts them in its block.
+        Ballots arrive about one round after their governance proposal. Waiting lets the leader include the proposal
+        and its ballots in the same block.
         """
         state = self._state
         oldest = state.pool.oldest()
@@ -208,7 +209,10 @@ class NormalCase:
         return mine and state.rules.voted(Phase.PREPARE, state.view, state.height) is None
 
     def _proposed_before(self) -> bytes | None:
-        """Return the block that this replica proposed in this slot before a restart. It must not propose another."""
+        """Return the block that this replica proposed in this slot before a restart, if any.
+
+        The replica must propose the same block again, because proposing a different one would be equivocation.
+        """
         state = self._state
         digest = state.rules.voted(Phase.PRE_PREPARE, state.view, state.height)
         return None if digest is None else state.rules.bodies()[digest]

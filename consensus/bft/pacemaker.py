@@ -27,7 +27,8 @@ class TimeoutBounds:
     """The bounds of the view timeout, in microseconds."""
 
     floor: int = seconds(1)
-    slow: int = seconds(5)  # upper bound of T0; slower rounds only complete once failed views have raised the timeout
+    # Upper bound of T0; a slower round completes only after failed views have raised the timeout.
+    slow: int = seconds(5)
     cap: int = seconds(60)
 
 
@@ -61,7 +62,7 @@ class Pacemaker:
         return min(self._pace.cap, self.base << min(self.failed, _MOST_DOUBLINGS))
 
     def work(self, pending: bool, now: Instant) -> None:
-        """Start the timer if work is pending and it is not running. Stop it if no work is pending."""
+        """Start the timer, if it is not already running, when work is pending. Stop the timer when none is."""
         if not pending:
             self.deadline = None
         elif self.deadline is None:

@@ -88,7 +88,7 @@ class Pool:
             self._unpark(wall_ms)
 
     def renew(self, wall_ms: int) -> None:
-        """Validate all transactions again, after a new block or at a later time. Drop the invalid ones."""
+        """Revalidate all transactions after a new block or the passage of time, and drop the invalid ones."""
         self._next = self._chain.next_step(wall_ms)
         for waiting in list(self._waiting.values()):
             try:

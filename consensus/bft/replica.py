@@ -48,12 +48,12 @@ BODIES: dict[MessageType, type[msgspec.Struct]] = {
     MessageType.NEW_VIEW: NewView,
 }
 MESSAGES = frozenset(BODIES)
-REPEATS_PER_PAUSE = 4  # with many voters, the first (voters / this) retransmissions are not broadcast
+REPEATS_PER_PAUSE = 4  # with many voters, the first `voters / REPEATS_PER_PAUSE` retransmissions are not broadcast
 FOR_ALL = frozenset(4**power for power in range(12))  # these retransmissions (1st, 4th, 16th…) go to all validators
 
 
 class Replica:
-    """The replica of the swarm `me`. It is passive while `me` has no vote."""
+    """The PBFT replica of the swarm `me`. The replica is passive while that swarm has no vote."""
 
     def __init__(
         self, chain: Chain, me: SwarmId, rules: SafetyRules, config: ReplicaConfig, verify: keys.Verify
@@ -79,7 +79,7 @@ class Replica:
 
     @property
     def voting(self) -> bool:
-        """Whether this node holds its swarm's vote in the current epoch and uses it."""
+        """Whether this node is voting for its swarm in the current epoch."""
         return self._state.voting
 
     @property
@@ -121,7 +121,7 @@ class Replica:
         return self._state.leader(ahead)
 
     def waits_for(self, tx: bytes, time_ms: int) -> bool:
-        """Whether `tx` is pending here and still valid at the chain time `time_ms`."""
+        """Whether `tx` is in this replica's pool and is still valid at the chain time `time_ms`."""
         if tx in self._state.pool:
             self._state.pool.renew(time_ms)
         return tx in self._state.pool
@@ -156,7 +156,7 @@ class Replica:
         return self._finish_event(now, wall_ms)
 
     def discard(self, is_unwanted: Callable[[bytes], bool]) -> None:
-        """Drop these pending transactions, so that this replica neither proposes them nor waits for them."""
+        """Drop the pending transactions that match `is_unwanted`, and stop proposing or waiting for them."""
         pool = self._state.pool
         for tx in filter(is_unwanted, pool.all()):
             pool.remove(tx)
@@ -172,7 +172,7 @@ class Replica:
         return self._finish_event(now, wall_ms)
 
     def met(self, peer: SwarmId) -> list[Effect]:
-        """Handle a new connection to a validator: resend the messages that it may still need."""
+        """Handle a new connection to a validator by resending the messages that the validator may still need."""
         state = self._state
         if self.voting and state.validators.position(peer) is not None:
             for signed in self._said():
@@ -280,10 +280,10 @@ class Replica:
                 continue
 
     def _said(self) -> list[Signed]:
-        """Return this replica's signed messages that others may still need.
+        """Return this replica's signed messages that other replicas may still need.
 
-        Once a view has started, its VIEW_CHANGE and NEW_VIEW are left out. Every receiver would answer the
-        VIEW_CHANGE with the NEW_VIEW, and `Views.send_new_view` sends that once.
+        Once a view has started, its VIEW_CHANGE and NEW_VIEW are omitted. Resending the VIEW_CHANGE would make every
+        receiver reply with the NEW_VIEW, and `Views.send_new_view` already sends the NEW_VIEW separately.
         """
         state = self._state
         over = (MessageType.VIEW_CHANGE, MessageType.NEW_VIEW) if state.entered else ()
@@ -292,13 +292,13 @@ class Replica:
     def _repeat(self, now: Instant) -> None:
         """Retransmit this replica's messages when nothing has been decided for a while.
 
-        Also forward overdue transactions to the leader. Otherwise a replica that alone knows a transaction would time
-        out alone and leave the view, which would then lack its vote.
+        Overdue transactions are also forwarded to the leader. Without this, a replica that is the only one to know of
+        a transaction would time out and leave the view, and the view would lose that replica's vote.
 
-        A VIEW_CHANGE can carry a block, and every replica sends one to every other. The leader needs it to start the
-        view, and gets every retransmission. The others only count it, and get it at growing intervals. With many
-        voters the same applies to votes, and the broadcasts start later: n² retransmissions would make a slow round
-        slower.
+        A VIEW_CHANGE can carry a block, so broadcasting it is expensive. The leader needs it to start the view and
+        receives every retransmission. The other replicas only count view changes, so they receive it at increasing
+        intervals. With many voters, votes are throttled in the same way and the first broadcast is delayed, because
+        n² retransmissions would make a slow round even slower.
         """
         state, leader = self._state, self._state.leader().swarm
         times = state.round.repeated[state.view] = state.round.repeated.get(state.view, 0) + 1
@@ -318,7 +318,7 @@ class Replica:
             state.add(Submit(tx, leader))
 
     def _resume(self) -> None:
-        """Count this replica's journaled votes at the open height again after a restart."""
+        """After a restart, recount this replica's journaled votes at the open height."""
         state = self._state
         for signed in state.rules.said(state.height):
             if signed.message in (MessageType.PREPARE, MessageType.COMMIT):

@@ -34,7 +34,7 @@ class ReplicaConfig:
 
     pace: TimeoutBounds = field(default_factory=TimeoutBounds)
     batch_delay: int = seconds(0.01)  # a leader waits at least this long for ballots
-    batch_patience: int = seconds(0.25)  # a leader waits one round if that is longer, but at most this long
+    batch_patience: int = seconds(0.25)  # a leader extends the wait to one round, up to this limit
     repeat: int = seconds(0.5)  # the retransmission interval while nothing is decided
     submit_again: int = 16  # overdue transactions forwarded to the leader at a time
     clock_window_ms: int = WINDOW_MS  # allowed distance between a new block's time and the local wall clock
@@ -44,13 +44,13 @@ class ReplicaConfig:
     pool_bytes: int = 16 * 1024 * 1024
 
     def pause(self, size: int) -> int:
-        """Return the retransmission interval for `size` bytes. It grows with size, as blocks fill a slow link."""
+        """Return the retransmission interval for `size` bytes. It grows with size to avoid saturating slow links."""
         return self.repeat * (1 + size // REPEATED_AT_ONCE)
 
 
 @dataclass(slots=True)
 class Round:
-    """The state of the open height, which follows the last decided one."""
+    """The state of the open height, which is the next height to be decided."""
 
     proposal: Digest | None = None  # the block accepted in the current view
     began: Instant | None = None  # when that block was accepted
@@ -108,10 +108,11 @@ class ReplicaState:
 
     @property
     def voting(self) -> bool:
-        """Whether this replica takes part in agreement.
+        """Whether this replica takes part in consensus.
 
-        Its key must be in the validator set, and it must not abstain. The creator must have handed governance to the
-        queens, and this code must know the federation's version of the rules.
+        This requires that the replica's key is in the validator set, that the replica is not abstaining, that the
+        creator has transferred governance to the queens, and that this release supports the federation's rules
+        version.
         """
         return (
             self._seated
@@ -134,7 +135,10 @@ class ReplicaState:
         return begun or len(self.pool) > 0 or self.chain.state.overdue(time_ms)
 
     def check_height(self, sender: SwarmId, epoch: int, height: int) -> bool:
-        """Return True if a message is for the open height. Otherwise send blocks to `sender`, or fetch from it."""
+        """Return whether a message is for the open height.
+
+        If `sender` is behind, send it the missing blocks. If `sender` is ahead, fetch blocks from it.
+        """
         if epoch < self.validators.epoch or height < self.height:
             self.serve(sender, min(height, self.chain.height))
             return False
@@ -144,10 +148,10 @@ class ReplicaState:
         return True
 
     def check_vote_height(self, sender: SwarmId, phase: Phase, core: Core) -> None:
-        """Run the catch-up check (`check_height`) for a vote, unless it is its sender's first at an adjacent height.
+        """Run the catch-up check (`check_height`) for a vote, except for a sender's first vote at an adjacent height.
 
-        Rounds overlap. The last votes on a block arrive after its decision, and the first votes on the next block
-        arrive before it. So at an adjacent height, only a retransmitted vote shows that one side is behind.
+        Rounds overlap: late votes on a block arrive after it is decided, and early votes on the next block arrive
+        before then. So at an adjacent height, only a retransmitted vote shows that one side is behind.
         """
         said = (sender, phase, core.height)
         if abs(core.height - self.height) == 1 and said not in self.round.neighbours:
@@ -190,7 +194,7 @@ class ReplicaState:
 
     @property
     def all_to_all(self) -> bool:
-        """Whether votes go to every validator, and each counts them itself."""
+        """Whether votes are sent to every validator, rather than only to the leader."""
         return len(self.validators) <= self.config.all_to_all
 
     def fetch(self, swarm: SwarmId) -> None:

@@ -48,7 +48,7 @@ _MESSAGES = {
 
 
 class VoteRecord(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """One record of the vote journal: a message as it was sent, with the block and certificate behind it."""
+    """A vote journal record: a message as it was sent, plus the block and certificate that justify it."""
 
     message: int
     body: bytes
@@ -58,7 +58,10 @@ class VoteRecord(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tru
 
 @dataclass(frozen=True, slots=True)
 class Signed:
-    """A signed message. `record` must be persisted before it is sent, and is None if it already was."""
+    """A signed message and its journal record.
+
+    `record` must be persisted before the message is sent. It is None if it has already been persisted.
+    """
 
     message: MessageType
     body: bytes
@@ -102,7 +105,7 @@ class SafetyRules:
             self.epoch = epoch
 
     def decided(self, height: int) -> None:
-        """Forget the lock and the votes up to the decided `height`, and refuse to sign any more of them."""
+        """Discard the lock and the votes up to the decided `height`, and sign no more votes at those heights."""
         self._decided = max(self._decided, height)
         self._votes = {slot: vote for slot, vote in self._votes.items() if slot[2] > height}
         self._records = {slot: record for slot, record in self._records.items() if not self._obsolete(slot, height)}
@@ -198,7 +201,7 @@ class SafetyRules:
         return signed
 
     def entered(self, view: int) -> None:
-        """Move to `view` after a valid NEW_VIEW, and vote in no lower one. The next vote persists the view."""
+        """Move to `view` after a valid NEW_VIEW, and stop voting in lower views. The next vote persists the view."""
         self.view = max(self.view, view)
 
     # the journal
@@ -283,7 +286,7 @@ class SafetyRules:
         return signed
 
     def _lock_on(self, core: Core, certificate: bytes, block: bytes) -> None:
-        """Keep the lock of the highest view, in whatever order locks are set or restored."""
+        """Lock on `block` unless the existing lock has a higher view. Locks may be set or restored in any order."""
         if self.lock is None or core.view >= self.lock.view:
             self.lock = Lock(core.view, Digest(core.block_hash), certificate, block)
 

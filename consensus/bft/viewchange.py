@@ -47,7 +47,7 @@ class Change:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewViewPlan:
-    """The start of a view: its base, and the view change whose block is forced, if any."""
+    """The plan for starting a view: the base height, and the view change that contains the forced block, if any."""
 
     base: int
     forced: Change | None
@@ -73,7 +73,10 @@ class ViewChangeRules:
         self._verify = verify
 
     def claim(self, message: ViewChange) -> ViewChangeHeader:
-        """Decode the header unverified, since its signer may belong to another epoch. Raises DecodeError."""
+        """Decode the header without verifying it, since its signer may belong to another epoch.
+
+        Raises DecodeError.
+        """
         return cbor.decode_as(cose.parse(message.header, MAX_HEADER).payload, ViewChangeHeader)
 
     def read(self, message: ViewChange) -> Change:
@@ -106,7 +109,7 @@ class ViewChangeRules:
         return NewViewPlan(base=base, forced=forced)
 
     def peek(self, message: NewView) -> NewViewHeader:
-        """Decode the header of a NEW_VIEW unverified. Raises DecodeError."""
+        """Decode the header of a NEW_VIEW without verifying it. Raises DecodeError."""
         return cbor.decode_as(cose.parse(message.header, MAX_HEADER).payload, NewViewHeader)
 
     def open(self, message: NewView) -> ValidNewView:

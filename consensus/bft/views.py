@@ -50,8 +50,9 @@ class Views:
     def give_up(self, now: Instant) -> None:
         """Handle a view timeout by moving to the next view.
 
-        During a view change, the replica moves on only once a quorum has reached its view. Otherwise a partitioned
-        replica would run far ahead of the others and be of no use to them for a long time.
+        During a view change, the replica advances only after a quorum has reached its current view. Without this
+        rule, a partitioned replica would run many views ahead, and could not vote until the rest of the replicas
+        caught up.
         """
         state = self._state
         if state.entered or self._voted_here() or self._quorum_followed():
@@ -60,10 +61,11 @@ class Views:
             state.pacemaker.deadline = now + state.pacemaker.timeout()
 
     def _voted_here(self) -> bool:
-        """Whether this replica has no VIEW_CHANGE of its own: it joined the view by NEW_VIEW, voted, and restarted.
+        """Whether this replica is in the current view without having sent a VIEW_CHANGE for it.
 
-        The view has started then, but perhaps no replica still has its NEW_VIEW. The others wait for this replica's
-        VIEW_CHANGE to a higher view.
+        This happens if the replica joined the view through a NEW_VIEW, voted, and then restarted. The view has
+        already started, but its NEW_VIEW may no longer be available from any replica. So this replica must not wait:
+        the other replicas need its VIEW_CHANGE for a higher view.
         """
         return self._state.me not in self._changes
 
@@ -178,7 +180,10 @@ class Views:
         return [] if change is None else [change.raw]
 
     def _answer(self, peer: SwarmId, now: Instant) -> None:
-        """Send the NEW_VIEW to a peer that asks for a started view. Rate-limited, since it can carry a block."""
+        """Send the NEW_VIEW to a peer that requests a view that has already started.
+
+        This is rate-limited, because a NEW_VIEW can carry a block.
+        """
         if self.opening is not None and now >= self._answered.get(peer, 0):
             self._answered[peer] = now + self._state.config.pause(len(self.opening))
             self.send_new_view(peer)

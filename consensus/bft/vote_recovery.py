@@ -1,9 +1,9 @@
-"""Detects votes that this replica signed and that are missing from its journal.
+"""Detects votes that this replica signed but that are missing from its journal.
 
-A disk that was rolled back, for example by a hypervisor, looks intact. Nothing on it shows that votes are missing, so
-the replica could vote twice. So each peer that connects sends back the replica's statements about undecided heights
-(HEARD). They carry the replica's signature and cannot be forged, so one unknown statement proves the loss.
-Statements about decided heights or earlier epochs no longer bind the replica.
+A disk that was rolled back, for example by a hypervisor, looks intact. The replica cannot tell that votes are
+missing, and could vote twice. To detect this, each peer that connects sends back the replica's own statements about
+undecided heights in a HEARD message. The statements carry the replica's signature and cannot be forged, so a single
+unknown statement proves the loss. Statements about decided heights or earlier epochs no longer bind the replica.
 
 This module only detects the loss. The node then makes the replica abstain until a later epoch (`Replica.abstain`).
 """

@@ -54,7 +54,10 @@ class VoteBook:
         return slot_votes is not None and voter in slot_votes.by_digest.get(Digest(core.block_hash), {})
 
     def add(self, phase: Phase, core: Core, voter: SwarmId, signature: bytes) -> Contradiction | None:
-        """Record a verified vote. If it conflicts with the voter's earlier vote, keep the earlier; return both."""
+        """Record a verified vote.
+
+        If it conflicts with the voter's earlier vote, discard it and return both as evidence.
+        """
         slot_votes = self._slots.setdefault((phase, core.view, core.height), _SlotVotes())
         if voter in slot_votes.cores:
             before = slot_votes.cores[voter]

@@ -393,7 +393,10 @@ def read_details(subject: Subject, action: str, raw: bytes) -> Details:
 
 
 def plain_details(subject: Subject, raw: bytes) -> dict[str, object]:
-    """Return a proposal's details as JSON values. Raises DecodeError or UsageError, but never once on the chain."""
+    """Return a proposal's details as JSON values.
+
+    Raises DecodeError or UsageError if they are invalid, which is never the case for a proposal on the chain.
+    """
     details = custom.parse(raw) if subject is Subject.CUSTOM else cbor.decode(raw, MAX_DETAILS)
     if not isinstance(details, dict):
         raise DecodeError("proposal details must be a map")
@@ -402,7 +405,7 @@ def plain_details(subject: Subject, raw: bytes) -> dict[str, object]:
 
 @lru_cache(maxsize=4096)
 def read_directive(directive: Directive) -> AllocateAgents | PreemptLease:
-    """Decode a directive for the swarm that carries it out."""
+    """Decode the details of a directive, so that the affected swarm can carry it out."""
     details = cbor.decode(directive.details, MAX_DETAILS)
     if directive.action == AllocateAgents.__name__:
         return msgspec.convert(details, AllocateAgents)
@@ -410,7 +413,7 @@ def read_directive(directive: Directive) -> AllocateAgents | PreemptLease:
 
 
 def excluded_voter(body: ProposalBody) -> SwarmId | None:
-    """Return the member that neither votes nor counts for a proposal: the target of an expulsion."""
+    """Return the member that is excluded from voting on a proposal: the target of an expulsion, or None."""
     if body.action != "expel":
         return None
     details = read_details(body.subject, body.action, body.details)

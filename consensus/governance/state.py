@@ -1,9 +1,9 @@
 """The governance state: open proposals with their ballots, outcomes, parameters and policies.
 
-It is immutable, and part of the state that each block passes to the next. Every collection in it is bounded. Eviction
-depends only on hashed data, like everything that affects blocks. So a node that starts from a snapshot
-(`consensus.snapshot`) continues exactly like the others. Outcomes and directives are evicted oldest first. Priorities
-are evicted in the sort order of their targets.
+It is immutable, and is part of the state that each block passes to the next. Every collection in it is bounded.
+Eviction depends only on hashed data, so a node that starts from a snapshot (`consensus.snapshot`) evicts the same
+entries as a node that replayed every block. Outcomes and directives are evicted oldest first. Priorities are evicted
+in the sort order of their targets.
 """
 
 from __future__ import annotations
@@ -150,18 +150,18 @@ class GovernanceState:
         return sum(1 for entry in self.open.values() if entry.proposal.proposer == proposer)
 
     def in_order(self) -> list[OpenProposal]:
-        """Return the open proposals in tally order: by height, then by ID. The order depends only on hashed data."""
+        """Return the open proposals in the order in which every node tallies them: by height, then by ID."""
         return sorted(self.open.values(), key=lambda entry: (entry.height, entry.proposal.id))
 
     def policy_of(self, swarm: SwarmId) -> Policy:
-        """Return a swarm's own policy, else the default policy, else one without limits."""
+        """Return a swarm's own policy, falling back to the default policy and then to one without limits."""
         return self.policies.get(swarm) or self.policies.get(None) or _NO_LIMITS
 
     def write_limit(self, swarm: SwarmId) -> tuple[int, int] | None:
-        """Return the last (term, batch) of a swarm's log whose shared writes count; None if it may write.
+        """Return the last (term, batch) of a swarm's log whose shared writes are accepted, or None for no limit.
 
-        A policy without positions predates this rule and limits nobody. A swarm that the positions do not name joined
-        later, and none of its writes count.
+        A policy without `positions` predates write limits and restricts nobody. A swarm that is missing from
+        `positions` joined after the policy was set, so none of its writes are accepted.
         """
         policy = self.policy_of(swarm)
         if policy.write or not policy.positions:
