@@ -47,7 +47,7 @@ class Header(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True)
 class Head:
-    """The newest header of a log, with the envelope that proves it."""
+    """The newest header of a log, with its signed envelope."""
 
     seq: int
     hash: Digest
@@ -58,7 +58,7 @@ class Head:
 
 @dataclass(frozen=True, slots=True)
 class SignedHeader:
-    """A parsed header. It is verified only after `verify_header` has returned."""
+    """A parsed header. Its signature is not checked until `verify_header` is called."""
 
     header: Header
     envelope: cose.Envelope
@@ -76,7 +76,7 @@ class SignedHeader:
 
 @dataclass(frozen=True, slots=True)
 class Batch:
-    """A parsed batch. Its ops match the header's hash, and nothing else is checked yet."""
+    """A parsed batch. Its ops match the hash in the header, but nothing else has been checked yet."""
 
     signed: SignedHeader
     ops: tuple[bytes, ...]

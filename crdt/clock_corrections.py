@@ -1,17 +1,18 @@
-"""Corrects the timestamps of a log whose clock was wrong.
+"""Corrects the timestamps of a log whose author's clock was wrong.
 
-A log's stamps only grow. So after a fast clock is corrected, they stay ahead until the wall clock catches up. The
-author therefore records a clock correction. It holds the last stamp by the wrong clock (`end`), the time
-that the log gave that stamp (`showed_ms`), and the correct time (`wall_ms`). From then on, stamps grow by one per
-millisecond until the wall clock catches up. Each correction applies on top of the earlier ones:
+A log's HLC stamps never decrease. So after a fast clock is corrected, the stamps stay ahead until the wall clock
+catches up. To compensate, the author records a clock correction. It contains the last stamp from the wrong clock
+(`end`), the time that this stamp represented until now (`showed_ms`), and the correct time (`wall_ms`). From then on,
+stamps increase by one per millisecond until the wall clock catches up. Each correction applies on top of the earlier
+ones:
 
-| a stamp | was made at |
+| stamp | corrected time |
 |---|---|
 | up to `end`, with a time after `wall_ms` | that time minus (`showed_ms` - `wall_ms`) |
 | after `end`, before the wall clock has caught up | `wall_ms`, plus one millisecond for each step after `end` |
 | later | its own time |
 
-This keeps the order of a log's writes, and all nodes agree on their times.
+This preserves the order of a log's writes, and all nodes agree on their times.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ ClockCorrections = tuple[ClockCorrection, ...]  # the oldest first
 
 
 def read_corrections(op: Op) -> ClockCorrections:
-    """Decode an author's clock corrections. A malformed op yields none."""
+    """Decode an author's clock corrections. Return an empty tuple if the op is malformed."""
     if (op.key, op.kind) != (WALL, OpKind.PUT) or op.value is None:
         return ()
     try:

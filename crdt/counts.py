@@ -49,7 +49,7 @@ class Count:
     ids: bytes = b""
 
     def add(self, author: Author, amount: int, taken: PNCounter, stamp: int, id_: bytes) -> Count:
-        """Return the share with `amount` added, which may be negative. `taken` is what all logs have removed.
+        """Return a copy with `amount` added, which may be negative. `taken` is the total that all logs have removed.
 
         Raises:
             UsageError: the total exceeds 63 bits.

@@ -1,10 +1,12 @@
 """Reads a swarm's data by merging the logs of all its terms into one namespace.
 
-A register shows the write with the greatest (term, hlc, dot). The term comes first, so that a fenced old queen cannot
-win by its clock. A deletion in a newer term leaves a tombstone, which wins like a write.
+A register's value is the write with the greatest (term, hlc, dot). The term is compared first, so that a fenced old
+queen cannot win because its clock is ahead. A deletion in a newer term leaves a tombstone, which is ordered like a
+write.
 
-A set shows the elements that some term holds and no newer term has observed and removed. Observing a dot covers the
-earlier dots of its term at the same path. So a partial or cut log cannot bring back a removed element.
+A set contains each element that some term added, unless a newer term observed and removed it. Observing a dot also
+covers the earlier dots of the same term at the same path, so a partial or truncated log cannot bring back a removed
+element.
 
 Data from before a fork stays readable, and is marked as forked.
 """
@@ -23,7 +25,7 @@ from wire.ids import SwarmId
 
 @dataclass(frozen=True, slots=True)
 class Value:
-    """A value that was read: its bytes, the dot and stamp of its write, and whether its log has forked."""
+    """The result of a read: the value, the dot and timestamp of its write, and whether its log has forked."""
 
     value: bytes
     dot: Dot
@@ -75,7 +77,10 @@ class Namespace:
     def observed(
         self, author: Author, collection: str, key: str, element: bytes | None = None
     ) -> tuple[tuple[int, int, int], ...]:
-        """Return the dots that older terms hold for this key or element. A removal by `author` must name them."""
+        """Return the dots that older terms have for this key or element.
+
+        To remove it, `author` must list these dots.
+        """
         path = key_path(collection, key) if element is None else element_path(collection, key, element)
         older = [log for log in self._terms(author.swarm) if log.author.term < author.term]
         found = [decode_entry(log.entries[path], log.author.term) for log in older if path in log.entries]

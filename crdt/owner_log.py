@@ -51,7 +51,7 @@ Undo = Mapping[bytes, bytes | None]  # by path, the previous entry
 
 @dataclass(frozen=True, slots=True)
 class Retained:
-    """A recent batch, its undo record, and the head after it."""
+    """A recent batch, with its undo record and the log's head after the batch."""
 
     raw: bytes
     undo: Undo
@@ -59,13 +59,13 @@ class Retained:
 
     @property
     def size(self) -> int:
-        """The approximate memory use in bytes. For a small batch it is three times its length."""
+        """The approximate memory use in bytes. For a small batch, this is about three times the encoded size."""
         overhead = _BATCH_OVERHEAD + _OP_OVERHEAD * len(self.undo)
         return len(self.raw) + len(self.head.envelope) + _size(self.undo) + overhead
 
 
 class OwnerLog:
-    """The log of one author. It validates everything but signatures, which the replica checks."""
+    """The log of one author. It validates everything except signatures, which `Replica` checks."""
 
     def __init__(self, author: Author, limits: Limits) -> None:
         self.author = author
@@ -93,12 +93,15 @@ class OwnerLog:
 
     @property
     def stranded(self) -> bool:
-        """Whether the log extends past its cut and could not be rewound. Only a peer has the valid state then."""
+        """Whether the log extends past its last valid batch (`cut`) and could not be rewound.
+
+        The valid state must then be fetched from a peer.
+        """
         return self.cut is not None and self.seq > self.cut
 
     @property
     def first_retained(self) -> int:
-        """The sequence number of the oldest batch still kept (seq + 1 when none is)."""
+        """The sequence number of the oldest retained batch, or `seq + 1` if none is retained."""
         return self.seq - len(self._retained) + 1
 
     @property
@@ -135,7 +138,10 @@ class OwnerLog:
     # writing
 
     def preview(self, ops: Sequence[bytes], seq: int, hlc: int) -> Digest:
-        """Return the state root that `ops` would lead to, and change nothing. Raises ProtocolViolation over quota."""
+        """Return the state root that applying `ops` would produce, without changing the log.
+
+        Raises ProtocolViolation if the ops would exceed the quota.
+        """
         undo = self._change(ops, seq, hlc)
         root = self.trie.root
         self._put(undo)
@@ -161,10 +167,10 @@ class OwnerLog:
         self.retained_bytes += self._retained[-1].size
 
     def cut_at(self, seq: int, flag: Flag) -> bool:
-        """Rewind to the state after batch `seq` and end the log there. Return False if that state is unknown.
+        """Rewind to the state after batch `seq` and end the log there. Return False if that state cannot be restored.
 
-        In that case the later batches' writes are dropped but their removals cannot be undone. The correct state must
-        come from a peer.
+        This happens when the undo records are no longer retained. The entries that later batches wrote are still
+        dropped, but entries that they removed cannot be restored, so the correct state must be fetched from a peer.
         """
         self.flag, self.cut = flag, seq
         while self._retained and self.seq > seq:
@@ -187,7 +193,7 @@ class OwnerLog:
         self.entries, self.trie, self.size = {}, Trie(), 0
 
     def install(self, head: Head, entries: dict[bytes, bytes], trie: Trie) -> None:
-        """Replace this log's head and entries by a verified snapshot."""
+        """Replace this log's head and entries with a verified snapshot."""
         assert trie.root == head.root, "a snapshot must be verified before it is installed"
         self.head, self._base = head, head
         self.entries, self.trie, self._keys = entries, trie, {}
@@ -222,7 +228,7 @@ class OwnerLog:
         return undo
 
     def _put(self, changes: Mapping[bytes, bytes | None]) -> Undo:
-        """Write entries, or remove them (None). Return the previous entries."""
+        """Write the given entries, removing those whose value is None. Return the previous entries."""
         undo = {path: self.entries.pop(path, None) for path in changes}
         self.size += _size(changes) - _size(undo)
         self.entries.update((path, entry) for path, entry in changes.items() if entry is not None)

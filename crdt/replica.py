@@ -47,9 +47,9 @@ class ReceiptStatus(StrEnum):
 
     APPLIED = "applied"
     DUPLICATE = "duplicate"
-    GAP = "gap"  # its predecessors are missing here
+    GAP = "gap"  # this node lacks the preceding batches
     HELD = "held"  # cannot be verified yet, since its author is unknown
-    FENCED = "fenced"  # its term was closed before it
+    FENCED = "fenced"  # it comes after the last valid batch of a closed term
     MASKED = "masked"  # it comes after the fork of a forked log
     FORKED = "forked"  # it proves a fork that was not known
 
@@ -149,7 +149,10 @@ class Replica(Namespace):
             self._trim_retained()
 
     def _trim_retained(self) -> None:
-        """Limit the retained batches. Trim the largest log first, so a busy log cannot evict a quiet one's."""
+        """Enforce the memory limit for retained batches.
+
+        The largest log is trimmed first, so that a busy log cannot evict the batches of a quiet one.
+        """
         self._retained_at_most = sum(map(_RETAINED, self.logs.values()))
         while self._retained_at_most > self.limits.retained_bytes:
             largest = max(self.logs.values(), key=_RETAINED)
@@ -226,7 +229,8 @@ class Replica(Namespace):
     def _cuts_more(self, author: Author, known: int, seq: int) -> bool:
         """Whether a fork at `seq` is earlier than the `known` fork, and would remove batches that this node holds.
 
-        Other proofs are useless, and a malicious author could sign one for every seq that its log never had.
+        Any other proof would change nothing, and accepting it would let a malicious author flood the node with proofs
+        for sequence numbers that its log never reached.
         """
         log = self.logs.get(author)
         return seq < known and log is not None and seq <= log.seq
@@ -234,13 +238,16 @@ class Replica(Namespace):
     # where logs end
 
     def cut_of(self, author: Author) -> int | None:
-        """Return the seq of a log's last valid batch, as set by a fork or its term's end; None if neither applies."""
+        """Return the sequence number of the last valid batch of a forked or closed log, or None if it is neither."""
         proof, close = self.proofs.get(author), self.key_ring.close_of(*author)
         ends = [] if proof is None else [fork.parse(proof).seq - 1]
         return min(ends if close is None else [*ends, close[0]], default=None)
 
     def enforce_cut(self, author: Author) -> None:
-        """Cut a log at its end. The result is the same whether the fork or the close becomes known first."""
+        """Truncate a forked or closed log after its last valid batch.
+
+        If a log is both forked and closed, the result does not depend on which fact this node learns first.
+        """
         log, cut = self.logs.get(author), self.cut_of(author)
         if log is None or cut is None:
             return
@@ -267,7 +274,10 @@ class Replica(Namespace):
         return log.head if log else None
 
     def root(self) -> Digest:
-        """Return the hash of the version vector. It is equal on two nodes exactly if they hold the same logs."""
+        """Return the hash of the version vector.
+
+        Two nodes have the same hash if and only if they hold the same logs.
+        """
         if self._root is None:
             self._root = tagged_hash("zenmesh/federation", b"".join([part for _, part in self._vector().values()]))
         return self._root
@@ -275,10 +285,10 @@ class Replica(Namespace):
     # whole logs
 
     def advances(self, author: Author, seq: int) -> bool:
-        """Whether a state at `seq` is worth installing: it is newer than the held one, and not past the log's cut.
+        """Whether to install a snapshot at `seq`: it must be newer than the local copy, and not past the cut.
 
-        If this node holds nothing of the log, even a state past the cut is better than none. The log then extends
-        past its cut until a peer sends the valid state (`OwnerLog.stranded`).
+        If this node has no copy of the log, it accepts even a snapshot past the cut. The log is then stranded until a
+        peer sends the valid state (`OwnerLog.stranded`).
         """
         log, cut = self.logs.get(author), self.cut_of(author)
         if log is None or log.head is None:
@@ -286,7 +296,7 @@ class Replica(Namespace):
         return (cut is None or seq <= cut) and (log.stranded or seq > log.seq)
 
     def install(self, author: Author, log: OwnerLog) -> None:
-        """Replace `author`'s log by a verified log from a snapshot."""
+        """Replace `author`'s log with a verified log from a snapshot."""
         self.logs[author] = log
         self._retained_at_most += log.retained_bytes
         self.shared.relist(log)
@@ -294,9 +304,10 @@ class Replica(Namespace):
         self.enforce_cut(author)
 
     def room_for(self, author: Author) -> OwnerLog:
-        """Return a new, unregistered log for `author`.
+        """Return a new log for `author`, without adding it to `logs`.
 
-        Raises ProtocolViolation (quota) if there are too many authors and its swarm has used its share.
+        Raises ProtocolViolation if this node has reached its limit on logs and the author's swarm has used up its
+        share.
         """
         if author not in self.logs and len(self.logs) >= self.limits.owners:
             terms = sum(1 for known in self.logs if known.swarm == author.swarm)
@@ -324,7 +335,7 @@ class Replica(Namespace):
         return True
 
     def _vector(self) -> dict[Author, tuple[Row, bytes]]:
-        """Return all rows, ascending. Only those of changed logs are rebuilt."""
+        """Return all rows of the version vector in ascending order, rebuilding only the rows of logs that changed."""
         added = False
         for author in self._stale:
             log = self.logs[author]

@@ -43,7 +43,7 @@ def place_of(entry: bytes) -> bytes:
 
 
 def _usual_form(raw: bytes) -> int:
-    """Return the offset of the kind in an op of the usual form, else 0. The kind itself is not checked."""
+    """Return the offset of the `kind` field if the op has the usual form, or 0. The field's value is not checked."""
     try:
         length = raw[1] - _TEXT
         if raw[0] != _OP or not 0 < length < _LONG:

@@ -76,7 +76,10 @@ Words = dict[Author, SlotEntry]
 
 
 class Shared:
-    """The index of shared values over all logs. Its methods ignore writes stamped after the argument `latest`."""
+    """An index of the shared values in all logs.
+
+    Methods that take a `latest` argument ignore writes with a later timestamp.
+    """
 
     def __init__(self) -> None:
         self._keys: dict[str, dict[Slot, Words]] = {}
@@ -99,7 +102,7 @@ class Shared:
                 self._note(log.author, op, log.entries.get(path_of(op)))
 
     def restrict(self, limits: Mapping[SwarmId, tuple[int, int]], logs: Iterable[OwnerLog]) -> None:
-        """Replace the write limits. Each is the last (term, batch) of a swarm that counts."""
+        """Replace the write limits. Each limit is the last (term, batch) of a swarm whose writes are visible."""
         before, self._limits = self._limits, limits
         for log in logs:
             if before.get(log.author.swarm) != limits.get(log.author.swarm):
@@ -120,7 +123,7 @@ class Shared:
                 self._note(log.author, decode_op(op_of(entry)), entry)
 
     def _note(self, author: Author, op: Op, entry: bytes | None) -> None:
-        """Index `entry`, which is now at the path of `op`. None means that the path is empty."""
+        """Index `entry`, the current entry at the path that `op` wrote. `entry` is None if the op removed it."""
         if op.collection == CLOCK:
             self._corrections[author] = read_corrections(op)
         if op.collection not in _COLLECTIONS:
@@ -146,7 +149,7 @@ class Shared:
             self._sorted.set(key, False)
 
     def _slots(self, key: str) -> dict[Slot, Words]:
-        """Return all entries for `key`. They are decoded lazily here, since most are never read."""
+        """Return all entries for `key`. Entries are decoded on first access, since most are never read."""
         for log in list(self._redated.values()):
             self.relist(log)
         for (slot, author), raw in self._undecoded.pop(key, {}).items():
@@ -216,7 +219,10 @@ class Shared:
     # writing
 
     def newest(self, ops: Iterable[Op], latest: int) -> int:
-        """Return the largest stamp in the slots that `ops` write. The ops take effect only with a larger stamp."""
+        """Return the latest timestamp in the slots that `ops` write.
+
+        The ops need a later timestamp to take effect.
+        """
         return max((self._newest_at(op, latest) for op in ops if op.collection in _COLLECTIONS), default=0)
 
     def _newest_at(self, op: Op, latest: int) -> int:
@@ -239,7 +245,10 @@ class Shared:
         return Op(collection=VALUES, key=key, kind=OpKind.DEL, value=None, observed=observed)
 
     def _others(self, author: Author, key: str, slot: Slot) -> tuple[tuple[int, int, int], ...]:
-        """Return the dots that other logs hold in a slot. A tombstone must stay while there are any."""
+        """Return the dots of other logs' entries in a slot.
+
+        `author`'s tombstone must be kept while any of these exist.
+        """
         entries = [
             one for other, one in self._entries_at(key, slot).items() if other != author and one.value is not None
         ]
@@ -260,7 +269,8 @@ class Shared:
     ) -> bytes:
         """Return `author`'s counter entry after adding `amount` at `stamp`.
 
-        `before` is the author's entry in a batch that is not written yet. An `id_` that was used before adds nothing.
+        If the batch being built has already changed the counter, pass that entry as `before`. If `id_` has been used
+        before, nothing is added.
 
         Raises:
             UsageError: the total exceeds 63 bits.
@@ -283,7 +293,7 @@ class Shared:
     # garbage collection
 
     def obsolete_entry_ops(self, author: Author, latest: int) -> Iterator[Op]:
-        """Yield ops that delete those of `author`'s entries that have no effect on any visible value."""
+        """Yield ops that delete `author`'s redundant entries, which no longer affect any visible value."""
         for key in dict.fromkeys([*self._keys, *self._undecoded]):
             for (collection, element), entries in self._slots(key).items():
                 if author in entries and self._redundant(author, key, (collection, element), latest):
@@ -332,14 +342,14 @@ def _by_stamp(one: SlotEntry) -> Stamp:
 
 
 def _is_member(entries: Words, clears: Sequence[SlotEntry], latest: int) -> bool:
-    """Whether an element is in its set. An ADD that a removal of the whole set observed no longer counts."""
+    """Whether an element is in its set. An ADD is ignored if a later clearing of the set observed it."""
     standing = {a: w for a, w in entries.items() if w.value is None or not _cleared(w.stamp, clears)}
     newest = _newest(standing, latest)
     return newest is not None and newest.value is not None
 
 
 def _cleared(stamp: Stamp, clears: Iterable[SlotEntry]) -> bool:
-    """Whether a removal of the whole set observed this write. It cannot have observed a write with a later stamp."""
+    """Whether one of the `clears` observed the write at `stamp`. A clear cannot observe a write stamped after it."""
     return any(
         stamp < clear.stamp and (stamp.seq, stamp.place) <= clear.value.get((stamp.swarm, stamp.term), (0, 0))
         for clear in clears

@@ -53,12 +53,12 @@ def encode_snapshot(replica: Replica, author: Author) -> bytes:
 
 
 def load_snapshot(replica: Replica, raw: bytes) -> Author:
-    """Apply a snapshot's fork proof, then install its log if that improves on the held one.
+    """Apply a snapshot's fork proof, then install its log if it is better than the local copy.
 
-    The proof comes first: if the held log extends past the fork, an older state is the better one.
+    The proof is applied first, because an older snapshot is preferable to a local copy that extends past the fork.
 
     Raises:
-        RemoteError: damaged, forged, or of an author that the chain does not name; nothing changed.
+        RemoteError: the snapshot is corrupt or forged, or its author is not on the chain. Nothing was changed.
     """
     blob = cbor.decode_as(raw, _Blob, MAX_SNAPSHOT)
     author = Author(SwarmId(blob.swarm), blob.term)
@@ -97,10 +97,10 @@ def trie_of(entries: dict[bytes, bytes]) -> Trie:
 
 
 def install_state(replica: Replica, signed: SignedHeader, entries: dict[bytes, bytes], trie: Trie) -> None:
-    """Install `entries` (by path, with their trie) under an authentic header.
+    """Install `entries`, which are keyed by path, and their `trie` as the state of the verified header `signed`.
 
     Raises:
-        RemoteError: they do not lead to the root that it signs, or are over the owner's quota.
+        RemoteError: the entries do not match the header's state root, or exceed the owner's quota.
     """
     _install(replica, _checked(replica, _State(signed, entries, trie)))
 

@@ -1,4 +1,4 @@
-"""A sorted key index, so that a listing by prefix costs time in proportion to its results."""
+"""A sorted key index, so that listing by prefix takes time proportional to the number of results."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class SortedKeys:
         return len(self._keys)
 
     def __reversed__(self) -> Iterator[str]:
-        """Yield all keys in descending order. The set must not change meanwhile."""
+        """Yield all keys in descending order. The set must not change during this iteration."""
         return reversed(self._keys)
 
     def set(self, key: str, present: bool) -> None:

@@ -51,7 +51,7 @@ class Inner:
 
 
 def hash_of(node: Bucket | Inner) -> bytes:
-    """Hash a node that is in the form that `Trie.below` returns."""
+    """Hash a node returned by `Trie.below`."""
     if isinstance(node, Inner):
         return sha256(_NODE + b"".join(node.children)).digest()
     return _bucket_hash(b"".join([path + digest for path, digest in node.entries]))
@@ -128,7 +128,10 @@ class Trie:
         return Bucket(tuple(item for item in _items(node) if _under(item[0], prefix, depth)))
 
     def hash_below(self, prefix: Prefix) -> bytes:
-        """Return the hash of the node at `prefix`. Without a node there, hash its entries as a bucket."""
+        """Return the hash of the node at `prefix`.
+
+        If there is no such node, hash the entries under `prefix` as a bucket.
+        """
         return hash_of(self.below(prefix))
 
     def under(self, prefix: Prefix) -> Iterator[tuple[bytes, bytes]]:
@@ -144,7 +147,7 @@ class Trie:
         return Trie(self.walk())
 
     def _descend(self, prefix: Prefix) -> tuple[_Node, int]:
-        """Return the node at `prefix`, or the bucket above it that covers it, and its depth."""
+        """Return (node, depth) for the node at `prefix`, or for the ancestor bucket that covers `prefix`."""
         node = self._root
         for depth, step in enumerate(prefix):
             if not isinstance(node, _Branch):

@@ -1,9 +1,9 @@
 """Finds where two versions of one author's log diverge, by binary search over headers.
 
-Both sides hold a batch at `seq`, with different hashes. The fork is the first seq at which they differ. Cutting there
-keeps all common batches, and every node finds the same place. Every header is verified, so each differing pair is
-evidence, and the lowest pair becomes the proof. If older headers are no longer retained, the search ends at the
-lowest known pair.
+The search starts when both sides have a batch at `seq`, with different hashes. The fork is the first sequence number
+at which they differ. Truncating the log there keeps all common batches, and every node finds the same position. Every
+header is verified, so any pair of differing headers proves a fork, and the earliest pair is used as the proof. If
+older headers are no longer retained, the search ends at the earliest known pair.
 """
 
 from __future__ import annotations

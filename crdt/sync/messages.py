@@ -98,7 +98,7 @@ class Snapshot(Struct, frozen=True, array_like=True):
 
 
 class Entries(Struct, frozen=True, array_like=True):
-    """SYNC_ENTRIES: entries of a log at `seq`, ascending by path when streamed. `last` ends an answer."""
+    """SYNC_ENTRIES: entries of a log at `seq`, sorted by path when streamed. `last` marks the end of a response."""
 
     swarm: Bytes16
     term: Natural

@@ -1,16 +1,19 @@
 """The requesting half of a sync session: it fetches and verifies what the peer has and this node lacks.
 
-Each row of the peer's version vector that is ahead of ours becomes a want. An answer has one of three forms:
+For each log in which the peer's version vector is ahead of ours, it sends a request called a *want*. The response has
+one of three forms:
 
 - Batches, which are applied one by one.
-- A stream of entries under a signed head. They are staged, and installed together once they match its root.
-- A head alone, whose trie is then compared with ours (`crdt.sync.repair`).
+- A stream of entries under a signed head. The entries are staged, and installed together once they match the head's
+  state root.
+- Only a head, whose trie is then compared with ours (`crdt.sync.repair`).
 
 A header that conflicts with ours starts a search for the fork (`crdt.sync.fork_search`). Staged entries outlive the
-session, so an interrupted full sync resumes.
+session, so an interrupted full sync can resume.
 
-Concurrent sessions divide the work (`crdt.sync.shares`). A session requests only logs that no other is fetching: all
-that this node has in part, and a portion of those that it lacks entirely. When they arrive, it requests more.
+Concurrent sessions divide the work (`crdt.sync.shares`). A session requests only logs that no other session is
+fetching. Of those, it requests every log that this node has in part, and a fraction of the logs that are missing
+entirely. When they arrive, it requests more.
 """
 
 from __future__ import annotations
@@ -107,14 +110,14 @@ class _Stream:
 
 
 class Puller:
-    """Fetches the data in which one peer is ahead."""
+    """Fetches the data that one peer has and this node lacks."""
 
     def __init__(self, replica: Replica, staging: Staging, shares: Shares) -> None:
         self._replica = replica
         self._staging = staging
         self._shares = shares
         self._ahead: dict[Author, VectorRow] = {}  # logs in which the peer is ahead, not requested yet
-        self.left: dict[Author, int] = {}  # those left to other sessions, with the peer's seq
+        self.left: dict[Author, int] = {}  # logs left for other sessions to fetch, with the peer's seq
         self._outgoing: deque[bytes] = deque()
         self._wanted: dict[Author, Want] = {}
         self._unanswered = 0
@@ -141,7 +144,7 @@ class Puller:
 
     @property
     def asked(self) -> bool:
-        """Whether the peer had any log that this node requested, or left to another session."""
+        """Whether this node needed any of the peer's logs, including logs left for another session to fetch."""
         return bool(self._wanted or self.left)
 
     def next_message(self) -> bytes | None:
@@ -156,7 +159,10 @@ class Puller:
     # comparing
 
     def compare(self, rows: Sequence[VectorRow]) -> None:
-        """Compare the peer's version vector with ours. Queue the fork proofs that it lacks; note the logs we lack."""
+        """Compare the peer's version vector with ours.
+
+        Record the logs that we lack, and queue fork proofs that it lacks.
+        """
         theirs = {(row.swarm, row.term): row for row in rows}
         for author, proof in self._replica.proofs.items():
             row = theirs.get(author)
@@ -221,7 +227,7 @@ class Puller:
     # answers
 
     def on_batches(self, message: Batches) -> list[SyncEvent]:
-        """Apply batches in log order, up to the first invalid one (see `failure`)."""
+        """Apply batches in log order, stopping at the first invalid one (see `failure`)."""
         self._answered(message.answered)
         events: list[SyncEvent] = []
         for batch in message.batches:
@@ -268,7 +274,7 @@ class Puller:
         return self._repair(signed, ({} if log is None else log.entries) | staged, trie)
 
     def on_entries(self, message: Entries) -> list[SyncEvent]:
-        """Handle entries of a stream, or those that a repair requested."""
+        """Handle entries that are part of a stream or that a repair requested."""
         repair = self._repairs.get(message.author)
         if repair is not None:
             self._staging.add(message.author, repair.on_entries(message), self._replica.limits)
@@ -294,7 +300,7 @@ class Puller:
         return self._advance(message.author)
 
     def on_header(self, message: HeaderReply) -> list[SyncEvent]:
-        """Handle a header: a conflicting one sent instead of batches, or a step of the fork search."""
+        """Handle a header: either a conflicting header sent instead of batches, or a reply in a fork search."""
         signed = None if message.head is None else self._replica.verify_head(message.head)
         if signed is not None and (signed.author != message.author or signed.header.seq != message.seq):
             raise ProtocolViolation("received the header of a different batch than the one specified")

@@ -20,7 +20,7 @@ from wire.errors import Offence, ProtocolViolation
 
 
 class Repair:
-    """Repairs a state towards one target, with one request in flight at a time."""
+    """Repairs a log's local state to match a signed target state, with one request in flight at a time."""
 
     def __init__(self, target: SignedHeader, base: dict[bytes, bytes], trie: Trie, limits: Limits) -> None:
         self.target = target
@@ -45,7 +45,7 @@ class Repair:
         self._unseen = {} if root == self._trie.root else {(): root}
 
     def retarget(self, target: SignedHeader) -> None:
-        """Switch to a newer head of the peer's log. Entries that were fetched already are kept."""
+        """Switch to a newer head of the peer's log, keeping the entries that were already fetched."""
         self.target = target
         self._start()
 

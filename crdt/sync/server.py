@@ -1,10 +1,12 @@
-"""The answering half of a sync session: it sends batches if they are still retained, else the state itself.
+"""The responding half of a sync session: it sends batches if they are still retained, and otherwise the log's state.
 
-Wants are answered in order, within the credit that the peer granted. So a slow reader costs no memory beyond its list
-of wants. Batches are preferred unless they are much larger than the state. A state is streamed from a pinned copy of
-the entries, so it stays consistent while the log grows. Tree requests are answered from the live trie. If the log has
-grown, the answer is its new head. A log that keeps growing is served from the copy pinned with its last announced
-head.
+Wants are answered in order, within the flow-control credit that the peer granted, so a slow reader costs no memory
+beyond its list of wants. Batches are preferred unless they are much larger than the state. A state is streamed from a
+pinned copy of the entries, so it stays consistent while the log grows.
+
+Tree requests are answered from the live trie. If the log has grown since the peer's request, the response is the new
+head. If the log keeps growing, the server falls back to the copy that it pinned when it last announced the head, so
+that the repair can finish.
 """
 
 from __future__ import annotations
@@ -82,7 +84,10 @@ class Server:
         self._credit = CREDIT
 
     def want(self, wants: Sequence[Want]) -> None:
-        """Queue wants. A repeated want gets an empty answer. Raises ProtocolViolation if there are too many."""
+        """Queue wants.
+
+        A repeated want gets an empty response. Raises ProtocolViolation if there are too many wants.
+        """
         self._heard += len(wants)
         if self._heard > MAX_WANTS:
             raise ProtocolViolation(
@@ -133,7 +138,10 @@ class Server:
     # wants
 
     def _answer_wants(self) -> None:
-        """Answer as many wants as fit into one message of batches. A want that batches cannot answer goes alone."""
+        """Answer as many wants as fit into one SYNC_BATCHES message.
+
+        A want that requires a header or a snapshot is answered in a separate message.
+        """
         batches: list[bytes] = []
         size, answered, self._again = 0, self._again, 0
         while self._wants and size < DATA_BYTES:
@@ -232,7 +240,10 @@ class Server:
             del self._pinned[next(iter(self._pinned))]
 
     def _whole_log(self, author: Author) -> OwnerLog | None:
-        """Return a log that can be served. An empty or stranded log has no signed root, and yields None."""
+        """Return `author`'s log if it can be served, or None.
+
+        An empty or stranded log has no signed state root to serve.
+        """
         log = self._replica.logs.get(author)
         return None if log is None or log.head is None or log.stranded else log
 
@@ -242,7 +253,10 @@ class Server:
 
 
 def _take(log: OwnerLog, first: int, room: int) -> tuple[list[bytes], bool]:
-    """Return the batches from `first` on that fit into `room` bytes (at least one), and whether none is left."""
+    """Return the batches from `first` on that fit into `room` bytes, and whether they reach the end of the log.
+
+    An oversized first batch is still returned.
+    """
     taken: list[bytes] = []
     for batch in log.batches_from(first):
         if taken and room < len(batch):

@@ -104,12 +104,12 @@ class SyncSession:
 
     @property
     def failure(self) -> RemoteError | None:
-        """The error that ended this session, if valid data preceded it in the same message."""
+        """The error that ended this session, if it was deferred because its message also had valid data."""
         return self._puller.failure
 
     @property
     def left(self) -> Mapping[Author, int]:
-        """The logs left to other sessions, with the peer's seq for each."""
+        """The logs that were skipped because other sessions are fetching them, with the peer's seq for each."""
         return self._puller.left
 
     def end(self) -> None:
@@ -141,12 +141,12 @@ class SyncSession:
         message = cbor.decode_as(payload, STRUCTS[kind], REGISTRY[kind].limit)
         if isinstance(message, Hello):
             self._on_hello(message)
-        elif self._peer_nonce:  # else it belongs to a session that was started over
+        elif self._peer_nonce:  # without the peer's HELLO, the message belongs to a session that was restarted
             return self._on_message(message)
         return []
 
     def _hello(self) -> bytes:
-        """Build our HELLO. If it answers the peer's HELLO, it omits the live logs whose rows match the peer's."""
+        """Build our HELLO. A reply to the peer's HELLO omits the live logs that are identical on both sides."""
         rows = self._replica.rows()
         if self._told:
             rows = [row for row in rows if row.flag is not Flag.LIVE or row[:5] not in self._told]

@@ -1,11 +1,11 @@
-"""Divides the missing logs among a node's sync sessions, and tracks their joint progress.
+"""Divides the missing logs among a node's sync sessions, and tracks their combined progress.
 
-Different peers send different logs, and none is sent twice. A session claims the logs that it requests until it ends.
-It skips the logs that another session has claimed (`SyncSession.left`). If that other session breaks off, its logs
-must be requested again.
+Different peers send different logs, and no log is sent twice. A session claims each log that it requests, and keeps
+the claim until it ends. It skips the logs that another session has claimed (`SyncSession.left`). If that other
+session is interrupted, its logs must be requested again.
 
-Progress is counted in batches, up to each log's length when it was first found missing. Later writes do not reduce
-it.
+Progress is counted in batches, up to the length that each log had when it was first found to be missing. Later writes
+therefore do not make the progress go backwards.
 """
 
 from __future__ import annotations
@@ -29,9 +29,10 @@ def portion(logs: Sequence[T]) -> Sequence[T]:
 
 @dataclass(slots=True)
 class _Goal:
-    """The range of batches that a log lacks: after `begun`, up to `seq`.
+    """The range of batches that a log is missing: after `begun`, up to `seq`.
 
-    If the log arrives as a snapshot, `staged` is the received fraction of its entries times the length of the range.
+    If the log arrives as a snapshot, `staged` estimates the progress in batches from the fraction of entries
+    received.
     """
 
     begun: int
@@ -40,7 +41,7 @@ class _Goal:
 
 
 class Shares:
-    """The logs that are being fetched, and the session that fetches each."""
+    """Tracks which session is fetching each log, and the overall progress."""
 
     def __init__(self) -> None:
         self._claims: dict[Author, object] = {}
@@ -74,7 +75,7 @@ class Shares:
             goal.staged = max(goal.staged, (goal.seq - goal.begun) * entries // expected)
 
     def progress(self, replica: Replica) -> tuple[int, int]:
-        """Return (batches received, batches that were missing). Their ratio never falls."""
+        """Return (batches received, batches that were missing). The ratio never decreases between calls."""
         received = expected = 0
         for author, goal in self._goals.items():
             log = replica.logs.get(author)

@@ -31,7 +31,7 @@ class _Staged:
 
 
 class Staging:
-    """Partial states by author, as entries by path."""
+    """Holds the partially received state of each log, as entries keyed by path."""
 
     def __init__(self) -> None:
         self._staged: dict[Author, _Staged] = {}
@@ -46,19 +46,20 @@ class Staging:
         return staged.entries if staged else {}
 
     def begin(self, author: Author, stream: object) -> None:
-        """Record that `stream` will supply a log from its first entry on."""
+        """Record that `stream` will supply a log starting from its first entry."""
         if author not in self._staged:
             self._keep(author, _Staged(stream))
 
     def whole(self, author: Author, stream: object) -> bool:
-        """Whether `stream` supplied all staged entries of a log, from the first one on."""
+        """Whether all staged entries of a log came from `stream`, starting with the log's first entry."""
         staged = self._staged.get(author)
         return staged is not None and staged.stream is stream
 
     def add(self, author: Author, entries: Mapping[bytes, bytes], limits: Limits, stream: object = None) -> None:
-        """Stage the next entries of `stream` in order. Without a stream, stage entries that a repair fetched.
+        """Stage the next entries of `stream`, or entries that a repair fetched if `stream` is None.
 
-        A log that then exceeds its owner's quota is dropped, since it holds entries that have been deleted.
+        If the staged log then exceeds its owner's quota, it is discarded, because it must include entries that the
+        owner has since deleted.
         """
         staged = self._staged.pop(author, None) or _Staged()
         if staged.stream is not stream:

@@ -75,9 +75,9 @@ class CausalContext:
 
 
 def _compact(vector: VersionVector, dots: Iterable[ActorDot]) -> CausalContext:
-    """Return the compact context of `vector` and `dots`: dots without a gap before them join the vector."""
+    """Return the compact context of `vector` and `dots`, by moving contiguous dots into the version vector."""
     counters, cloud = dict(vector.counters), []
-    for dot in sorted(dots):  # ascending, so that a run of dots behind a closing gap follows in the same pass
+    for dot in sorted(dots):  # ascending, so that filling a gap also moves the dots after it in the same pass
         seen = counters.get(dot.actor, 0)
         if dot.counter == seen + 1:
             counters[dot.actor] = dot.counter

@@ -3,8 +3,8 @@
     value   = CBOR [kind, part…]         deterministic, at most MAX_STATE bytes
     rows    = [[key, …], …]              strictly ascending by key
 
-The kind comes first, so a set is never read as a map. The same annotated types validate a caller's input and a peer's
-message: `fit` raises UsageError for the first, and `shape` raises DecodeError for the second.
+The kind comes first, so a set is never decoded as a map. The same annotated types validate local input and messages
+from peers: `fit` raises UsageError for invalid local input, and `shape` raises DecodeError for an invalid message.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def seal(kind: Kind, *parts: object) -> bytes:
 
 
 def unseal(kind: Kind, raw: bytes, parts: int) -> list[Any]:
-    """Decode a value of `kind`, and return its parts, whose number must be `parts`. Raises DecodeError."""
+    """Decode a value of `kind` and return its parts. Raises DecodeError unless it has exactly `parts` parts."""
     value = cbor.decode(raw, MAX_STATE, MAX_STATE)
     if not isinstance(value, list) or len(value) != 1 + parts or shape(value[0], int) != kind:
         raise DecodeError(f"expected a {kind.name} with {parts} parts")
@@ -80,7 +80,7 @@ def fit(value: object, form: Any) -> None:
 
 
 def check_ascending(keys: Sequence[Any]) -> None:
-    """Raises DecodeError unless `keys` are strictly ascending: sorted, none twice."""
+    """Raises DecodeError unless `keys` are sorted and unique."""
     if any(one >= other for one, other in pairwise(keys)):
         raise DecodeError("replicated value has unsorted or duplicate rows")
 

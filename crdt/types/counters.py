@@ -31,7 +31,7 @@ Amount = Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
 
 @dataclass(frozen=True, slots=True)
 class GCounter:
-    """A number that only grows. The totals form the same lattice as a version vector, and are kept as one."""
+    """A grow-only counter. The per-actor totals merge like a version vector, so they are stored as one."""
 
     totals: VersionVector = field(default_factory=VersionVector)
 
@@ -64,7 +64,7 @@ class GCounter:
 
 @dataclass(frozen=True, slots=True)
 class PNCounter:
-    """A number that goes up and down: all increments minus all decrements."""
+    """A counter that supports increments and decrements, stored as a pair of grow-only counters."""
 
     up: GCounter = field(default_factory=GCounter)
     down: GCounter = field(default_factory=GCounter)

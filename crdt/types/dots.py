@@ -1,8 +1,8 @@
 """Dots: the unique IDs of changes.
 
-An *actor* is a writer with its own counter. It numbers its changes 1, 2, 3, …, so (actor, counter) identifies one
-change in the whole federation forever. Two writers must never share an actor, and an actor that lost its state must
-return as a new one. So a swarm in one term is a valid actor, but a swarm is not.
+An *actor* is a writer with its own counter. It numbers its changes 1, 2, 3, …, so (actor, counter) permanently
+identifies one change in the whole federation. Two writers must never share an actor, and a writer that lost its state
+must use a new actor. For this reason an actor can be a swarm in one term, but not a swarm across terms.
 
 `crdt.ops.Dot` identifies an op within one swarm's logs, where the actor is implied. `ActorDot` includes the actor.
 """

@@ -66,7 +66,10 @@ class ORMap(Causal[DotMap[Field, DotStore]]):
         return type_(type_.parse_store([]) if inner is None else inner, self.context)
 
     def update(self, key: bytes, type_: type[CausalT], change: Callable[[CausalT], CausalT]) -> ORMap:
-        """Return the delta that applies `change` at `key`. `change` returns a delta of the value there."""
+        """Return the delta that applies `change` at `key`.
+
+        `change` takes the current value and returns a delta of it.
+        """
         view = self.at(key, type_)
         delta = change(view)
         # A nested state's full context would mark every dot in this map as seen, and so remove its other fields.

@@ -35,7 +35,7 @@ class ORSet(Causal[DotMap[bytes, DotSet]]):
         return sorted(self.store.entries)
 
     def add(self, actor: Actor, element: bytes) -> ORSet:
-        """Return the delta that adds `element` under a new dot, which replaces the observed ones."""
+        """Return the delta that adds `element` with a new dot, replacing the element's existing dots."""
         fit(element, Value)
         dot = self.context.next_dot(actor)
         return self._delta(DotMap({element: DotSet(frozenset({dot}))}), [dot, *self._observed(element).dots()])

@@ -25,7 +25,7 @@ from crdt.types.stores import Causal, DotFun
 
 
 class Write(NamedTuple):
-    """A value with the stamp that it was written under."""
+    """A register value with the term and timestamp of its write."""
 
     term: Natural
     hlc: Natural
@@ -47,7 +47,7 @@ class LWWRegister(Causal[DotFun[Write]]):
         return None if found is None else found[1]
 
     def write(self, actor: Actor, value: bytes, *, term: int, hlc: int) -> LWWRegister:
-        """Return the delta that writes `value` under (term, hlc). The write with the greatest stamp wins."""
+        """Return the delta that writes `value` with the stamp (term, hlc). The write with the greatest stamp wins."""
         write = Write(term, hlc, value)
         fit(write, Write)
         dot = self.context.next_dot(actor)
@@ -72,11 +72,11 @@ class MVRegister(Causal[DotFun[bytes]]):
 
     @property
     def values(self) -> list[bytes]:
-        """The current values, ascending: several after concurrent writes, none before the first write."""
+        """The current values, sorted. There are several after concurrent writes, and none before the first write."""
         return sorted(dict.fromkeys(self.store.values.values()))
 
     def write(self, actor: Actor, value: bytes) -> MVRegister:
-        """Return the delta that replaces all observed values by `value`."""
+        """Return the delta that replaces all observed values with `value`."""
         fit(value, Value)
         dot = self.context.next_dot(actor)
         return self._delta(DotFun({dot: value}), [dot, *self.store.dots()])

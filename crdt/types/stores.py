@@ -31,7 +31,7 @@ from wire.errors import DecodeError
 
 
 class DotStore(ABC):
-    """A container of live dots. All of them are in the context that it is used with."""
+    """A container of live dots. Every dot in a store is also in the causal context that accompanies the store."""
 
     __slots__ = ()
 
@@ -45,7 +45,7 @@ class DotStore(ABC):
 
     @abstractmethod
     def join(self, seen: CausalContext, other: Self, other_seen: CausalContext) -> Self:
-        """Merge this store, under the context `seen`, with `other`, under `other_seen`."""
+        """Merge this store with `other`. `seen` and `other_seen` are the causal contexts of the two stores."""
 
 
 class Ordered(Protocol):
@@ -92,8 +92,8 @@ class DotSet(DotStore):
 class DotFun(DotStore, Generic[V]):
     """A dot store that maps each dot to a value.
 
-    A dot identifies one change, so both sides hold the same value for it. If a faulty actor gives one dot two values,
-    the greater one wins, and the copies still converge.
+    A dot identifies one change, so all replicas normally have the same value for it. If a faulty actor gives one dot
+    two values, the greater value wins, and the replicas still converge.
     """
 
     values: Mapping[ActorDot, V] = field(default_factory=dict)
@@ -196,5 +196,5 @@ class Causal(ABC, Generic[StoreT]):
         """Build a store from decoded CBOR rows. Raises DecodeError."""
 
     def _delta(self, store: StoreT, dots: Iterable[ActorDot]) -> Self:
-        """Return a delta that adds `store` and removes those of `dots` that are not in it."""
+        """Return a delta that adds the contents of `store`, and removes each of `dots` that is not in `store`."""
         return type(self)(store, CausalContext.of(dots))

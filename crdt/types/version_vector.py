@@ -1,7 +1,7 @@
-"""Version vectors: per actor, how many of its changes were seen.
+"""Version vectors, which record how many of each actor's changes a replica has seen.
 
-A row (actor, n) says "changes 1 … n of this actor", none missing: a causal history in one number per actor. Vectors
-are ordered by inclusion, which is a partial order; its least upper bound takes the larger number in every row.
+A row (actor, n) means that the actor's changes 1 to n have all been seen, so a causal history takes one number per
+actor. Vectors are partially ordered by inclusion. Their least upper bound takes the larger number in every row.
 
     encoding = CBOR [1, [[actor, counter], …]]      rows ascending by actor, no zeros
 """
@@ -36,7 +36,7 @@ _RELATIONS = {
 
 @dataclass(frozen=True, slots=True)
 class VersionVector:
-    """An immutable vector; `counters` holds no zeros, so that equal histories are equal values."""
+    """An immutable version vector. `counters` contains no zeros, so that equal histories compare equal."""
 
     counters: Mapping[Actor, int] = field(default_factory=dict)
 
