@@ -1,7 +1,7 @@
-"""Deterministic CBOR: one encoding per value, strictly checked on the way in.
+"""Deterministic CBOR: each value has one encoding, which is strictly enforced when decoding.
 
 Everything hashed or signed uses the core deterministic encoding of RFC 8949 §4.2.1, without floats or tags. Decoding
-refuses anything else: indefinite lengths, duplicate or unsorted keys, overlong integers, tags, floats and trailing
+rejects anything else: indefinite lengths, duplicate or unsorted keys, overlong integers, tags, floats and trailing
 bytes. So a value has exactly one encoding, and no peer can give it a second hash.
 
 Size, nesting and the number of items are checked before any value is built (`wire.scan`). Typed messages are msgspec
@@ -51,10 +51,11 @@ REFUSED_TAGS: dict[int, Any] = dict.fromkeys(_KNOWN_TAGS, _no_tag)
 
 
 def encode(value: object) -> bytes:
-    """Encode `value` as deterministic CBOR. It may hold 64-bit ints, bytes, str, bool, None, lists, tuples, dicts.
+    """Encode `value` as deterministic CBOR. It may contain 64-bit ints, bytes, str, bool, None, lists, tuples, dicts.
 
     Raises:
-        AssertionError: it holds a float or another type. That is a bug, since only our own values are encoded.
+        AssertionError: `value` contains a float or another unsupported type. This is a bug, since only our own values
+        are encoded.
     """
     assert _are_plain((value,)), (
         "only 64-bit ints, bytes, str, bool, None, lists and dicts with str keys can be encoded"
@@ -133,9 +134,10 @@ def _immutable(kind: inspect.Type) -> bool:
 
 @cache
 def most_items(kind: type[msgspec.Struct]) -> int:
-    """Return the most items that a message of class `kind` can have, with room for fields that later versions append.
+    """Return the maximum number of CBOR items in a message of class `kind`.
 
-    A field without its own bound is limited only by the size of the message.
+    This includes room for fields that later versions may append. A field without its own bound is limited only by the
+    size of the message.
     """
     return _most(inspect.type_info(kind))
 

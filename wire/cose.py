@@ -36,7 +36,7 @@ _HEADERS = 1024  # cached protected headers: each key signs a few kinds of state
 
 @dataclass(frozen=True, slots=True)
 class Envelope:
-    """A parsed envelope. It is verified only after `check` has returned."""
+    """A parsed COSE_Sign1 envelope. Its signature is not verified until `check` is called."""
 
     raw: bytes
     content_type: str
@@ -90,7 +90,7 @@ def check_signature(
     federation: bytes,
     verify: keys.Verify = keys.verify,
 ) -> None:
-    """Verify a signature without its envelope, as votes and certificates carry it. Raises BadSignature."""
+    """Verify a detached signature, as found in votes and certificates. Raises BadSignature."""
     if not verify(kid, _signed_bytes(_protected(content_type, kid), payload, federation), signature):
         raise BadSignature(f"bad signature on {content_type} for this federation")
 
@@ -133,7 +133,10 @@ def _no_tag(*_args: object) -> NoReturn:
 
 
 def _read_protected(protected: bytes) -> tuple[str, PublicKey]:
-    """Return (content type, kid) of a protected header. Its keys are integers, so `wire.cbor` cannot decode it."""
+    """Return (content type, kid) from a protected header.
+
+    `wire.cbor` cannot decode it, because it has integer keys.
+    """
     if len(protected) > 256:
         raise DecodeError("protected header over 256 bytes", Offence.OVERSIZE)
     try:

@@ -1,4 +1,4 @@
-"""The body of DELTA: the new chunks of a directory, each compressed against the bytes that it replaces."""
+"""The body of a DELTA message: a directory's new chunks, each compressed against the data that it replaces."""
 
 from __future__ import annotations
 
@@ -37,7 +37,10 @@ class DeltaPart(Struct, frozen=True, array_like=True):
 
 
 class Delta(Struct, frozen=True, array_like=True):
-    """The response to a request for a root. Each part is the root or a chunk referenced by an earlier part."""
+    """The response to a request for a directory's root chunk.
+
+    Each part is either the root chunk or a chunk that an earlier part references.
+    """
 
     root: Hash
     bases: Annotated[tuple[Hash, ...], Meta(max_length=MAX_BASES)]  # the directories that the slices belong to

@@ -1,9 +1,9 @@
-"""The error hierarchy. The class says who is at fault.
+"""The error hierarchy. An error's class indicates who is at fault.
 
-A `RemoteError` blames a peer. The pure cores raise it freely and stay unchanged, and one place in the node turns it
-into a penalty and a trace. A `ConfigError`, `UsageError` or `Unavailable` is addressed to the user. A `StoreError`
-stops the node, since wrong data is worse than downtime. A broken internal invariant is an `AssertionError` and is
-never caught. The classes that users' programs also catch come from `zenmesh.errors`.
+A `RemoteError` blames a peer. The pure state machines raise it without changing their state, and one place in the
+node turns it into a penalty and a trace record. A `ConfigError`, `UsageError` or `Unavailable` is addressed to the
+user. A `StoreError` stops the node, since wrong data is worse than downtime. A violated internal invariant raises
+`AssertionError`, which is never caught. The classes that users' programs also catch are defined in `zenmesh.errors`.
 """
 
 from __future__ import annotations
@@ -108,9 +108,10 @@ class ProtocolViolation(RemoteError):
 
 
 class Stale(RemoteError):
-    """The input is outdated, or refers to something that is not known here yet.
+    """The input is outdated, or refers to something that this node does not know yet.
 
-    Honest peers send such input when they retry until they see the outcome, or when they are ahead.
+    Honest peers send such input too, for example when they retry a request that has already taken effect, or when
+    their chain is ahead of ours.
     """
 
     offence = Offence.REPLAY

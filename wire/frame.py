@@ -43,7 +43,10 @@ def pack_message(code: int, payload: bytes) -> bytes:
 
 @lru_cache(maxsize=4096)
 def _prefix(code: int, size: int) -> bytes:
-    """Return the prefix for a payload of `size` bytes. It is cached: most messages are small and of few types."""
+    """Return the message prefix for a type `code` and a payload of `size` bytes.
+
+    It is cached, because the same few combinations of type and size recur.
+    """
     return _PAIR + cbor.head(0, code) + cbor.head(2, size)
 
 
@@ -63,7 +66,10 @@ def unpack_message(message: bytes, limit: int = MAX_BODY) -> tuple[int, bytes]:
 
 
 def code_of(message: bytes) -> int:
-    """Return a message's type code without validation. A malformed message yields any byte, or -1 if too short."""
+    """Return a message's type code without validating the message.
+
+    For a malformed message, the result is arbitrary, or -1 if the message is too short.
+    """
     at = 2 if message[1:2] == b"\x18" else 1
     return message[at] if len(message) > at else -1
 
@@ -101,7 +107,7 @@ def encode_frame(messages: Sequence[bytes], *, compress: bool = True) -> bytes:
 
 
 def body_size(prefix: bytes, limit: int = MAX_BODY) -> int:
-    """Return the size in a frame's 4-byte prefix. A bad size raises DecodeError before anything is allocated."""
+    """Decode a frame's 4-byte length prefix. An invalid size raises DecodeError before anything is allocated."""
     size = int.from_bytes(prefix, "big")
     if not 1 < size <= limit:
         raise DecodeError(f"invalid frame size: expected 2 to {limit} bytes, got {size}", Offence.OVERSIZE)

@@ -1,8 +1,8 @@
-"""Identifiers: fixed-size byte strings in signed data, and text for libp2p and for people.
+"""Identifiers: fixed-size byte strings in signed data, and text for libp2p and for display.
 
-A swarm's ID is derived from its root key, so nobody can claim another's; a peer ID is libp2p's own derivation from
-the node key (peer-ids spec: base58btc of the identity multihash of the protobuf-encoded Ed25519 key), computed here
-so that parsing an ID does not require libp2p.
+A swarm's ID is derived from its root key, so nobody can claim another swarm's ID. A peer ID is derived from the node
+key as libp2p specifies: base58btc of the identity multihash of the protobuf-encoded Ed25519 key. This module
+implements that derivation itself, so that parsing an ID does not require libp2p.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def sha256(*parts: bytes) -> Digest:
 
 
 def tagged_hash(tag: str, *parts: bytes) -> Digest:
-    """Return the SHA-256 of `tag` ‖ 0x00 ‖ parts. The tag keeps the hashes of different kinds of data apart."""
+    """Return the SHA-256 of `tag` ‖ 0x00 ‖ parts. The tag provides domain separation between kinds of data."""
     return sha256(tag.encode(), b"\0", *parts)
 
 

@@ -1,7 +1,7 @@
-"""Ed25519 signing and verification with libsodium (PyNaCl). All of zenmesh uses this one verifier.
+"""Ed25519 signing and verification (RFC 8032) with libsodium, through PyNaCl.
 
-Implementations differ on edge-case signatures, and a federation splits if two members disagree on one signature.
-So no other code in zenmesh verifies signatures (RFC 8032; libsodium refuses small-order keys and non-canonical S).
+Ed25519 implementations differ on edge-case signatures, and a federation splits if two members disagree about a
+signature. So all of zenmesh uses this one verifier. libsodium rejects small-order keys and a non-canonical S.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Verify = Callable[[bytes, bytes, bytes], bool]  # (public key, message, signatur
 
 
 class SigningKey:
-    """A private key. Its `repr` shows the public half only."""
+    """An Ed25519 private key. Its `repr` shows only the public key."""
 
     __slots__ = ("_key", "public")
 

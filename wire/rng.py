@@ -1,8 +1,8 @@
 """Seeded random numbers, which can be split into independent named streams.
 
-`rng.split("probe")` depends only on the seed and the path of names, never on how much was drawn elsewhere. So
-removing one consumer does not change the numbers that the others get. Minimizing a failing run depends on that. This
-is the only pure module that uses `random`.
+`rng.split("probe")` depends only on the seed and the path of names, never on how many numbers were drawn from other
+streams. So removing one consumer does not change the numbers that the other consumers get, which is required for
+minimizing a failing run. This is the only pure module that uses `random`.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ class Rng:
         return items[self._random.randrange(len(items))]
 
     def sample(self, items: Sequence[T], count: int) -> list[T]:
-        """Return `count` of `items`, without replacement and in random order; all of them if there are fewer."""
+        """Return `count` random elements of `items` without replacement. If there are fewer, shuffle them all."""
         return self._random.sample(items, min(count, len(items)))
 
     def shuffled(self, items: Sequence[T]) -> list[T]:

@@ -1,9 +1,9 @@
 """Validates encoded CBOR before any value is built.
 
-A few bytes can claim millions of items. Compressed, they cost the sender nothing, while every built value costs time
-and memory here. So the heads are read first. They give the number of items and the nesting depth, and show whether
-the encoding is deterministic (RFC 8949 §4.2.1). Content is skipped, so large byte strings cost nothing. The decoder
-checks that text is UTF-8.
+A small compressed message can contain millions of CBOR items. That costs the sender almost nothing, but building each
+value costs the receiver time and memory. So the item heads are scanned first. They give the number of items and the
+nesting depth, and show whether the encoding is deterministic (RFC 8949 §4.2.1). The content of strings is skipped, so
+large byte strings cost nothing to scan. The decoder later checks that text is UTF-8.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _LEAST_HEADS = {lead: bytes([lead]) + _LEAST[width].to_bytes(width, "big") for l
 
 
 def _stride(lead: int) -> int:
-    """Return the size of an item whose first byte is `lead`; 0 if that byte alone does not give it."""
+    """Return the size of an item whose first byte is `lead`, or 0 if the size depends on later bytes."""
     major, value = lead >> 5, lead & 31
     if major in (_BYTES, _TEXT):
         return 1 + value if value < _SHORT else 0
@@ -118,7 +118,7 @@ class _Scanner:
             else:
                 size, start = self._argument(size, at)
                 end = start + size
-            key = data[at:end]  # by their encoding, so the shorter comes first
+            key = data[at:end]  # keys are compared in encoded form, so shorter ones sort first
             if key <= last:
                 raise DecodeError("CBOR not in deterministic form: keys of a map out of order or twice")
             last = key

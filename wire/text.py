@@ -1,8 +1,9 @@
 """Makes untrusted text safe for a terminal or log, and decodes text files that users saved.
 
 Names, reasons and values come from other swarms, non-members and files. Control characters in them could forge lines
-and move the cursor. Direction marks could reverse a sentence. A lone surrogate (`"\\ud800"` in JSON, left when a
-program cuts a text) cannot be written at all. Printable characters stay, and the rest is visibly replaced.
+and move the cursor. Direction marks could reverse a sentence. A lone surrogate (`"\\ud800"` in JSON, which a program
+can produce by truncating a string) cannot be written at all. Printable characters are kept, and all others are
+visibly replaced.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ _MARKS = {codecs.BOM_UTF8: "utf-8-sig", codecs.BOM_UTF16_LE: "utf-16", codecs.BO
 
 
 def escape(character: str) -> str:
-    """Return a character's JSON escape, such as `\\u009b`. One above 16 bits becomes a surrogate pair."""
+    """Return a character's JSON escape, such as `\\u009b`. A character above U+FFFF becomes a surrogate pair."""
     return json.dumps(character)[1:-1]
 
 

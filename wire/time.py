@@ -1,8 +1,8 @@
-"""Time as values: instants for durations and timers, the hybrid logical clock for ordering writes.
+"""Types for time: instants for durations and timers, and a hybrid logical clock (HLC) for ordering writes.
 
-`Instant` is monotonic (CLOCK_BOOTTIME) and means nothing on another machine. An `Hlc` stamp packs 48 bits of wall
-milliseconds and a 16-bit counter into one integer, so that stamps compare as integers (Kulkarni et al., "Logical
-Physical Clocks", 2014). Wall time only ever arrives as an argument.
+`Instant` is monotonic (CLOCK_BOOTTIME) and is meaningless on another machine. An `Hlc` stamp packs 48 bits of
+wall-clock milliseconds and a 16-bit counter into one integer, so that stamps compare as integers (Kulkarni et al.,
+"Logical Physical Clocks", 2014). This module never reads a clock: wall time is always passed as an argument.
 """
 
 from __future__ import annotations
@@ -53,5 +53,8 @@ class HlcClock:
         return Hlc(self._last)
 
     def observe(self, stamp: int) -> None:
-        """Make all later stamps larger than `stamp`. The caller must refuse stamps from the future first."""
+        """Ensure that all later stamps are larger than `stamp`.
+
+        The caller must first reject stamps from the future.
+        """
         self._last = max(self._last, stamp)

@@ -154,7 +154,7 @@ class ContentType(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Spec:
-    """One row of the registry: the allowed channels, the largest payload in bytes, and who authenticates it."""
+    """One row of the registry: a message type's allowed channels, payload size limit in bytes, and signer."""
 
     channels: tuple[Channel, ...]
     limit: int
