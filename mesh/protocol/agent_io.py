@@ -84,7 +84,7 @@ class Pool:
     runs_code: bool = False  # the agent executes code sent by the borrower
     environment: tuple[str, ...] = ()  # names of the node's environment variables to pass to the agent
     readable: tuple[str, ...] = ()  # paths that are readable in the sandbox
-    preset: str = ""  # the name of a known coding agent; runs and conversations move to the same preset only
+    preset: str = ""  # the name of a known coding agent; runs and conversations can only migrate within a preset
     closed: bool = False  # the sandbox exposes none of the lender's files and has no network
     knows: str = ""  # a project of the lender; the agent gets a read-only copy
     # Swarms that work may migrate to; None means any, or none if `knows` is set.
@@ -131,22 +131,28 @@ class Pool:
 
     @property
     def confined(self) -> bool:
-        """Return True if the pool's agents must run in the closed sandbox."""
+        """Whether the pool's agents must run in the closed sandbox."""
         return self.closed or self.runs_code or self.mode is Mode.ACP
 
     @property
     def coding_agent(self) -> str:
-        """The name of the program that can read this pool's histories, or "" if it is not a coding agent."""
+        """The name of the pool's coding agent, or "" if it has none.
+
+        Only the same agent can read the pool's histories.
+        """
         return (self.preset or "acp") if self.mode is Mode.ACP else ""
 
     @property
     def runs_commands(self) -> bool:
-        """Return True if borrowers can already run any command here, so setup and check commands add no risk."""
+        """Whether borrowers can already run arbitrary commands in this pool, so that setup and checks add no risk."""
         shell = self.mode is Mode.ONCE and len(self.command) == 1 and self.command[0].rpartition("/")[2] in _SHELLS
         return self.mode is Mode.ACP or self.runs_code or (self.closed and shell)
 
     def start_ref(self, branch: str) -> str:
-        """Return the git ref of the base `branch`. With `follow`, this is a private ref instead of the branch."""
+        """Return the git ref from which agents start for the base `branch`.
+
+        With `follow`, this is a private ref for the fetched commit, rather than the local branch.
+        """
         return f"refs/zenmesh/follow/{branch}" if self.follow and branch else branch
 
     def agents(self) -> tuple[str, ...]:
@@ -164,7 +170,10 @@ def models_of(pool: Pool) -> tuple[str, ...]:
 
 
 def efforts_of(pool: Pool) -> tuple[str, ...]:
-    """Return the effort levels that a borrower may choose. Empty with `Ability.EFFORT` means any supported one."""
+    """Return the effort levels that a borrower may choose.
+
+    If the list is empty and the agent has `Ability.EFFORT`, any level that the agent supports is allowed.
+    """
     if not pool.coding_agent:
         return ()
     return pool.efforts or (PRESETS[pool.preset].efforts if pool.preset in PRESETS else ())
@@ -201,7 +210,10 @@ class Project(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def has_commands(self) -> bool:
-        """False if the project only lists requirements. A pool that runs no commands ignores those."""
+        """Whether the project has anything to run in the sandbox, rather than only a list of requirements.
+
+        A pool that does not run commands ignores the requirements.
+        """
         return bool(self.setup or self.check or self.services or self.image or self.trial)
 
 
@@ -225,7 +237,7 @@ _Root = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
 
 
 class Earlier(msgspec.Struct, frozen=True, array_like=True):
-    """The outcome of one earlier task. Another agent wrote `answer` and `diff`."""
+    """The outcome of a task that this task depends on. `answer` and `diff` were written by another agent."""
 
     task: _Name
     name: _Name = ""
@@ -244,7 +256,7 @@ class After(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def size(self) -> int:
-        """Return its approximate size in bytes."""
+        """The approximate size of the earlier tasks' outcomes, in bytes."""
         return sum(len(one.answer) + len(one.diff) + 64 for one in self.earlier)
 
 
@@ -276,7 +288,7 @@ class Check(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def passed_on(self) -> str:
-        """The ID of the tree that the check passed on. Empty if it failed or the lender did not report one."""
+        """The ID of the tree on which the check passed. Empty if the check failed or the lender reported no tree."""
         return "" if self.exit_status or self.tree is None else self.tree.id
 
 
@@ -353,7 +365,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
     notes: tuple[str, ...] = ()  # notes on what the change omits, and on what exists only in commits
     missing: str = ""  # a note listing the files that a truncated `diff` omits
     added_tests: tuple[str, ...] = ()  # the files in `tests` that only add new tests
-    unchecked: str = ""  # how it differs from the checked files; earlier versions had this in `notes`
+    unchecked: str = ""  # how the change differs from the checked files; older versions put this in `notes`
 
 
 class SteeringMessage(msgspec.Struct, frozen=True, array_like=True):
@@ -366,7 +378,7 @@ class SteeringMessage(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Reply(msgspec.Struct, frozen=True, array_like=True):
-    """The borrower's reply to the question or plan `id`. A reply to one that is not open is ignored."""
+    """The borrower's reply to the question or plan `id`. It is ignored if that question or plan is no longer open."""
 
     id: Name
     answers: tuple[tuple[str, tuple[str, ...]], ...] = ()  # by field name: option labels or free text
@@ -402,7 +414,7 @@ class ReportAgents(msgspec.Struct, frozen=True, kw_only=True):
 class ExpectRun(msgspec.Struct, frozen=True, kw_only=True):
     """Pre-start a coding agent's processes while the run's files are being transferred. There is no response.
 
-    This is followed by `RunTask`, or by another `ExpectRun` with `comes` set to False.
+    It is followed by `RunTask`, or is cancelled by another `ExpectRun` with `comes` set to False.
     """
 
     agent: str
@@ -415,7 +427,7 @@ class ExpectRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StartStandby(msgspec.Struct, frozen=True, kw_only=True):
-    """Keep one of a pool's processes ready for `warm_s`, because a task is expected. There is no response."""
+    """Keep one of a pool's processes ready for `warm_s` seconds, because a task is expected. There is no response."""
 
     type: str
 
@@ -432,7 +444,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
     want_files: bool = False  # return the files that the agent creates to the borrower
     epoch: int = 1  # the agent's ownership epoch
     duration_s: int = 2 * 3600  # the run is stopped after this time
-    checkpoint: bytes | None = None  # the root of a move's copy, not the saved work of `TaskOrder.checkpoint`
+    checkpoint: bytes | None = None  # the root of a migrated run's copy; unrelated to `TaskOrder.checkpoint`
     borrower: str = ""  # the borrower's swarm ID, in hex
     raw: bool = False  # the input is exact bytes
     input_files: bytes | None = None  # root of a directory whose file `input` replaces `input`; also after a move
@@ -470,7 +482,7 @@ class RunTask(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def owner(self) -> str:
-        """The owner label on all data that the runtime keeps for this run. `DeleteKept` matches on it."""
+        """The label on all data that the runtime stores for this run. `DeleteKept` selects data by this label."""
         return owner_of(self.borrower, self.conversation, self.task)
 
 
@@ -488,7 +500,10 @@ class DeleteKept(msgspec.Struct, frozen=True, kw_only=True):
     runs: tuple[str, ...] = ()  # all runs whose end the node has not stored yet
 
     def covers(self, owner: str) -> bool:
-        """Return True if this `RunTask.owner`'s data must be deleted. An owner with no conversation matches any."""
+        """Whether this order deletes the data labelled `owner` (see `RunTask.owner`).
+
+        A label that specifies only a borrower matches every order for that borrower.
+        """
         borrower, _, conversation = owner.partition("/")
         named = self.conversations is None or not conversation or conversation in self.conversations
         return borrower == self.borrower and named
@@ -514,7 +529,7 @@ class AllowWarm(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LimitRun(msgspec.Struct, frozen=True, kw_only=True):
-    """Update a run's shared quota and its `max_tokens`, which includes the tokens already spent."""
+    """Update a run's limits. `max_tokens` is a total that includes the tokens already spent."""
 
     run: str
     max_tokens: int | None
@@ -542,28 +557,31 @@ class FreezeRun(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ThawRun(msgspec.Struct, frozen=True, kw_only=True):
-    """Resume the frozen run here."""
+    """Resume a frozen run on this node."""
 
     run: str
 
 
 class DropRun(msgspec.Struct, frozen=True, kw_only=True):
-    """Forget the frozen run, which continues elsewhere. The agent then reports that it is free."""
+    """Discard a frozen run that has migrated to another node. Its agent then reports that it is idle."""
 
     run: str
 
 
 class Before(StrEnum):
-    """The state of an earlier grant of a once-only effect. Only an agent that polls gets the last two."""
+    """The state of an earlier grant of a once-only effect.
+
+    RUNNING and UNCONFIRMED are reported only to agents that poll (`EffectAsked.polls`).
+    """
 
     DONE = "done"
-    UNKNOWN = "unknown"  # its holder has stopped, and the grant passes to the run that asks
-    RUNNING = "running"  # its holder may still be acting: ask again
-    UNCONFIRMED = "unconfirmed"  # the same, but further waiting is unlikely to help
+    UNKNOWN = "unknown"  # the previous holder has stopped, and the grant passes to the requesting run
+    RUNNING = "running"  # the previous holder may still be performing the effect: ask again
+    UNCONFIRMED = "unconfirmed"  # like RUNNING, but further waiting is unlikely to help
 
 
 class AnswerEffect(msgspec.Struct, frozen=True, kw_only=True):
-    """Grant or refuse the once-only effect `key`. A refusal has a value of `Before`."""
+    """Grant or refuse the once-only effect `key`. `before` is the state of any earlier grant (see `Before`)."""
 
     run: str
     key: str
@@ -594,14 +612,17 @@ class CheckDependencies(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PoolsChanged(msgspec.Struct, frozen=True, kw_only=True):
-    """The new list of pools. It comes before `AgentReady` of new agents. Removed agents finish their runs."""
+    """Reports the new list of pools.
+
+    It is sent before any `AgentReady` for new agents. Agents that were removed still finish their current runs.
+    """
 
     pools: tuple[Pool, ...]
     blocked: tuple[str, ...] = ()  # as in each pool; tasks may still run when no pool is left
 
 
 class ProjectSeen(msgspec.Struct, frozen=True, kw_only=True):
-    """Reports a new commit in a pool's project. It ends in "-dirty" if agents also see uncommitted changes."""
+    """Reports a new commit in a pool's project. `commit` ends in "-dirty" if agents also see uncommitted changes."""
 
     type: str
     commit: str
@@ -614,7 +635,11 @@ class KeptDeleted(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LocalTime(msgspec.Struct, frozen=True, kw_only=True):
-    """The machine's time zone. Sent first after `ReportAgents`, before new pools, and when its offset changes."""
+    """Reports the machine's time zone.
+
+    It is the first response to `ReportAgents`. It is also sent before each new list of pools, and whenever the UTC
+    offset changes.
+    """
 
     utc_offset_s: int
     shifts: tuple[tuple[int, int], ...] = ()  # offset changes in the coming year, as in `mesh.protocol.schedule.Zone`
@@ -645,7 +670,7 @@ class AgentGone(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunProgress(msgspec.Struct, frozen=True, kw_only=True):
-    """The progress of a run, in thousandths and as the agent's own text."""
+    """Reports a run's progress in thousandths, with an optional note from the agent."""
 
     run: str
     permille: int
@@ -660,7 +685,10 @@ class RunOutput(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class BasePacked(msgspec.Struct, frozen=True, kw_only=True):
-    """The root of the lender's files that a run with `works_on` and without `files` starts from."""
+    """Reports the snapshot of the lender's repository that a run starts from.
+
+    It is sent for runs that have `works_on` set and no `files`.
+    """
 
     run: str
     root: bytes
@@ -668,7 +696,7 @@ class BasePacked(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunSaved(msgspec.Struct, frozen=True, kw_only=True):
-    """A checkpoint of a run that is still working: the roots of its changes and of its state."""
+    """Reports a checkpoint of a run in progress: the chunk store roots of its file changes and of its state."""
 
     run: str
     files: bytes | None
@@ -676,7 +704,7 @@ class RunSaved(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunUsage(msgspec.Struct, frozen=True, kw_only=True):
-    """The run's total usage since `RunTask`. The last report comes before `RunEnded` or the final `RunCopied`."""
+    """Reports the run's total usage since `RunTask`. The last report precedes `RunEnded` or the final `RunCopied`."""
 
     run: str
     input_tokens: int
@@ -720,18 +748,18 @@ class EffectAsked(msgspec.Struct, frozen=True, kw_only=True):
     run: str
     key: str
     timeout_ms: int = 0  # kill the agent if the action takes longer; 0: no limit
-    polls: bool = False  # it understands all values of `Before`
+    polls: bool = False  # the agent understands all values of `Before`
 
 
 class EffectDone(msgspec.Struct, frozen=True, kw_only=True):
-    """The agent has performed the effect."""
+    """Reports that the agent has performed the once-only effect `key`."""
 
     run: str
     key: str
 
 
 class EffectReleased(msgspec.Struct, frozen=True, kw_only=True):
-    """The agent has stopped performing the effect, and does not know whether it happened."""
+    """Reports that the agent has given up the once-only effect `key`, without knowing whether it took place."""
 
     run: str
     key: str

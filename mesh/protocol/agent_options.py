@@ -2,7 +2,8 @@
 
     task/submit ──► Task.options ──► TaskOrder.options ──► RunTask.options ──► Borrower.options, in the adapter
 
-The choices by which a node selects a lender, such as the model, are `mesh.protocol.work.messages.Choices`.
+Settings that affect which lender is selected, such as the model, are in `mesh.protocol.work.messages.Choices`.
+
 The adapter imports this module inside its sandbox, where `wire` is not available.
 """
 

@@ -41,7 +41,7 @@ class ArchivedTask(NamedTuple):
 
 
 class ArchivedEffect(NamedTuple):
-    """An archived once-only effect. It is never evicted for space, only by age or by `task rm`."""
+    """An archived once-only effect. It is removed only by age or by `task rm`, never to free space."""
 
     task_key: str
     key: str
@@ -75,7 +75,7 @@ class Totals(Struct, frozen=True, kw_only=True):
 
 
 class WriteArchive(Struct, frozen=True, kw_only=True):
-    """Add, mark and remove archived tasks, in that order, then enforce the archive's limits."""
+    """Add tasks to the archive, mark tasks as fetched and remove tasks, in that order. Then enforce the limits."""
 
     tasks: tuple[ArchivedTask, ...] = ()
     effects: tuple[ArchivedEffect, ...] = ()
@@ -98,7 +98,7 @@ class ArchiveWritten(Struct, frozen=True, kw_only=True):
 
 
 class CompactionDue(Struct, frozen=True):
-    """Requests a compaction, because the journal contains many archived tasks that slow down each start."""
+    """Requests a journal compaction, because records of archived tasks are slowing down the node's startup."""
 
 
 class TaskArchive(Protocol):
@@ -117,7 +117,7 @@ class TaskArchive(Protocol):
     def roots(self, since_ms: int, last_since_ms: int | None = None) -> list[bytes]:
         """Return the directory roots of tasks that ended since `since_ms`.
 
-        For turns with no later completed turn, the cutoff is `last_since_ms` instead.
+        A different cutoff, `last_since_ms`, applies to turns that have no later completed turn in their conversation.
         """
         ...
 

@@ -1,4 +1,7 @@
-"""Passes a running task's call through the control API (`mesh.protocol.work.borrower.task_socket.calls`)."""
+"""Messages that route a running task's API call through the control API.
+
+See `mesh.protocol.work.borrower.task_socket.calls`.
+"""
 
 from __future__ import annotations
 

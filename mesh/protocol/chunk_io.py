@@ -1,4 +1,4 @@
-"""Messages between a node and its chunk store, which keep the node from blocking on disk I/O.
+"""Messages between a node and its chunk store. They are asynchronous, so the node never blocks on disk I/O.
 
 Orders are sent as `Instruct` effects. Each one except `DropChunks` is answered by one `Notice`.
 """
@@ -13,16 +13,19 @@ from wire.manifest import MAX_SIZE
 
 
 class FindMissing(msgspec.Struct, frozen=True, kw_only=True):
-    """Find the missing chunks of the directory `root`. The present ones are durable before `MissingFound` answers."""
+    """Find the missing chunks of the directory `root`. The response is `MissingFound`.
+
+    The chunks that are present are flushed to disk before the response is sent.
+    """
 
     root: bytes
     limit: int = MAX_SIZE  # maximum total file size in bytes
 
 
 class MissingFound(msgspec.Struct, frozen=True, kw_only=True):
-    """Lists some of a directory's missing chunks.
+    """The response to `FindMissing`, which lists some of a directory's missing chunks.
 
-    Empty `names` means it is complete, and `error` that it never can be.
+    If `error` is set, the directory can never be completed. Otherwise, an empty `names` means that it is complete.
     """
 
     root: bytes
@@ -42,7 +45,7 @@ class StoreChunk(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StoreDelta(msgspec.Struct, frozen=True, kw_only=True):
-    """Store the chunks of `delta` that depend only on `bases`. The response is `ChunkStored` for its root."""
+    """Store the chunks of `delta` that depend only on `bases`. The response is `ChunkStored` for the delta's root."""
 
     peer: PeerId
     delta: Delta
@@ -95,7 +98,7 @@ class DeleteChunks(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ChunksDeleted(msgspec.Struct, frozen=True, kw_only=True):
-    """The response to `DeleteChunks`. If `done` is False, the disk failed or a chunk is in use: retry."""
+    """The response to `DeleteChunks`. If `done` is False, retry: there was a disk error, or a chunk is in use."""
 
     done: bool = True
 
@@ -111,7 +114,10 @@ class EarlierFiles(msgspec.Struct, frozen=True):
 
 
 class CombineResults(msgspec.Struct, frozen=True, kw_only=True):
-    """Diff each result, and merge those that change the repository `files`. The response is `ResultsCombined`."""
+    """Diff each of `results`, and merge those that change the repository `files`.
+
+    The response is `ResultsCombined`.
+    """
 
     task: str
     files: bytes | None
@@ -132,7 +138,11 @@ class ResultsCombined(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FindUnresolved(msgspec.Struct, frozen=True, kw_only=True):
-    """Find which `conflicts` in the changes `start` are unresolved in `result`. The response is `UnresolvedFound`."""
+    """Find the merge conflicts that an agent left unresolved. The response is `UnresolvedFound`.
+
+    `conflicts` lists the conflicts in the changes `start`, which the agent started from. `result` is the agent's
+    result.
+    """
 
     task: str
     sent: bytes
@@ -143,7 +153,7 @@ class FindUnresolved(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class UnresolvedFound(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to `FindUnresolved`: paths, or an error."""
+    """The response to `FindUnresolved`: the paths of the unresolved conflicts, or an error."""
 
     task: str
     marked: tuple[str, ...] = ()  # these still contain conflict markers

@@ -25,9 +25,9 @@ MAX_BLOCK_DIGITS = 2 * 65 * 1024  # the largest transaction and a header, in hex
 
 
 def rule(message: str, **constraints: Any) -> Meta:
-    """Return msgspec's constraints for a field, with the message for a client that violates them.
+    """Return msgspec constraints for a field, with the error message for a client that violates them.
 
-    The message may use the field's {name}, its {value}, its text as {json}, and its {length}.
+    The message may contain the placeholders {name}, {value}, {json} (the value as JSON) and {length}.
     """
     return Meta(extra={"message": message}, **constraints)
 
@@ -78,18 +78,20 @@ Outcome = Success | Failure
 
 
 def not_now(what: str, reason: str, kind: FailureKind = FailureKind.REJECTED) -> Failure:
-    """Return a temporary refusal. `what` describes the action that failed."""
+    """Return a failure that the client can retry. `what` describes the action that failed."""
     return Failure(kind=kind, message=f"{what}: {reason}", retry_after_s=1.0)
 
 
 class ServiceOperation:
-    """An operation that a service handles. To expose one in the API, decorate a frozen dataclass with
-    `@operation`."""
+    """The base class of operations that a service handles.
+
+    To expose an operation in the API, decorate a frozen dataclass with `@operation`.
+    """
 
     __slots__ = ()
 
     def patience_s(self) -> float:
-        """Return the extra time that this operation may take."""
+        """Return how many seconds this operation may take beyond the usual request timeout."""
         return 0.0
 
 

@@ -46,15 +46,21 @@ class Profile:
     rank_delay: int  # a backup waits this long for each backup ranked before it
 
     def period_of(self, links: int) -> int:
-        """Return the ping interval of one link, given the number of links. The two ends take turns to ping."""
+        """Return the ping interval for each link, given the number of links. The two ends take turns pinging."""
         return max(self.probe, links * SECOND // (2 * self.pings_per_second))
 
     def fence_of(self, members: int) -> int:
-        """Return the fence timeout for a federation of this size. Pinging all members of a large one takes longer."""
+        """Return how long a queen with backups may go without a quorum before it stops (fences itself).
+
+        The timeout grows with the number of members, because pinging them all takes longer.
+        """
         return max(self.fence, 3 * self.period_of(members))
 
     def guard_of(self, members: int) -> int:
-        """Return how long a backup that took over waits for the old queen to fence itself. Its clock may run slow."""
+        """Return how long a backup that took over waits for the old queen to fence itself.
+
+        This is 5% longer than the fence timeout, in case the old queen's clock runs slow.
+        """
         return self.fence_of(members) * 21 // 20
 
 
@@ -103,9 +109,11 @@ ROUTINE = ("allocate_agents", "preempt_lease", "set_priority")  # changes of mem
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VotingPolicy:
-    """A queen's automatic votes: by action, else by `default`. None leaves the vote to the operator.
+    """The rules by which a queen votes automatically.
 
-    With `routine`, proposals about agents and priorities are approved if they are within the federation's policies.
+    `rules` maps actions to votes, and `default` applies to all other actions. A vote of None leaves the decision to
+    the operator. With `routine`, proposals about agents and priorities are approved if they comply with the
+    federation's policies.
     """
 
     rules: Mapping[str, Choice | None] = field(default_factory=dict)
@@ -113,7 +121,7 @@ class VotingPolicy:
     routine: bool = False
 
     def choice(self, action: str) -> Choice | None:
-        """Return the configured vote. None leaves it to the operator, unless the action is routine."""
+        """Return the configured vote on `action`. With None, the operator votes, unless `is_routine` applies."""
         return self.rules.get(action, self.default)
 
     def is_routine(self, action: str) -> bool:
@@ -129,10 +137,11 @@ class NodeConfig:
     capabilities: Capabilities = field(default_factory=Capabilities)
     agents: tuple[Pool, ...] = ()  # the pools on this machine
 
-    flush_shortest: int = seconds(0.0025)  # between two own batches; members accept 500 messages a second
-    flush_per_member: int = seconds(0.000625)  # that interval is at least this long for each other member
-    flush_interval: int = seconds(0.01)  # but at most this long while only this swarm writes
-    flush_longest: int = seconds(0.1)  # the upper limit of that interval while other swarms write too
+    # Minimum interval between this node's batches; members accept 500 messages a second.
+    flush_shortest: int = seconds(0.0025)
+    flush_per_member: int = seconds(0.000625)  # the batch interval is at least this long per other member
+    flush_interval: int = seconds(0.01)  # maximum batch interval while only this swarm is writing
+    flush_longest: int = seconds(0.1)  # maximum batch interval while other swarms are writing too
     flush_ops: int = 256
     flush_bytes: int = 240 * 1024
     publish_rate: int = 16 * 1024 * 1024  # bytes of messages a second, summed over the members that receive them
@@ -140,7 +149,7 @@ class NodeConfig:
     max_long_polls: int = 96  # waiting subscriptions and watches; leaves room for other requests
 
     direct_members: int = 16  # with at most this many members, batches also go directly to each
-    seek_pause: int = seconds(1)  # between two SEEK messages to new links
+    seek_pause: int = seconds(1)  # minimum interval between SEEK messages to new links
     gossip_interval: int = seconds(0.5)  # two gossip messages a second per owner: gossip is expensive
     gossip_batch_limit: int = 200 * 1024  # bytes; larger batches go to all links instead
     gossip_writes: bool = False  # always gossip batches, regardless of size, timing and member count
@@ -148,7 +157,7 @@ class NodeConfig:
     dial_base: int = seconds(0.25)
     refused_cap: int = seconds(10)  # the longest pause between two dials of a peer that refuses us
     dial_yield: int = seconds(0.3)  # the node with the higher peer ID waits this long, so that the other dials first
-    direct_again: int = seconds(60)  # between two direct dials of a member whose link is relayed
+    direct_again: int = seconds(60)  # interval between direct dials of a member whose link is relayed
     stranger_deadline: int = seconds(10)
     max_strangers: int = 16
     max_links: int = 256
@@ -163,7 +172,7 @@ class NodeConfig:
     sync_sessions: int = 4
     sync_deadline: int = seconds(30)  # timeout for a sync session that makes no progress
     sync_stall: int = seconds(2)  # a session idle for so long does not count against the session limit
-    sync_pause: int = seconds(1)  # between two sessions with one peer
+    sync_pause: int = seconds(1)  # minimum interval between sync sessions with one peer
     sync_fanout: int = 3
 
     join_retry: int = seconds(2)
@@ -185,8 +194,8 @@ class NodeConfig:
     leap_from: int = 256  # up to this many blocks are replayed instead of using state sync
     replica: ReplicaConfig = field(default_factory=ReplicaConfig)
     voting: VotingPolicy = field(default_factory=VotingPolicy)
-    claim_patience: int = seconds(10)  # how long a few members' unproven claim is believed
-    startup_patience: int = seconds(3)  # after a crash with an intact log: the wait for a majority to confirm it
+    claim_patience: int = seconds(10)  # how long to believe an unproven claim by less than a third of the weight
+    startup_patience: int = seconds(3)  # after a crash, how long to wait for a majority to confirm an intact log
     replicated_deadline: int = seconds(10)
 
     compact_bytes: int = 16 * 1024 * 1024  # journal written since the last compaction

@@ -21,7 +21,7 @@ from wire.types import Channel
 
 
 class RecordKind(IntEnum):
-    """Kinds of journal records; the number is on disk and never reused."""
+    """The kinds of journal records. The numbers are stored on disk and never reused."""
 
     BATCH = 1
     BLOCK = 2
@@ -71,7 +71,7 @@ class RecordKind(IntEnum):
 
 
 class Persist(msgspec.Struct, frozen=True, kw_only=True):
-    """Append a record to the journal, fsynced."""
+    """Append a record to the journal and fsync it."""
 
     kind: RecordKind
     body: bytes
@@ -86,13 +86,13 @@ class SaveFile(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Compact(msgspec.Struct, frozen=True, kw_only=True):
-    """Save `snapshots` (name to bytes) durably, then drop the journal written so far, which they cover."""
+    """Durably save `snapshots`, which maps names to bytes, then drop the existing journal, which they supersede."""
 
     snapshots: Mapping[str, bytes]
 
 
 class Send(msgspec.Struct, frozen=True, kw_only=True):
-    """Queue `message` for `peer` on `channel`; best effort."""
+    """Queue `message` for `peer` on `channel`. Delivery is best-effort."""
 
     peer: PeerId
     channel: Channel
@@ -100,7 +100,7 @@ class Send(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Publish(msgspec.Struct, frozen=True, kw_only=True):
-    """Publish `message` on a gossip topic; best effort, lossy."""
+    """Publish `message` on a gossip topic. Delivery is best-effort, and messages may be lost."""
 
     topic: str
     message: bytes
@@ -142,8 +142,10 @@ class Trust(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Reply(msgspec.Struct, frozen=True, kw_only=True):
-    """The answer to the command `request_id`. It must not be delivered after `until` on the node's clock: a node that
-    was suspended for so long may have been replaced (`mesh.protocol.replication.quorum_contact`).
+    """The response to the command `request_id`.
+
+    If `until` is set, the outcome must not be delivered after that time on the node's clock. A node that has stalled
+    for that long may have been replaced by a backup (`mesh.protocol.replication.quorum_contact`).
     """
 
     request_id: int
@@ -162,9 +164,9 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Deliberate(msgspec.Struct, frozen=True, kw_only=True):
-    """Ask the operator's hook how to vote on `proposal`, since the queen's policy leaves that open.
+    """Ask the operator's hook how to vote on `proposal`, because the queen's voting policy does not decide it.
 
-    `proposal` has the fields that `zenmesh proposals` shows. The answer is a `Vote` command, or none.
+    `proposal` has the fields that `zenmesh proposals` shows. The hook may respond with a `Vote` command.
     """
 
     proposal: Mapping[str, object]
@@ -191,7 +193,7 @@ class Trace(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Joined(msgspec.Struct, frozen=True, kw_only=True):
-    """A joiner was admitted: the interpreter replaces it by the node of this federation."""
+    """The joiner was admitted. The interpreter must replace it with a full node for this federation."""
 
     genesis: bytes
     certificate: bytes
@@ -205,7 +207,7 @@ class Instruct(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Settle(msgspec.Struct, frozen=True, kw_only=True):
-    """Mark the store as trusted again: other members have confirmed that it has all that this node signed."""
+    """Mark the store as trusted again: other members have confirmed that it has everything this node signed."""
 
 
 class Halt(msgspec.Struct, frozen=True, kw_only=True):

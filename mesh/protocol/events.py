@@ -26,7 +26,7 @@ class PeerUp(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PeerDown(msgspec.Struct, frozen=True, kw_only=True):
-    """The last connection to `peer` is gone."""
+    """The last connection to `peer` has closed."""
 
     peer: PeerId
     reason: str
@@ -75,19 +75,19 @@ class StreamOffence(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AddressesChanged(msgspec.Struct, frozen=True, kw_only=True):
-    """This node now listens at `addresses` (dialable by others)."""
+    """This node's externally dialable addresses have changed to `addresses`."""
 
     addresses: tuple[str, ...]
 
 
 class WallClock(msgspec.Struct, frozen=True, kw_only=True):
-    """The wall clock reads `ms` milliseconds since 1970."""
+    """A reading of the wall clock, in milliseconds since the Unix epoch."""
 
     ms: int
 
 
 class CpuLoad(msgspec.Struct, frozen=True, kw_only=True):
-    """The body of a `Notice`: the machine's load average, in thousandths of its cores."""
+    """The body of a `Notice`: the machine's load average per core, in thousandths."""
 
     permille: int
 

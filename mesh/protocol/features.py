@@ -17,10 +17,13 @@ _UNNUMBERED = "zenmesh/0.1"  # the `software` in HELLO of all releases before 0.
 
 
 class Feature(StrEnum):
-    """A protocol feature: its name in HELLO, which is never reused, its first release, and what users need it for.
+    """An optional protocol feature.
 
-    docs/protocol/agents.md says which messages and fields each one covers. `python -m tests.support.protocol_doc`
-    writes these rows into docs/operating/upgrading.md.
+    The value is its name in HELLO, which is never reused. `since` is the first release with the feature, and `use`
+    describes what users need it for.
+
+    docs/protocol/agents.md lists the messages and fields that each feature covers.
+    `python -m tests.support.protocol_doc` writes this table into docs/operating/upgrading.md.
     """
 
     _value_: str
@@ -87,7 +90,8 @@ NEEDS = {  # unsolicited messages, and the feature that the receiver must suppor
     MessageType.MOVE_OFFERS: Feature.PERMITS,
 }
 
-# A task with one of these `AgentOptions` goes only to lenders with the feature. An older lender ignores any other.
+# A task that sets one of these `AgentOptions` goes only to lenders with the feature. Older lenders silently ignore
+# options that are not listed here.
 OPTION_NEEDS: dict[str, Feature] = {}
 
 
@@ -98,7 +102,7 @@ def release_number(version: str) -> tuple[int, ...]:
 
 
 def first_release_with(features: Iterable[Feature]) -> str:
-    """Return the first release that has all these features. There must be at least one."""
+    """Return the first release that has all of `features`, which must not be empty."""
     return max((one.since for one in features), key=release_number)
 
 

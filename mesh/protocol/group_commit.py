@@ -1,8 +1,8 @@
-"""Group commit: carries out effects so that nothing is sent before the records that it depends on are durable.
+"""Group commit: executes effects so that nothing is sent before the records that it depends on are durable.
 
-For each `Commit` an interpreter does the compaction, then writes the records with one fsync, then releases the other
-effects in order. Writing a record early is safe, so all records up to the next compaction are written together. A
-compaction drops the journal, so the records after it must be written after it.
+For each `Commit`, an interpreter performs the compaction, then writes the records with one fsync, then releases the
+other effects in order. Writing a record early is safe, so all records up to the next compaction are written together.
+A compaction drops the journal, so records that follow a compaction cannot be written before it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _RECORDS = frozenset((Compact, Persist))
 
 
 def commits(effects: Sequence[Effect]) -> Iterator[Commit]:
-    """Split `effects` before each compaction."""
+    """Group `effects` into commits. Each compaction starts a new commit."""
     if _RECORDS.isdisjoint(map(type, effects)):  # the common case
         if effects:
             yield Commit(None, (), tuple(effects))

@@ -47,7 +47,7 @@ class LifecycleInputs(NamedTuple):
 
     @property
     def missing(self) -> int:
-        """Return how many more links this node needs to reach a majority of the voters. It counts itself."""
+        """The number of additional links that this node needs to reach a majority of the voters, counting itself."""
         return max(0, (self.members if self.voters is None else self.voters) // 2 - self.linked)
 
 

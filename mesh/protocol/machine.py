@@ -22,12 +22,13 @@ class Machine(Protocol):
         ...
 
     def next_deadline(self) -> Instant | None:
-        """Return when `tick` next has work; None if only an event can change anything."""
+        """Return the time at which `tick` must next be called, or None if no timer is set."""
         ...
 
     def check_gossip(self, forwarder: PeerId, topic: str, message: bytes) -> bool:
-        """Return True if a gossip message is authentic and may be relayed. Raises RemoteError if it is forged, which
-        the interpreter reports as an offence of the forwarder.
+        """Whether a gossip message is authentic and may be relayed.
+
+        Raises RemoteError if it is forged. The interpreter then penalizes the peer that forwarded it.
         """
         ...
 

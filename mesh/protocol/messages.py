@@ -54,7 +54,8 @@ class Hello(Struct, frozen=True, array_like=True):
     yours: HeldRow | None
     name: Name
     software: Annotated[str, Meta(max_length=64)]
-    features: Annotated[str, Meta(max_length=768)] = ""  # separated by spaces, since old nodes limit the items
+    # A space-separated string, because old nodes limit the number of CBOR items.
+    features: Annotated[str, Meta(max_length=768)] = ""
 
 
 class Refusal(Struct, frozen=True, array_like=True):
@@ -71,7 +72,10 @@ class Cloned(Struct, frozen=True, array_like=True):
 
 
 class Ping(Struct, frozen=True, array_like=True):
-    """A probe. PONG has the same shape and repeats the nonce. Height and root tell a peer whether it is behind."""
+    """A liveness probe. PONG has the same layout and echoes the nonce.
+
+    `height` and `state_root` let the receiver detect that it is behind.
+    """
 
     nonce: Natural
     wall_ms: Natural
@@ -126,7 +130,10 @@ class Sought(Struct, frozen=True, array_like=True):
 
 
 class Seek(Struct, frozen=True, array_like=True):
-    """Asks for the addresses of these members. The receiver answers with each newer DISCOVERY that it holds."""
+    """Requests the addresses of `members`.
+
+    The receiver responds with each DISCOVERY that is newer than the sender's.
+    """
 
     members: Annotated[tuple[Sought, ...], Meta(max_length=MAX_SOUGHT)]
 
@@ -138,13 +145,13 @@ class RelayList(Struct, frozen=True, array_like=True):
 
 
 class ProbeRequest(Struct, frozen=True, array_like=True):
-    """Asks the receiver to ping a member that the sender cannot reach, and to report an answer."""
+    """Asks the receiver to ping a member that the sender cannot reach, and to report back if the member responds."""
 
     swarm: Bytes16
 
 
 class ProbeReport(Struct, frozen=True, array_like=True):
-    """Reports that the member named in a PROBE_REQUEST has answered the sender since."""
+    """Reports that the member specified in a PROBE_REQUEST responded to the sender's ping."""
 
     swarm: Bytes16
 
@@ -158,7 +165,10 @@ class StateSyncMode(IntEnum):
 
 
 class ChainRequest(Struct, frozen=True, array_like=True):
-    """Requests the blocks from `from_height` on, or a state sync that does not skip past the block `pass_not`."""
+    """Requests the blocks from `from_height` on.
+
+    `leaps` specifies whether state sync is acceptable instead. State sync must not skip past the height `pass_not`.
+    """
 
     from_height: Natural
     leaps: StateSyncMode = StateSyncMode.NONE
@@ -166,7 +176,10 @@ class ChainRequest(Struct, frozen=True, array_like=True):
 
 
 class BlockRecord(Struct, frozen=True, array_like=True):
-    """A block, its COMMIT_CERT and, after a gap, the state before it. Also the body of a BLOCK record on disk."""
+    """A block and its COMMIT_CERT. This is also the body of a BLOCK record on disk.
+
+    If earlier blocks were skipped, `state` is a snapshot of the state before this block.
+    """
 
     block: bytes
     certificate: bytes
@@ -174,7 +187,10 @@ class BlockRecord(Struct, frozen=True, array_like=True):
 
 
 class ChainBlocks(Struct, frozen=True, array_like=True):
-    """Blocks in ascending order. A block after a gap has the state before it. `height` is the sender's height."""
+    """Blocks in ascending order, and the sender's chain `height`.
+
+    A block that follows a gap includes a snapshot of the state before it.
+    """
 
     height: Natural
     blocks: Annotated[tuple[BlockRecord, ...], Meta(max_length=256)]
@@ -188,20 +204,20 @@ class JoinForward(Struct, frozen=True, array_like=True):
 
 
 class JoinOutcome(Struct, frozen=True, array_like=True):
-    """The answer to JOIN_FORWARD: a whole JOIN_RESPONSE to pass on."""
+    """The response to JOIN_FORWARD. It contains a complete JOIN_RESPONSE for the member to pass to the joiner."""
 
     correlation: Bytes16
     response: bytes
 
 
 class Held(Struct, frozen=True, array_like=True):
-    """Acknowledgement: the sender holds these owner logs durably up to these sequence numbers."""
+    """Acknowledges that the sender has durably stored each listed owner log up to the given sequence number."""
 
     rows: Annotated[tuple[HeldRow, ...], Meta(max_length=512)]
 
 
 class ChunkRequest(Struct, frozen=True, array_like=True):
-    """Requests these chunks of the offered directory `root`. Each is answered by one CHUNK."""
+    """Requests the chunks `names` of the offered directory `root`. Each is answered with one CHUNK message."""
 
     root: Bytes32
     names: Annotated[tuple[Bytes32, ...], Meta(min_length=1, max_length=MAX_CHUNKS)]
@@ -211,7 +227,10 @@ class ChunkRequest(Struct, frozen=True, array_like=True):
 
 
 class Chunk(Struct, frozen=True, array_like=True):
-    """A chunk of a directory, named by its SHA-256. `data` is None if the sender lacks it or does not offer it."""
+    """A chunk of a directory, identified by its SHA-256.
+
+    `data` is None if the sender does not have the chunk, or does not offer it.
+    """
 
     root: Bytes32
     name: Bytes32
@@ -225,13 +244,13 @@ class Chunk(Struct, frozen=True, array_like=True):
 
 
 class ReportParts(Struct, frozen=True, array_like=True):
-    """The body of REPORT_REQUEST and REPORT_CHANGED: names of fields of `Report`. Unknown names are ignored."""
+    """The body of REPORT_REQUEST and REPORT_CHANGED: a list of `Report` field names. Unknown names are ignored."""
 
     parts: Annotated[tuple[Annotated[str, Meta(max_length=16)], ...], Meta(max_length=6)]
 
 
 class ReportedStatus(Struct, frozen=True, array_like=True):
-    """A node's current activity. Swarms are given by name."""
+    """A node's current activity. Swarms are identified by name."""
 
     lifecycle: Name
     started_ms: Natural
@@ -289,7 +308,10 @@ class ReportedAgents(Struct, frozen=True, array_like=True):
 
 
 class Report(Struct, frozen=True, array_like=True):
-    """The answer to REPORT_REQUEST: the parts that were asked for, or a refusal by policy."""
+    """The response to REPORT_REQUEST.
+
+    It contains the requested parts, or `refused` if a policy forbids reading them.
+    """
 
     refused: bool
     status: ReportedStatus | None = None

@@ -1,7 +1,7 @@
-"""The list of effects under construction, with helpers for the common ones.
+"""Collects the effects of one step of a node, with helpers for the common effects.
 
-One `Outbox` lives for one step of a node: one event or one timer. The services append to it in the order in which
-the interpreter must act.
+An `Outbox` is created for each event or timer. The services append effects to it in the order in which the
+interpreter must execute them.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ def pack(kind: MessageType, body: msgspec.Struct | bytes) -> bytes:
 
 
 class Outbox:
-    """Effects in execution order, and the offences to charge at the end of the step."""
+    """Collects a step's effects in execution order, and the offences to penalize at the end of the step."""
 
     __slots__ = ("blamed", "effects", "grew", "notices")
 

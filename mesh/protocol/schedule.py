@@ -1,7 +1,7 @@
-"""The hours of the week in which a pool is lent: `available = "Mon-Fri 19:00-07:00; Sat,Sun"`.
+"""The hours of the week during which a pool is lent, for example `available = "Mon-Fri 19:00-07:00; Sat,Sun"`.
 
-A window has days, hours, or both. The days are those on which it opens; it may close on the next day. All times are
-seconds since 1970: `local_s` on the lender's local clock, and `utc_s` in UTC.
+A window specifies days, hours, or both. The days are those on which the window opens, and it may close on the
+following day. All times are seconds since 1970: `local_s` is on the lender's local clock, and `utc_s` is in UTC.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _EXAMPLE = 'use a format such as "Mon-Fri 19:00-07:00; Sat,Sun"'
 
 @dataclass(frozen=True, slots=True)
 class Zone:
-    """A time zone: its UTC offset, and its coming shifts in order, each as (`utc_s`, the offset from then on)."""
+    """A time zone: its current UTC offset, and its upcoming offset changes as sorted (`utc_s`, new offset) pairs."""
 
     offset_s: int = 0
     shifts: tuple[tuple[int, int], ...] = ()

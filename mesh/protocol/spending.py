@@ -73,7 +73,7 @@ class Limits(Struct, frozen=True, array_like=True):
 
     @property
     def need_a_price(self) -> bool:
-        """Return True if models without a price must be refused: there is a dollar limit, but no quota for them."""
+        """Whether to reject models without a known price, because there is a dollar limit but no quota for them."""
         return self.micro_usd is not None and self.unpriced_tokens is None
 
     def reached_by(self, usage: Usage) -> str:
@@ -102,13 +102,13 @@ class Allowance(Struct, frozen=True, array_like=True):
         return Allowance(*(None if None in pair else max(pair) for pair in pairs))
 
     def after(self, usage: Usage) -> Limits:
-        """Return what is left after `usage`."""
+        """Return the limits that remain after subtracting `usage`."""
         pairs = (self.tokens, usage.total), (self.micro_usd, usage.micro_usd)
         return Limits(*(None if most is None else max(0, most - used) for most, used in pairs))
 
 
 class Quota(Struct, frozen=True, array_like=True):
-    """One borrower's daily limits for one pool, and what all its tasks have spent that day."""
+    """One borrower's daily limits for one pool, and the total that its tasks have spent on that day."""
 
     account: str
     day: int

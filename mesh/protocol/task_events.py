@@ -1,9 +1,11 @@
 """Task events: what happens during a run, as its borrower sees it.
 
-An event is sent and stored as a (kind, text) pair. For a line (`LINES`), the text is the line. For the other kinds
-(`KINDS`), it is the JSON of a class below. Old nodes and clients support only lines, and receive `as_line`.
+An event is sent and stored as a (kind, text) pair. For the kinds in `LINES`, the text is one line of output. For the
+kinds in `KINDS`, it is the JSON encoding of one of this module's classes. Old nodes and clients support only lines,
+and receive the result of `as_line` instead.
 
-A lender does not trust its agent, nor a borrower its lender, so each decodes and re-encodes every event.
+A lender does not trust its agent, and a borrower does not trust its lender, so each decodes and re-encodes every
+event.
 """
 
 from __future__ import annotations
@@ -92,7 +94,10 @@ class Todos:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Wait:
-    """The lender has started waiting for something, or the wait is `over`. `text` has details, such as a command."""
+    """The lender has started waiting for something or, if `over` is set, has stopped.
+
+    `text` has details, such as the command that is running.
+    """
 
     what: Awaited
     text: str = ""
@@ -139,7 +144,7 @@ class Option:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Field:
-    """One part of a question. Its answer is a label, several if `multiple`, or any other text."""
+    """One part of a question. The answer is an option's label, several labels if `multiple` is set, or free text."""
 
     name: Name
     text: str
@@ -158,7 +163,10 @@ class Question:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """A plan in Markdown that awaits approval until `Answered`. If it is cut, earlier lines hold the full text."""
+    """A plan in Markdown, which awaits approval until the `Answered` event.
+
+    If `text` is truncated, the preceding line events contain the full plan.
+    """
 
     id: Name
     text: str
@@ -175,7 +183,7 @@ class Answered:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reviewed:
-    """The review of the task's change is pending, or the lender has decided it. `text` is the lender's comment."""
+    """The review of the task's change is pending or has been decided. `text` is the lender's comment."""
 
     state: Name
     text: str = ""
@@ -184,7 +192,7 @@ class Reviewed:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Asked:
-    """A question was sent to another project, or has finished. `text` is the question, the answer or the error."""
+    """A question to another project was sent, was answered or failed. `text` is the question, answer or error."""
 
     id: Name  # the ID of the question's task
     project: str
@@ -233,7 +241,7 @@ def escaped(text: str) -> str:
 
 
 def encode(event: Event) -> Pair:
-    """Return the kind and the JSON of an event. Its texts are escaped, and shortened until it fits."""
+    """Encode an event as (kind, JSON). Its strings are escaped, and truncated until the JSON fits `MAX_EVENT`."""
     fields, most = msgspec.to_builtins(event, enc_hook=plain), MAX_EVENT
     while len(text := msgspec.json.encode(_fitted(fields, most), enc_hook=plain).decode()) > MAX_EVENT:
         most = most * 3 // 4
@@ -249,7 +257,10 @@ def decode(kind: str, text: str | bytes) -> Event | None:
 
 
 def checked(kind: str, text: str) -> Pair | None:
-    """Return a lender's event, escaped and cut to size; None if it is invalid or not a kind for lenders."""
+    """Sanitize an event from a lender by escaping and truncating it.
+
+    Return None if the event is invalid, or is of a kind that lenders may not send.
+    """
     if kind not in OF_LENDERS:
         return None
     if kind in LINES:
@@ -273,7 +284,10 @@ def as_line(kind: str, text: str) -> Pair | None:
 
 
 def subject(kind: str, text: str) -> str:
-    """Return a key for the state that an event updates, or "". A newer event with that key supersedes it."""
+    """Return a key for the state that an event updates, or "".
+
+    A newer event with the same key supersedes this one.
+    """
     match decode(kind, text):
         case ToolOutput(call=call) | ToolEnd(call=call):
             return f"call {call}"

@@ -1,4 +1,4 @@
-"""Gossip topics: one per federation, since every topic costs its own mesh."""
+"""Gossip topics. There is only one per federation, because each topic requires its own gossip mesh."""
 
 from __future__ import annotations
 

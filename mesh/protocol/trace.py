@@ -1,7 +1,8 @@
 """Trace records: a node's log entries, as typed values.
 
-Cores never log. The runtime turns these records into structured logs, the simulated world into a digest and a ring
-buffer; checkers and golden files read the same records. Nothing secret ever enters one.
+The pure protocol code never logs. It emits these records instead. The runtime turns them into structured logs, and
+the simulator into a digest and a ring buffer. Checkers and golden files read the same records. A record never
+contains secrets.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from enum import StrEnum
 
 
 class TraceKind(StrEnum):
-    """The subject of a record; the stable `event` field of logs and trace files."""
+    """The kind of a trace record. It is the stable `event` field in logs and trace files."""
 
     LIFECYCLE = "lifecycle"
     LINK_UP = "link_up"

@@ -1,7 +1,7 @@
 """Decides when to believe members' unproven claims about their chain height and log lengths.
 
-Less than a third of the weight may be Byzantine, so a claim made by a third is true. A claim made by fewer is
-believed only for `claim_patience`, the time needed to prove it.
+Less than a third of the weight may be Byzantine, so a claim made by at least a third is true. A claim with less
+support is believed only for `claim_patience`, which gives the claimant time to prove it.
 """
 
 from __future__ import annotations
@@ -16,7 +16,10 @@ from wire.time import Instant
 
 
 def includes_honest_member(context: Context, swarms: Collection[SwarmId]) -> bool:
-    """Return True if `swarms` must include an honest one. Our own swarm is honest unless its queen equivocated."""
+    """Whether `swarms` are certain to include an honest swarm.
+
+    This node's own swarm counts as honest unless it is quarantined for equivocation.
+    """
     voters = context.chain.state.membership.validators(context.chain.epoch)
     return (context.me.swarm in swarms and not _quarantined(context)) or voters.is_weak(swarms)
 
@@ -27,7 +30,7 @@ def _quarantined(context: Context) -> bool:
 
 
 def height_of_many(context: Context) -> int:
-    """Return the greatest height that an honest member must have reached."""
+    """Return the greatest chain height that an honest member is certain to have reached."""
     said: list[SwarmId] = []
     for link in sorted(context.links.members(), key=lambda link: -link.height):
         if link.height <= context.chain.height:
@@ -39,7 +42,10 @@ def height_of_many(context: Context) -> int:
 
 
 def ahead(context: Context, now: Instant) -> list[Link]:
-    """Return the links whose members claim a longer chain, if the claim is certain or has not timed out."""
+    """Return the links to members that credibly claim a longer chain.
+
+    A claim is credible if an honest member must have reached that height, or if `claim_patience` has not yet run out.
+    """
     certain, patience = height_of_many(context), context.config.claim_patience
     longer = [link for link in context.links.members() if link.height > context.chain.height]
     return [link for link in longer if link.height <= certain or now < link.ahead_since + patience]

@@ -32,8 +32,11 @@ _ROUNDING_MS = 1  # two readings of one clock may differ by this much through ro
 
 @dataclass(frozen=True, kw_only=True)
 class Identity:
-    """This node's identity. `term` comes from the home's certificate; the chain may not know it yet. A backup that
-    has never been queen has term 0, and signs with `queen_key` only once it becomes queen."""
+    """This node's identity.
+
+    `term` comes from the certificate in the node's home, and may not be on the chain yet. A backup that has never
+    been queen has term 0, and does not sign with `queen_key` until it becomes queen.
+    """
 
     swarm: SwarmId
     name: str
@@ -68,11 +71,11 @@ class WallReading:
         return self.ms + (now - self.at) // 1_000
 
     def near(self, ms: int, now: Instant) -> bool:
-        """Return True if a new reading, `ms` at `now`, differs from this one by at most a small clock step."""
+        """Whether a new reading `ms`, taken at `now`, is within a second of the time that this one predicts."""
         return abs(self.now(now) - ms) <= FUTURE_MS // 5
 
     def holds(self, ms: int, now: Instant) -> bool:
-        """Return True if `ms` at `now` matches this reading, up to rounding."""
+        """Whether a new reading `ms`, taken at `now`, matches the time that this one predicts, up to rounding."""
         return abs(self.now(now) - ms) <= _ROUNDING_MS
 
 
@@ -83,7 +86,7 @@ def _until(wall_ms: int) -> int:
 
 @dataclass(slots=True, kw_only=True)
 class Context:
-    """The shared state of a node's services. One service writes each field; the others read."""
+    """The shared state of a node's services. Each field is written by one service, and may be read by all."""
 
     config: NodeConfig
     me: Identity
@@ -101,7 +104,8 @@ class Context:
     addresses: tuple[str, ...] = ()
     incarnation: int = 0  # how often this node has refuted accusations in its term
     returning: dict[SwarmId, PeerId] = field(default_factory=dict)  # new queens whose term is not on the chain yet
-    may_follow: dict[PeerId, SwarmId] = field(default_factory=dict)  # earlier teammates that have not joined here
+    # Members of an earlier federation that have not joined this one.
+    may_follow: dict[PeerId, SwarmId] = field(default_factory=dict)
     lifecycle: Lifecycle = Lifecycle.INIT
     queen: bool = False  # this node is its swarm's queen on the chain, by term and key
     signing: bool = False  # this node is queen and may sign (`mesh.protocol.replication.signing`)
@@ -121,17 +125,24 @@ class Context:
         return self.wall.now(now)
 
     def chain_ms(self, now: Instant) -> int:
-        """Return the time for deadlines, tickets and certificates: ours, or the chain's if later."""
+        """Return the time for deadlines, tickets and certificates: the wall clock, or chain time if it is later."""
         return self.chain.clock(now, self.wall_ms(now))
 
     def latest_stamp(self, now: Instant) -> int:
-        """Return the largest valid timestamp. It follows our clock or, if later, the median clock of this node and
-        its linked members. So a node with a slow clock misses no write, and one fast clock misleads nobody."""
+        """Return the largest HLC timestamp that this node currently accepts.
+
+        The limit is based on the local clock, or on the median clock of this node and its connected members if that
+        is later. Using the median means that a node with a slow clock misses no writes, and that a single fast clock
+        cannot raise the limit.
+        """
         offsets = sorted([0, *self._offsets()])
         return _until(self.wall_ms(now) + max(0, offsets[(len(offsets) - 1) // 2]))
 
     def ahead_ms(self, author: Author, now: Instant) -> int:
-        """Return how far a log's head is beyond `latest_stamp` after its own clock corrections, or 0."""
+        """Return how many milliseconds a log's head is ahead of `latest_stamp`, or 0.
+
+        The log's clock corrections are applied first.
+        """
         head = self.replica.head(author)
         if head is None or hlc_wall_ms(head.hlc) <= self.wall.now(now) + FUTURE_MS:  # the common case
             return 0
@@ -161,7 +172,10 @@ class Context:
         return next((swarm for swarm, node in self.returning.items() if node == peer), None)
 
     def nodes_of(self, member: Member) -> tuple[PeerId, ...]:
-        """Return every other node that has represented a swarm, unless it now belongs to a different swarm."""
+        """Return the swarm's past and present queens and its backups.
+
+        This node, and nodes that now belong to a different swarm, are omitted.
+        """
         nodes = [*(term.peer for term in member.terms.values()), *(PeerId(one.peer) for one in member.backups)]
         own = (node for node in nodes if node != self.me.peer and self.swarm_of(node) in (None, member.swarm))
         return tuple(sorted(set(own)))
@@ -172,17 +186,24 @@ class Context:
         return self._successors
 
     def successor_of(self, peer: PeerId) -> PeerId:
-        """Return the node that owns what `peer` has borrowed: its swarm's queen if it was replaced, else itself."""
+        """Return the node that now owns the work that `peer` borrowed.
+
+        If `peer` is a queen that was replaced, this is its swarm's current queen. Otherwise it is `peer` itself.
+        """
         return self.successors().get(peer, peer)
 
     def swarm_behind(self, peer: PeerId) -> SwarmId | None:
-        """Return the member swarm that owns the work of `peer`, even if `peer` is a former queen that cannot
-        connect.
+        """Return the member swarm that owns the work of `peer`.
+
+        Unlike `swarm_of`, this also resolves former queens, which can no longer connect.
         """
         return self.swarm_of(self.successor_of(peer))
 
     def speaks_for(self, peer: PeerId) -> tuple[PeerId, ...]:
-        """Return the nodes whose borrowed work `peer` owns, itself first. A replaced queen owns none."""
+        """Return the nodes whose borrowed work `peer` owns: `peer` itself, followed by the queens that it replaced.
+
+        The result is empty if `peer` has itself been replaced.
+        """
         successors = self.successors()
         return () if peer in successors else (peer, *(one for one, queen in successors.items() if queen == peer))
 
@@ -218,7 +239,7 @@ class Context:
         return self._neighbours
 
     def voters_near(self) -> list[SwarmId]:
-        """Return the neighbours that have or had a vote. Other members do not count, so nobody waits for them."""
+        """Return the neighbours that have or had a vote. The node never waits for non-voting members."""
         self._refresh()
         return self._voters_near
 
@@ -245,7 +266,7 @@ class Context:
         return self.chain.member_state(self.me.swarm) in (MemberState.LEFT, MemberState.EXPELLED)
 
     def _refresh(self) -> None:
-        """Recompute the cached fields when the epoch changes. They are read after every event."""
+        """Recompute the cached fields if the epoch has changed. They are cached because every event reads them."""
         if self._epoch != self.chain.state.epoch:
             self._epoch = self.chain.epoch
             self._neighbours = neighbours(self.me.swarm, self.others(), self.config)

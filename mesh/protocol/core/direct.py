@@ -1,6 +1,6 @@
-"""Direct messages to any node, including this one: a swarm lends to itself by the same rules as to others.
+"""Direct messages to any node, including this one, so that a swarm lends to itself as it does to other swarms.
 
-A message to this node goes through a timer, so that no service is re-entered.
+A message to this node is delivered through a timer, so that no service is re-entered.
 """
 
 from __future__ import annotations
@@ -25,15 +25,16 @@ from wire.types import Channel, MessageType
 
 Handle = Callable[[PeerId, Any, Instant, Outbox], None]
 
-_TO_ALL = (MessageType.AGENT_OFFERS, MessageType.MOVE_OFFERS)  # sent to all, so they imply no shared work
-_WATCHED = seconds(15)  # any other message keeps its link probed this long: more than a lease renewal interval
+# These are broadcast, so sending one does not imply shared work with the peer.
+_TO_ALL = (MessageType.AGENT_OFFERS, MessageType.MOVE_OFFERS)
+_WATCHED = seconds(15)  # any other message keeps its link probed this long, which exceeds the lease renewal interval
 _ENDS = (MessageType.TASK_RESULT, MessageType.TASK_ACK)
-# Such a message replaces pings for this long; otherwise pings are half of a busy swarm's traffic.
+# A message in `_ENDS` proves liveness for this long. Without this, pings would be half of a busy swarm's traffic.
 _PROVEN = seconds(5)
 
 
 class Heard(NamedTuple):
-    """The body type and handler of a message that may come from any member's node or from this one."""
+    """The body type and handler for a message that may come from any member's node, including this node."""
 
     body: type[msgspec.Struct]
     handle: Handle
@@ -47,7 +48,7 @@ class Direct:
         self._local: dict[MessageType, Handle] = {}
         self._numbers = count()
         self._pacing = Pacing(context)
-        self.unaware: dict[PeerId, int] = {}  # peers that may not know of a takeover, until they show this height
+        self.unaware: dict[PeerId, int] = {}  # peers that may be unaware of a takeover until they report this height
 
     def table(self, heard: Mapping[MessageType, Heard]) -> dict[MessageType, Inbound]:
         """Return a service's message table, and register it for local messages."""
@@ -55,7 +56,7 @@ class Direct:
         return {kind: Inbound(row.body, _by_peer(row.handle, kind)) for kind, row in heard.items()}
 
     def send(self, peer: PeerId, kind: MessageType, body: msgspec.Struct, now: Instant, out: Outbox) -> bool:
-        """Send a message and return True. Return False without a link, or if the receiver would refuse it."""
+        """Send a message and return True. Return False if `peer` is unreachable or would reject the message."""
         if not self.reaches(peer) or (kind in NEEDS and not self.knows(peer, NEEDS[kind])):
             return False
         try:
@@ -80,7 +81,7 @@ class Direct:
         return True
 
     def knows(self, peer: PeerId, feature: Feature) -> bool:
-        """Return True if `peer` is this node, or is linked and listed `feature` in its HELLO."""
+        """Whether `peer` supports `feature`: it is this node, or is connected and listed the feature in its HELLO."""
         link = self._context.links.get(peer)
         return peer == self._context.me.peer or (link is not None and feature in link.features)
 

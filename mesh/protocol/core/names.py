@@ -1,10 +1,10 @@
 """Resolves a user-supplied name or ID to a swarm.
 
-A new member may reuse the name of a departed swarm, but must not inherit anything that was meant for it. So a name
-resolves only if exactly one swarm has ever used it. A string in the form of an ID is never treated as a name, or a
-swarm could name itself after another's ID.
+A new member may reuse the name of a departed swarm, but must not inherit anything that was meant for that swarm. So a
+name resolves only if exactly one swarm has ever used it. A string in the form of an ID is never treated as a name,
+because a swarm could otherwise impersonate another by using its ID as a name.
 
-Names from this home's earlier federations count too.
+Names from federations that this home belonged to earlier also count as used.
 """
 
 from __future__ import annotations

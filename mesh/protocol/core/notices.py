@@ -1,7 +1,7 @@
 """Notices between the services of one node, sent by `Outbox.notify`.
 
-A service calls the services in lower folders directly. It reaches the others by a notice, which the node delivers in
-the same step, after the sender has returned. So no service is re-entered.
+A service calls services in lower layers directly, and reaches all other services through notices. The node delivers a
+notice in the same step, but only after the sender has returned, so that no service is re-entered.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class MemberGone(Struct, frozen=True):
 
 
 class Departed(Struct, frozen=True):
-    """A swarm, possibly this one, has left or was expelled. Each service durably deletes its state for it."""
+    """A swarm, possibly this one, has left or was expelled. Each service durably deletes its state for that swarm."""
 
     swarm: SwarmId
     name: str
@@ -41,7 +41,7 @@ class Departed(Struct, frozen=True):
 
 
 class QueenReplaced(Struct, frozen=True):
-    """Another node has become a swarm's queen. It takes over everything that the earlier queens borrowed."""
+    """Another node has become a swarm's queen, and takes over everything that the swarm's earlier queens borrowed."""
 
 
 class LinkClosed(Struct, frozen=True):
@@ -59,13 +59,13 @@ class Probed(Struct, frozen=True):
 
 
 class PingMissed(Struct, frozen=True):
-    """A member has not answered a PING within a period."""
+    """A member has not answered a PING within one probe period."""
 
     link: Link
 
 
 class HeartbeatReceived(Struct, frozen=True):
-    """A swarm's heartbeat is authentic, and newer than its last one."""
+    """A verified heartbeat has arrived that is newer than the swarm's previous one."""
 
     beat: Heartbeat
     raw: bytes
@@ -95,7 +95,7 @@ class Banned(Struct, frozen=True):
 
 
 class Refuted(Struct, frozen=True):
-    """This node raised its incarnation, because a member accused it of having failed."""
+    """This node incremented its incarnation number to refute an accusation that it has failed."""
 
 
 class SigningChanged(Struct, frozen=True):
@@ -113,12 +113,12 @@ class VotesWait(Struct, frozen=True):
 
 
 class ClockSet(Struct, frozen=True):
-    """The wall clock jumped, so timers derived from a date must be rescheduled."""
+    """The wall clock jumped, so timers derived from wall-clock times must be rescheduled."""
 
 
 class PingsDue(Struct, frozen=True):
-    """The timer of `Links` is due."""
+    """The ping timer of `Links` has fired."""
 
 
 class DialsDue(Struct, frozen=True):
-    """The timer of `Dialer` is due."""
+    """The dial timer of `Dialer` has fired."""

@@ -14,7 +14,7 @@ from wire.types import KIB, Channel, MessageType
 
 GAP = SECOND // 400  # between two messages; the rest of the 500 is for other services
 UNIT = 64 * KIB  # each full `UNIT` of payload counts as one more message
-BURST = 2 * SECOND  # a quiet sender may save up this much time
+BURST = 2 * SECOND  # an idle sender accumulates up to this much sending time as burst capacity
 MAX_DELAY = 2 * SECOND  # messages that would wait longer are dropped, as on a full channel
 
 
@@ -26,7 +26,7 @@ class Pacing:
         self._last: dict[PeerId, Instant] = {}  # the send time of the last message
 
     def send(self, link: Link, kind: MessageType, payload: bytes, now: Instant, out: Outbox) -> None:
-        """Send a message when its turn comes, unless the link has broken by then."""
+        """Send a message as soon as the rate limit allows, unless the link has closed by then."""
         peer, timers = link.peer, self._context.timers
         last = self._last.get(peer, now - BURST)
         turn = max(last, now - BURST) + GAP * (1 + len(payload) // UNIT)

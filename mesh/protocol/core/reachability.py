@@ -1,13 +1,15 @@
 """Computes how much voting weight is reachable, and which actions that allows.
 
-A member is in reach if it answered a probe that we sent within the profile's window. This node always is. A member in
-reach that cannot vote, or abstains, adds no weight (`_why_no_vote`). The quorum rule depends on the epoch,
-never on reachability, so a partition cannot shrink a federation. `QuorumState` lists the states and what each allows.
+A member is reachable if it answered a probe that we sent within the profile's contact window. This node always counts
+as reachable. A reachable member that cannot vote, or abstains, adds no weight (`_why_no_vote`). The quorum rule
+depends on the epoch, never on reachability, so a partition cannot shrink a federation. `QuorumState` lists the states
+and what each allows.
 
-A decision also needs the members of a quorum to reach each other. So each member says in its probes whether a quorum
-answers it.
+A decision also requires that the members of a quorum can reach each other. So each member reports in its probes
+whether it can reach a quorum.
 
-A resting (unpinged) link counts as in reach, because others watch its member (`mesh.protocol.failover.watchlist`).
+A *resting* link is one that is not pinged. Its member counts as reachable, because other nodes monitor that member
+(`mesh.protocol.failover.watchlist`).
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ class QuorumState(StrEnum):
 
     @property
     def powers(self) -> tuple[Power, ...]:
-        """The actions that this state allows. The action that needs the most weight comes first."""
+        """The actions that this state allows, starting with the one that requires the most weight."""
         return _POWERS[self]
 
 
@@ -77,7 +79,7 @@ class Reach:
     needed: int  # the quorum's weight
     silent: tuple[str, ...]  # names of unreachable voters
     votes_away: tuple[str, ...] = ()  # members that count in the total but do not vote, with the reason
-    apart: tuple[str, ...] = ()  # reachable members that reach no quorum, if the rest are too few
+    apart: tuple[str, ...] = ()  # reachable members that cannot reach a quorum; set only if this prevents decisions
     mend: str = REMEDY
     able: tuple[SwarmId, ...] = ()  # the reachable voters that can vote
     has_vote: bool = True  # False if this swarm is non-voting; its messages then list members instead of weights
@@ -166,7 +168,7 @@ def common_reach(context: Context, now: Instant) -> Reach:
 
 
 def quorate(context: Context, now: Instant) -> bool:
-    """Return True if a quorum answers this node, and this node can vote."""
+    """Whether this node can reach a quorum and, if it is a voter, is able to vote."""
     voters = context.chain.validators()
     if (
         context.chain.governed
@@ -178,7 +180,7 @@ def quorate(context: Context, now: Instant) -> bool:
 
 
 def _all_in_reach(context: Context, now: Instant) -> list[SwarmId]:
-    """Return all swarms `in_reach`, in one pass: every ping needs this."""
+    """Return all swarms for which `in_reach` is true. This uses a single pass, because it runs for every ping."""
     lately = now - context.config.profile.contact_window
     others = [
         link.swarm
@@ -202,7 +204,10 @@ def _why_no_vote(context: Context, swarm: SwarmId) -> str:
 
 
 def quorum_loss(context: Context, now: Instant) -> str:
-    """Return why admitting one more member would lose the quorum, or "" if it would not or it is already lost."""
+    """Return a warning if admitting one more member would leave too little reachable weight for a quorum.
+
+    Return "" if the quorum would survive, or if there is already no quorum.
+    """
     chain, voters, seen = context.chain, context.chain.validators(), reach(context, now)
     grown = replace(voters.rule, members=max(voters.rule.members, sum(not m.no_vote for m in chain.members()) + 1))
     if seen.refusal or grown.reached(seen.weight, seen.total):
@@ -215,10 +220,10 @@ def quorum_loss(context: Context, now: Instant) -> str:
 
 
 def remain_a_quorum(context: Context, changes: Mapping[SwarmId, MemberState], now: Instant) -> bool:
-    """Return True if the running voters would still form a quorum after these member state changes.
+    """Whether the running voters would still form a quorum after the member state `changes`.
 
-    The chain checks this for all voters, but cannot tell which of them are running. A member that is not a neighbour
-    is presumed to be running.
+    The chain's own check counts all voters, because the chain cannot tell which of them are running. A member that is
+    not a neighbour is presumed to be running.
     """
     membership, able = context.chain.state.membership, reach(context, now).able
     for swarm, state in changes.items():
@@ -239,7 +244,7 @@ def _remedy(context: Context) -> str:
 
 
 def await_creator(context: Context) -> str:
-    """Return the remedy for an unreachable creator that governs alone."""
+    """Return advice for the operator when the creator governs alone and is unreachable."""
     members = roots(context.chain)
     needed = members.rule.needed(members.total)
     keys = f"{needed} of {members.total} root keys" if needed < members.total else "all root keys, including its own"
@@ -269,7 +274,7 @@ def answered_lately(context: Context, swarm: SwarmId, now: Instant) -> bool:
 
 
 def is_large(context: Context) -> bool:
-    """Return True if the federation is so large that links rest and broadcasts are rate-limited."""
+    """Whether the federation is large enough that most links are not pinged and broadcasts are rate-limited."""
     return context.population() - 1 > context.config.probed_links
 
 

@@ -1,7 +1,8 @@
 """Ticket revocation. A revocation is an entry in the inviter's log, so offline members receive it later.
 
-It is not a chain rule, because older nodes must be able to follow the chain too. A node that has the revocation
-neither forwards nor proposes a join with that ticket, but still accepts a block that contains one.
+Revocation is not a chain rule, because older nodes that do not know about it must still be able to follow the chain.
+A node that has the revocation neither forwards nor proposes a join with that ticket, but still accepts a block that
+contains such a join.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Confirms with pings that a quorum is reachable before running a command that commits this swarm.
+"""Confirms with pings that a quorum is reachable before running a command that makes a commitment for this swarm.
 
 A resting link (one without regular pings) counts as reachable even though its last response may be old. That is
 enough for `status`, but a node that was just partitioned must not accept a vote. So the command waits until a quorum
-has either responded or become unreachable. That can exceed the control API's timeout, so the command fails after
-`roll_call_patience`.
+has either responded or become unreachable. To stay within the control API's timeout, the command fails if this takes
+longer than `roll_call_patience`.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ _RECHECK = seconds(0.02)
 
 
 def after_roll_call(context: Context, handle: OnCommand, *, anew: bool = False) -> OnCommand:
-    """Wrap `handle` so that it waits while a quorum is only presumed to be reachable.
+    """Wrap the command handler `handle` so that it first confirms a quorum that is only presumed to be reachable.
 
-    With `anew`, only responses to pings sent after the command count.
+    With `anew`, only responses to pings that were sent after the command arrived count as confirmation.
     """
 
     def answered(swarm: SwarmId, asked: Instant, now: Instant) -> bool:

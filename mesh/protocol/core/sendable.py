@@ -36,10 +36,10 @@ def sendable(kind: MessageType, body: Body) -> tuple[Body, bytes]:
 
 
 def for_earlier_versions(body: msgspec.Struct) -> bytes:
-    """Encode a body without the fields that were added with or after `Feature.CHECKPOINTS`.
+    """Encode a body for an old node, without the fields that were added with or after `Feature.CHECKPOINTS`.
 
-    Older nodes would ignore these fields, but they count them and ban the sender of a message with too many items. A
-    struct that has gained fields since then records its old field count in `EARLIER_FIELDS`.
+    Old nodes ignore unknown fields, but still count them, and ban the sender of a message with too many items. A
+    struct that has gained fields since that feature records its old field count in `EARLIER_FIELDS`.
     """
 
     def fields_of(value: object) -> object:
@@ -51,7 +51,7 @@ def for_earlier_versions(body: msgspec.Struct) -> bytes:
 
 
 def clipped(text: str, size: int, *, keep_end: bool = False) -> str:
-    """Return valid text of at most `size` bytes."""
+    """Truncate `text` to at most `size` bytes of valid UTF-8. With `keep_end`, keep the end instead of the start."""
     data = text.encode(errors="replace")
     return (data[-size:] if keep_end else data[:size]).decode(errors="ignore")
 

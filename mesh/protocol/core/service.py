@@ -1,8 +1,8 @@
 """Services: the parts of a node. Each is a state machine with one job.
 
-A service declares what it handles and stores, and `Node` dispatches to services generically. To add a message,
-a command or a durable record to a service takes three places: its code (`MessageType` with its row in `REGISTRY`, or
-`RecordKind`, or an `@operation` class), its typed body, and its handler in the table of the service.
+A service declares what it handles and stores, and `Node` dispatches to services generically. Adding a message, a
+command or a durable record to a service requires three things: its code (a `MessageType` with its row in `REGISTRY`,
+a `RecordKind`, or an `@operation` class), its typed body, and an entry in the service's handler table.
 
     class Lending(Service):
         name = "lending"
@@ -11,8 +11,8 @@ a command or a durable record to a service takes three places: its code (`Messag
             return {MessageType.LEASE_REQUEST: Inbound(LeaseRequest, self._on_request)}
 
 Services get time and randomness as arguments or from `Context`, and set timers (`mesh.protocol.core.timers`) instead
-of being polled. A service calls those that were handed to it (`mesh.protocol.node.services`), and tells all others
-by a notice (`mesh.protocol.core.notices`). No service receives the node.
+of being polled. A service directly calls only the services that were passed to it (`mesh.protocol.node.services`). It
+reaches all other services through notices (`mesh.protocol.core.notices`). No service has a reference to the node.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ class Inbound(NamedTuple):
 class Gossip(NamedTuple):
     """The handlers for a signed message that any peer may forward, by gossip or on a link.
 
-    `verify` decides whether gossip relays it, and returns False if this node cannot tell. Both handlers raise
-    RemoteError for a forged message.
+    `verify` decides whether gossip relays the message, and returns False if this node cannot verify it yet. Both
+    handlers raise RemoteError for a forged message.
     """
 
     verify: Callable[[bytes], bool]
@@ -72,7 +72,10 @@ class Service:
         return {}
 
     def gossip(self) -> Mapping[MessageType, Gossip]:
-        """Return the service's gossip handlers. They also serve links, unless `messages` has the same type."""
+        """Return the service's gossip handlers.
+
+        They also handle messages that arrive on a link, unless `messages` has a handler for the same type.
+        """
         return {}
 
     def commands(self) -> Mapping[type, OnCommand]:
@@ -80,11 +83,14 @@ class Service:
         return {}
 
     def notices(self) -> Mapping[type[msgspec.Struct], OnNotice]:
-        """Return the service's handlers for events, bodies of `Notice` events, and other services' notices."""
+        """Return the handlers for runtime events, the bodies of `Notice` events, and other services' notices."""
         return {}
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
-        """Load a record from disk, in written order. Return False if it is another service's. Raises RemoteError."""
+        """Load one record from disk. Records arrive in the order in which they were written.
+
+        Return False if the record belongs to another service. Raises RemoteError if it is invalid.
+        """
         return False
 
     def records(self) -> Iterable[tuple[RecordKind, bytes]]:
@@ -92,9 +98,9 @@ class Service:
         return ()
 
     def begin(self, now: Instant, out: Outbox) -> None:
-        """Called when the node starts, after all records were restored from disk.
+        """Called when the node starts, after all records have been restored from disk.
 
-        A borrower's service gets `restore` and `begin` again when its node takes over as queen.
+        For services on the borrower's side, `restore` and `begin` are called again when the node takes over as queen.
         """
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
@@ -113,7 +119,7 @@ class Service:
         """Called when the node shuts down cleanly."""
 
     def status(self, now: Instant) -> Mapping[str, object]:
-        """Return the service's fields of `zenmesh status`. Objects with the same name are merged across services."""
+        """Return the service's fields for `zenmesh status`. Objects with the same name are merged across services."""
         return {}
 
     def warnings(self, now: Instant) -> Iterable[str]:

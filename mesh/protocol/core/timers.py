@@ -52,7 +52,10 @@ class Timers:
         return None if live is None else live[1]
 
     def alarm(self, notice: msgspec.Struct) -> Callable[[Instant | None], None]:
-        """Return a function that sets a timer to send `notice`, for objects that are not services."""
+        """Return a function that sets a timer to send `notice`.
+
+        This lets objects that are not services use timers.
+        """
 
         def ring(now: Instant, out: Outbox) -> None:
             out.notify(notice)
@@ -68,13 +71,13 @@ class Timers:
         return None
 
     def due(self, now: Instant) -> Iterator[Call]:
-        """Remove and yield the calls that are due by `now`, in time order, including those set during the loop."""
+        """Remove and yield the calls due by `now`, in time order, including any scheduled during iteration."""
         while (at := self.next_deadline()) is not None and at <= now:
             _, _, key = heapq.heappop(self._heap)
             yield self._live.pop(key)[2]
 
     def tick(self, now: Instant, out: Outbox) -> None:
-        """Call whatever is due by `now`."""
+        """Run all timers that are due by `now`."""
         for call in self.due(now):
             call(now, out)
 

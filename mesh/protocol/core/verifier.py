@@ -1,7 +1,8 @@
 """A bounded cache of verified signatures.
 
-A gossip message is verified before it is relayed and again where it is applied; the second time costs a look-up.
-Only successes are remembered, by (key, signature, hash of the message), oldest forgotten first.
+A gossip message is verified before it is relayed and again when it is applied. With this cache, the second
+verification is only a lookup. Only successful verifications are cached, keyed by a hash of the key, signature and
+message. The oldest are evicted first.
 """
 
 from __future__ import annotations

@@ -1,9 +1,11 @@
-"""The version of a federation's rules. Only a decision changes it: `set_protocol_version`.
+"""Checks and messages for the federation's rules version, which only a `set_protocol_version` proposal changes.
 
-A queen approves only a version that it supports. FEDERATION_POLICY needs a quorum, so a quorum can follow the new
-rules. An older queen does not vote, whatever its policy says, until its node is updated. So the proposal may precede
-the first update. A node that is still old at the decision stops at that block and says what to do. No later block is
-validated by old rules.
+A queen approves only a version that it supports. The proposal requires a quorum, so once it passes, a quorum is able
+to follow the new rules. A queen that is too old does not vote until its node is upgraded, whatever its voting policy
+says. The proposal can therefore be submitted before any node is upgraded.
+
+A node that is still too old when the proposal passes stops at that block and tells the operator what to do. It never
+validates a later block under the old rules.
 """
 
 from __future__ import annotations
@@ -35,9 +37,9 @@ def unsupported_version_reason(context: Context, body: ProposalBody) -> str:
 
 
 def too_old_for(context: Context, rules: int, *, unknown_too: bool = True) -> list[str]:
-    """List the other nodes, with their versions, that are not known to support rules version `rules`.
+    """List the other nodes that are not known to support rules version `rules`, with their zenmesh versions.
 
-    A backup is listed only if it has been seen, because few members connect to it.
+    Few members connect to a backup, so a backup is listed only if this node has seen its version.
     """
     versions: dict[str, str | None] = {}
     for member in context.chain.members():
@@ -54,7 +56,10 @@ def too_old_for(context: Context, rules: int, *, unknown_too: bool = True) -> li
 
 
 def needs_newer_nodes(context: Context, what: str, rules: int, *, unknown_too: bool = True) -> str:
-    """Return which nodes must be upgraded before the rules that `what` requires are adopted, or "" if none."""
+    """Return a message that lists the nodes too old for rules version `rules`, or "" if there are none.
+
+    `what` describes the feature that requires that version.
+    """
     if not (old := too_old_for(context, rules, unknown_too=unknown_too)):
         return ""
     return (

@@ -1,16 +1,18 @@
-"""Finds the addresses of unreachable members: SEEK lists them, and peers reply with any newer DISCOVERY.
+"""Finds the addresses of unreachable members. SEEK lists the members, and peers reply with any newer DISCOVERY.
 
 A node that starts, joins or moves sends its own address on each new link (`mesh.protocol.discovery.announcing`).
 While a member has no address or cannot be dialled, the node queries one random link each probe period, and each new
-link immediately. Sending all members' addresses on every new link would take n³ messages when n nodes start.
+link immediately. The alternative, sending all members' addresses on every new link, would take n³ messages when n
+nodes start.
 
-SEEK carries the timestamp of the announcement that the requester has, so a node that is only waiting for a partition
-to end gets no response. An idle federation sends no SEEK, and a new member with one link learns all addresses from
-one response.
+SEEK carries the timestamp of the announcement that the requester already has, and peers reply only with newer ones.
+So a node that is only waiting for a partition to end gets no response. An idle federation sends no SEEK, and a new
+member with one link learns all addresses from one response.
 
-In a large federation a node may only have addresses for members that are not its neighbours, so with few links it
-dials any member. With no links it dials any peer in its address book: after a disk loss its chain lists only the
-creator, and nobody dials a node that has been replaced in the meantime.
+There are two fallbacks. A node with few links dials any member, because in a large federation it may have addresses
+only for members that are not its neighbours. A node with no links dials every peer in its address book. This recovers
+from a disk loss, after which the node's chain lists only the creator, and no member will dial the node if it has been
+replaced in the meantime.
 """
 
 from __future__ import annotations
@@ -51,12 +53,12 @@ class AddressQuery(Service):
         self._set_timer(now)
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Query a new link immediately, since it may have addresses that the others did not."""
+        """Query a new link immediately, since its peer may know addresses that the other peers do not."""
         if self._last is None or now >= self._last + self._context.config.seek_pause:
             self._ask(link, now, out)
 
     def search(self, now: Instant, out: Outbox) -> None:
-        """Send SEEK to one link while a member is missing."""
+        """Ask one random link for missing members' addresses, and dial fallback peers if there are few links."""
         context = self._context
         slowness = context.links.timeout - context.config.profile.probe
         self._set_timer(now + 1 + max(slowness, context.dialer.crowding()))
@@ -70,16 +72,20 @@ class AddressQuery(Service):
             context.dialer.visit((PeerId(member.peer) for member in context.chain.members()), out)
 
     def _set_timer(self, now: Instant) -> None:
-        """Search once a probe period while a member is missing. Periods count from this node's start, so that the
-        two ends of a lost link do not dial each other at the same moment."""
+        """Schedule a search once per probe period while a member is missing.
+
+        Periods are counted from this node's start time, so that the two ends of a lost link do not dial each other at
+        the same moment.
+        """
         context = self._context
         if context.timers.when(TIMER) is None and (context.dialer.missing or self._fallback_peers(None)):
             context.timers.set(TIMER, now + (context.started - now) % context.config.profile.probe, self.search)
 
     def _fallback_peers(self, now: Instant | None) -> list[PeerId]:
-        """Return the peers of the address book that a node without any link dials; with `now`, those that are due.
+        """Return the address book peers to dial when this node has no links.
 
-        Former members are left out, and a swarm that has left dials nobody.
+        If `now` is given, return only the peers that are due for a dial. Former members are omitted. The list is
+        empty if this swarm has left the federation.
         """
         context = self._context
         if context.links.established or context.has_left():
@@ -88,8 +94,10 @@ class AddressQuery(Service):
         return [peer for peer in unwanted if context.swarm_of(peer) or not context.chain.belonged(peer)]
 
     def found(self, found: PeerFound, now: Instant, out: Outbox) -> None:
-        """Learn the addresses of a discovered peer, if it is a member or claims to be one. A peer found at another
-        member's old address may be missing too: restarted containers swap addresses.
+        """Record the addresses of a discovered peer, if it is a member or claims to be one.
+
+        If the peer appears at another member's old address, that member may need a search too, because restarted
+        containers can swap addresses.
         """
         context, peer = self._context, found.peer
         ours = found.attributes.get("zm.fed", "") == context.federation.hex()
@@ -123,6 +131,6 @@ class AddressQuery(Service):
         out.send(link.peer, Channel.MESH, MessageType.SEEK, seek)
 
     def _announced_ms(self, swarm: SwarmId) -> int:
-        """Return the timestamp of the latest stored announcement, or 0 if there is none."""
+        """Return the timestamp of the swarm's latest stored announcement, or 0 if there is none."""
         known = self._announcing.announcements.get(swarm)
         return 0 if known is None else known.body.timestamp_ms

@@ -1,18 +1,20 @@
 """A swarm's signed announcements: DISCOVERY (addresses and capabilities) and HEARTBEAT (a digest of its state).
 
-DISCOVERY goes to each new link, and on gossip after a change or at intervals (`Profile.announce`). In a small
-federation it also goes directly to each member. A node sends the DISCOVERY of other swarms on request
-(`mesh.protocol.discovery.address_query`). Changed capabilities wait for a pause that grows with the number of
-members, so that a node gets at most two such announcements a second, however busy all the others are.
+DISCOVERY is sent on each new link, and gossiped after a change or at intervals (`Profile.announce`). In a small
+federation it is also sent directly to each member. A node forwards the DISCOVERY of other swarms on request
+(`mesh.protocol.discovery.address_query`). Announcements of changed capabilities are rate-limited according to the
+number of members, so that a node receives at most two per second, however busy the federation is.
 
-HEARTBEAT goes on gossip, so that other nodes see what they are missing. It goes every `Profile.heartbeat` while the
-state changes, and otherwise as rarely as DISCOVERY, because gossip passes each message through every node several
-times. A HEARTBEAT that refutes accusations is urgent: it goes directly to each member, and later to each new link.
+HEARTBEAT is gossiped so that other nodes can see what they are missing. It is sent every `Profile.heartbeat` while
+the state is changing. When the state is unchanged it is sent as rarely as DISCOVERY, because gossip passes each
+message through every node several times. A HEARTBEAT that refutes accusations is urgent: it is sent directly to each
+member, and later on each new link.
 
-In a large full mesh both go on each link instead of gossip. Each node then gets one copy, and not six to twelve.
+In a large full mesh, both messages are sent on each link instead of being gossiped. Each node then receives one copy
+rather than six to twelve.
 
-A HEARTBEAT describes the swarm's log, so only a node that may sign sends one. DISCOVERY describes only the node, so
-the queen that the chain names sends it even before others have confirmed its log.
+A HEARTBEAT describes the swarm's log, so only a node that may sign for the swarm sends one. DISCOVERY describes only
+the node, so the queen on the chain sends it even before other members have confirmed its log.
 """
 
 from __future__ import annotations
@@ -51,7 +53,7 @@ _CACHED = 256  # bodies cached: each is read once for relaying, and again to rec
 ANNOUNCED_FOR = seconds(60)
 _GATHER = seconds(1)  # changes within this time go out as one DISCOVERY
 _PAUSE = seconds(3)  # between two announcements of changes
-_PAUSE_PER_MEMBER = seconds(0.5)  # the same in a larger federation
+_PAUSE_PER_MEMBER = seconds(0.5)  # the minimum pause per member, which applies in a larger federation
 _Label = Annotated[str, Meta(pattern="^[A-Za-z0-9._-]+$", max_length=64)]
 
 
@@ -80,7 +82,7 @@ class Announcement:
 
 
 class Announcing(Service):
-    """Sends this swarm's announcements, and records those of others."""
+    """Sends this swarm's announcements, and records those of other swarms."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -105,7 +107,7 @@ class Announcing(Service):
         return len(self._held)
 
     def capabilities_of(self, swarm: SwarmId) -> Capabilities | None:
-        """Return this swarm's capabilities, or those that another has last announced."""
+        """Return this swarm's current capabilities, or the capabilities that another swarm last announced."""
         if swarm == self._context.me.swarm:
             return self.capabilities
         return self.announcements[swarm].body.capabilities if swarm in self.announcements else None
@@ -160,7 +162,7 @@ class Announcing(Service):
             timers.set("capabilities", max(now + _GATHER, self._quiet_until), self._announce_news)
 
     def _announce_news(self, now: Instant, out: Outbox) -> None:
-        """Announce the capabilities, unless they have changed back. A short task therefore causes no message."""
+        """Announce changed capabilities, unless they have already changed back, as they do after a short task."""
         if self._context.queen and is_news(self.capabilities, self._announced):
             self._quiet_until = now + max(_PAUSE, self._context.population() * _PAUSE_PER_MEMBER)
             self._announce(now, out)
@@ -204,20 +206,27 @@ class Announcing(Service):
         self._publish(MessageType.HEARTBEAT, beat, out, urgent=refuted)
 
     def _repeat_period(self) -> int:
-        """Return the period of unchanged heartbeats. In a large federation it grows with the number of members."""
+        """Return the interval for repeating unchanged announcements.
+
+        In a large federation it grows with the member count.
+        """
         return self._context.config.profile.announce * (self._context.population() if is_large(self._context) else 1)
 
     def _head_announced(self, body: Heartbeat, now: Instant) -> bool:
-        """Return True if a HEARTBEAT of any member has announced the latest block. One announcement is enough.
+        """Whether this node can skip announcing the latest block, because a HEARTBEAT has already announced it.
 
-        In a large federation only a few nodes check in each period, or on a slow network all would announce it.
+        In a large federation, all but a few randomly selected nodes skip it in each period. Without this, every node
+        on a slow network would announce the block before receiving another node's announcement.
         """
         if not is_randomly_selected(self._context):
             return True
         return body.chain_head in {self._head, *(beat.chain_head for beat in self.heartbeats.values())}
 
     def _publish(self, kind: MessageType, raw: bytes, out: Outbox, *, urgent: bool) -> None:
-        """Send an announcement on gossip, on each link, or on both. The first link triggers a new announcement."""
+        """Send an announcement by gossip, directly on each link, or both.
+
+        Nothing is sent while the node has no links. The first link then triggers a new announcement.
+        """
         context, direct = self._context, is_large_mesh(self._context)
         if context.links.established and not direct:
             out.add(Publish(topic=state_topic(context.federation), message=pack(kind, raw)))
@@ -241,12 +250,12 @@ class Announcing(Service):
     # receiving
 
     def on_discovery(self, raw: bytes, now: Instant, out: Outbox) -> None:
-        """Record a DISCOVERY and its addresses, if it is newer than what was known.
+        """Record a DISCOVERY and its addresses, if it is newer than the stored one.
 
-        The DISCOVERY of a swarm that the chain does not name yet is held until the chain grows.
+        A DISCOVERY from a swarm that is not on the chain yet is buffered until the chain grows.
 
         Raises:
-            RemoteError: forged, or from the future.
+            RemoteError: the message is forged, or its timestamp is in the future.
         """
         if raw in self._known_raw or raw == self._own:
             return
@@ -276,7 +285,7 @@ class Announcing(Service):
         self._context.dialer.learn(PeerId(member.peer), addresses, "announcement", now)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Check the held announcements against the longer chain, and drop forged ones."""
+        """Retry the buffered announcements against the longer chain, and drop forged ones."""
         held, self._held = self._held, {}
         for raw in held.values():
             with suppress(RemoteError):
@@ -311,7 +320,11 @@ class Announcing(Service):
         return cose.open_as(raw, content, context.federation, limit=limit, verify=context.verify)
 
     def _by_queen(self, envelope: cose.Envelope, swarm: bytes, term: int) -> bool:
-        """Return True if the swarm's current queen signed `envelope`; False if our chain has no such current term."""
+        """Whether the swarm's current queen signed `envelope`.
+
+        Return False if `term` is not the swarm's current term on our chain. Raises BadSignature if the term is
+        current but another key signed.
+        """
         member = self._context.chain.member(SwarmId(swarm))
         if member is None or member.term != term:
             return False

@@ -10,7 +10,7 @@ from mesh.protocol.messages import Capabilities
 from wire.types import MIB
 
 MEMORY_STEP = 512 * MIB  # free memory must change by this much, and by half, to be announced early
-CPU_STEP = 250  # thousandths; the load of the cores is rounded down to this, because it always jitters
+CPU_STEP = 250  # thousandths; the CPU load is rounded down to a multiple of this to hide jitter
 _MAX_TYPES = 64
 
 
@@ -36,7 +36,10 @@ class OwnCapabilities:
 
 
 def known_load(capabilities: Capabilities) -> int | None:
-    """Return the load in thousandths, or None without workers: old lenders announce no workers even when busy."""
+    """Return the load in thousandths, or None if the swarm announces no workers.
+
+    Old lenders announce no workers even when they are busy, so their load is unknown.
+    """
     return capabilities.current_load_permille if capabilities.max_workers else None
 
 

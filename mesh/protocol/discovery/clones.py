@@ -1,12 +1,11 @@
 """Detects two nodes running with the same keys, for example after a machine was cloned.
 
-A member keeps one link per peer ID, so the two nodes keep replacing each other's link. A node generates a boot nonce
-for its HELLO at each start. A restart therefore presents a new nonce, and only a second process can present an
-earlier one again. A member that sees this warns and sends CLONED, so that both nodes warn too. mDNS can also reveal a
-clone.
+A member keeps one link per peer ID, so the two nodes keep replacing each other's link. Each time a node starts, it
+generates a new boot nonce for its HELLO. An earlier nonce can therefore reappear only if a second process is running.
+A member that sees this logs a warning and sends CLONED, so that both nodes warn too. mDNS can also reveal a clone.
 
-None of this is proof, so it only causes a warning. If it stopped the node from writing, any member could silence
-another.
+None of this is proof, so it only causes a warning. If CLONED stopped a node from writing, any member could use it to
+silence another.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ CLONE_ADVICE = (
 
 _BOOTS = 8  # remembered for each peer
 _MAX_ADDRESS = 255
-_MULTIADDR = re.compile(r"/[A-Za-z0-9/.:_-]+")  # another member's text must not pass for a part of the advice
+_MULTIADDR = re.compile(r"/[A-Za-z0-9/.:_-]+")  # keeps other members from injecting text into the warning
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +112,7 @@ class Clones(Service):
         self._note(me.peer, _Sign(now, me.name, f"mDNS found the other node at {heard.address}"), out)
 
     def _note(self, peer: PeerId, sign: _Sign, out: Outbox) -> None:
-        """Record a sighting. Only the first of a series is logged."""
+        """Record evidence of a clone. It is logged only if there is no other recent evidence for the same peer."""
         if self._signs.get(peer) not in self._recent(sign.at):
             out.trace(TraceKind.CLONED, swarm=sign.swarm, reason=f"{sign.finding}: {CLONE_ADVICE}")
         self._signs[peer] = sign

@@ -177,13 +177,13 @@ class Handshake(Service):
         out.send(link.peer, Channel.PRIORITY, MessageType.HELLO, hello)
 
     def _introduce(self, link: Link, out: Outbox) -> None:
-        """Send our root-signed certificate if the home was recreated, and no block names this node yet."""
+        """Send our root-signed certificate, for when the home was recreated and this node is not on the chain yet."""
         me, federation = self._context.me, self._context.federation
         request = JoinRequest(federation, None, me.certificate, None, self._context.config.rules)
         out.send(link.peer, Channel.JOIN, MessageType.JOIN_REQUEST, request)
 
     def on_hello(self, link: Link, hello: Hello, now: Instant, out: Outbox) -> None:
-        """Record a HELLO; it may establish the link."""
+        """Handle a HELLO, and establish the link if the peer is a member."""
         context = self._context
         if hello.protocol_version != PROTOCOL_VERSION:
             rule = f"this node uses protocol version {PROTOCOL_VERSION}, not {hello.protocol_version}"
@@ -224,7 +224,7 @@ class Handshake(Service):
         return member is not None and hello.term > member.term
 
     def refuse(self, link: Link, code: str, reason: str, out: Outbox) -> None:
-        """Send the reason once, then close the link."""
+        """Send a REFUSAL with the reason, unless one was already sent, and close the link."""
         if link.sent_off:
             return
         link.sent_off = True
@@ -232,7 +232,10 @@ class Handshake(Service):
         out.disconnect(link.peer, code)
 
     def on_refusal(self, link: Link, refusal: Refusal, now: Instant, out: Outbox) -> None:
-        """Log why the peer closes the link. A second refusal raises ProtocolViolation, since each one is logged."""
+        """Log the peer's reason for closing the link.
+
+        A second refusal on the same link raises ProtocolViolation, so that a peer cannot flood the log.
+        """
         if link.refused:
             raise ProtocolViolation("received a second REFUSAL on the same link")
         link.refused = True
@@ -248,7 +251,7 @@ class Handshake(Service):
         out.send(link.peer, Channel.MESH, MessageType.CHAIN_REQUEST, self.state_sync.request(link.peer))
 
     def _check_head(self, received: HeartbeatReceived, now: Instant, out: Outbox) -> None:
-        """Request the block that a heartbeat names if our chain has a different block at that height."""
+        """Check for a fork: request the block that a heartbeat refers to, if ours at that height is different."""
         beat = received.beat
         link = self._context.links.of_swarm(SwarmId(beat.swarm))
         if link is not None and self._context.chain.contradicted(beat.height, beat.chain_head):
@@ -262,7 +265,10 @@ class Handshake(Service):
         self._answer(link, request, now, out)
 
     def _answer(self, link: Link, request: ChainRequest, now: Instant, out: Outbox) -> None:
-        """Answer a chain request. Above the rate limit, answer later and only the last request: answers are large."""
+        """Answer a chain request, subject to a rate limit because responses are large.
+
+        Above the limit the response is delayed, and only the peer's latest request is answered.
+        """
         if self._context.links.get(link.peer) is not link:
             return
         if wait := link.blocks.wait(now):
@@ -293,8 +299,10 @@ class Handshake(Service):
             self.refuse(link, NOT_A_MEMBER, "the connecting node is not a member of this federation", out)
 
     def _append(self, link: Link, message: ChainBlocks, out: Outbox) -> bool:
-        """Append the new blocks durably, and return True if the chain grew. A gap triggers a request for the missing
-        blocks. Raises RemoteError if the first block is invalid; a later invalid block undoes nothing.
+        """Append and persist new blocks, and return whether the chain grew. A gap triggers a request for more.
+
+        Raises RemoteError if the first new block is invalid. If a later block is invalid, the sender is penalized and
+        the blocks before it are kept.
         """
         chain = self._context.chain
         link.shows(message.height, chain.height)
@@ -331,8 +339,10 @@ class Handshake(Service):
         return grew
 
     def _report_fork(self, link: Link, record: BlockRecord, fork: Equivocation, out: Outbox) -> None:
-        """Report two certified blocks at one height. More members are Byzantine than the protocol tolerates, and only
-        the operators can choose a chain. The peer that shows the block is not blamed.
+        """Report a fork: two certified blocks at the same height.
+
+        A fork means that more members are Byzantine than the protocol tolerates, and only the operators can choose
+        between the chains. The peer that sent the conflicting block is not penalized.
         """
         height = cbor.decode_as(record.block, Block, MAX_BLOCK).height
         if self._context.forked_at is None:
@@ -370,7 +380,11 @@ class Handshake(Service):
     # probes
 
     def _ping(self, notice: PingsDue, now: Instant, out: Outbox) -> None:
-        """Send due pings, and close links that are silent, never sent HELLO, or belong to timed-out non-members."""
+        """Send the pings that are due, and close links that have timed out.
+
+        A link times out if it stops answering pings, if its peer never sends HELLO, or if its peer is still not a
+        member at the deadline.
+        """
         context = self._context
         due, lost = context.links.due_pings(now)
         for link in due:
@@ -447,7 +461,10 @@ class Handshake(Service):
         return HeldRow(swarm=newest.swarm, term=newest.term, seq=newest.seq, head=newest.hash)
 
     def _make_room(self, out: Outbox) -> None:
-        """Close the oldest link to a member that is not a neighbour. That member will reconnect."""
+        """Free a slot by closing the oldest link to a member that is not a neighbour.
+
+        That member will reconnect later.
+        """
         neighbours = frozenset(self._context.neighbours())
         visitor = next((link for link in self._context.links.members() if link.swarm not in neighbours), None)
         if visitor is not None:

@@ -1,12 +1,13 @@
 """Manages the relays that a node uses: the configured ones, and those learnt from members.
 
-A node sends each member a RELAYS message listing the relays that currently accept it. So only working relays spread,
-and only over encrypted links between members. A new relay never replaces a working one. A learnt relay is forgotten
-when a new token or key works in its place, or when it has been unusable for a day while members were connected
-without it. Until then, `status` shows why it is failing.
+A node sends each member a RELAYS message listing the relays that currently accept the node. So only working relays
+spread, and only over encrypted links between members. A new relay never replaces a working one. A learnt relay is
+forgotten when the same relay works with a new token or key, or when it has been unusable for a day although this node
+is connected to members. Until then, `status` shows why it is failing.
 
 A node also stops using a learnt relay that its own swarm, or a majority of the voters, has dropped. One member cannot
-drop it for everyone, because it could then cut the links that the others need to expel it.
+drop a relay for everyone, because that member could then cut the connections that the other members need in order to
+expel it.
 
 The node sends its relays a copy of its chain, so that they can identify members
 (`mesh.protocol.peers.relay_admission`). A relay is not a member and has no link. The runtime maintains the
@@ -128,7 +129,10 @@ class Relays(Service):
         return {"name": relay.name, "peer_id": relay.peer, **progress}
 
     def for_ticket(self, ends_s: int) -> list[RelayAddress]:
-        """Return the relays for a ticket, connected ones first. One that is down may be back when the guest joins."""
+        """Return the relays to include in a ticket, connected ones first.
+
+        Relays that are down are included too, because they may have recovered by the time the ticket is used.
+        """
         usable = tuple(state for state in self._states if state.code != Code.RELAY_TOKEN_REFUSED)
         own = {state.relay.peer for state in usable if not state.relay.guest}  # prefer these: guest tokens expire
         best = tuple(state for state in usable if not state.relay.guest or state.relay.peer not in own)
@@ -176,7 +180,10 @@ class Relays(Service):
         self._context.timers.set("relay news", max(now, self._next_news), self._take_news)
 
     def _take_news(self, now: Instant, out: Outbox) -> None:
-        """Add the relays that members sent. Evict the oldest failing relays, but not all: they may soon be back."""
+        """Add the relays that members have sent.
+
+        To make room, the oldest failing relays are evicted. Some are always kept, because they may recover soon.
+        """
         known, told = self.known(), dict.fromkeys(relay for relays in self._news.values() for relay in relays)
         news = [relay for relay in told if relay not in known and not self._dropped(relay.peer)]
         self._news, self._next_news = {}, now + NEWS_PAUSE
@@ -195,9 +202,9 @@ class Relays(Service):
         self._use(now, out)
 
     def _use(self, now: Instant, out: Outbox) -> None:
-        """Send the runtime the relay list if it changed.
+        """Send the relay list to the runtime if it has changed.
 
-        Members are skipped, since relay connections are not links.
+        Relays that are also members are omitted, because a relay connection cannot serve as a member link.
         """
         context = self._context
         used = tuple(one for one in self.known() if one.peer != context.me.peer and not context.swarm_of(one.peer))
@@ -214,7 +221,7 @@ class Relays(Service):
         out.add(Instruct(order=UseRelays(relays=self._used, credentials=credentials)))
 
     def _review(self, now: Instant, out: Outbox) -> None:
-        """Disconnect from dropped relays, and send the current membership to the others."""
+        """Disconnect from dropped relays, and send the current membership to the remaining relays."""
         self._keep(self._learnt, now, out)
         if self._used and self._epoch != self._context.chain.epoch:
             self._instruct(out)

@@ -1,11 +1,12 @@
 """State sync: a node that is far behind fetches the last checkpoint and its proof, instead of every block.
 
-The node sends CHAIN_REQUEST with `leaps`. CHAIN_BLOCKS then brings the last block of each missing epoch with the
-state before it, and the block after a checkpoint with the full state. The node asks again until it has all.
+The node sends CHAIN_REQUEST with `leaps` set. The CHAIN_BLOCKS response contains the last block of each missing epoch
+with the state before it, and the block after a checkpoint with the full state. The node repeats the request until it
+has all of these records.
 
-The records go into a copy of the chain, one for each of a few peers, and `consensus.chain` validates them like any
-block. The first complete copy is persisted and adopted, so an unfinished sync costs only bounded memory. A peer that
-sends an invalid record commits an offence, and is asked only for plain blocks from then on.
+The records from each of a few peers are applied to a separate copy of the chain, and `consensus.chain` validates them
+like any block. Only the first complete copy is persisted and adopted, so an unfinished sync costs only bounded
+memory. A peer that sends an invalid record is penalized, and is asked only for plain blocks from then on.
 """
 
 from __future__ import annotations
@@ -39,7 +40,10 @@ class Ahead:
     taken: list[BlockRecord] = field(default_factory=list)
 
     def take(self, records: tuple[BlockRecord, ...]) -> bool:
-        """Append records until one needs unknown rules. Return True if any was new. Raises RemoteError."""
+        """Append records, stopping at an unsupported rules version.
+
+        Return True if any was new. Raises RemoteError.
+        """
         grew = False
         for record in records:
             if self.chain.append(record.block, record.certificate, record.state):
@@ -58,7 +62,7 @@ def asked(chain: Chain, leaps: StateSyncMode, pass_not: int | None) -> ChainRequ
 
 
 class StateSync:
-    """The client and the server of state sync."""
+    """Implements both the client and the server side of state sync."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -77,8 +81,9 @@ class StateSync:
         return peer in self._ahead or any(record.state is not None for record in message.blocks)
 
     def take(self, peer: PeerId, message: ChainBlocks, out: Outbox) -> tuple[bool, bool]:
-        """Apply the records of `peer`. Return whether our chain grew, and whether there is more to ask for. An
-        invalid record raises RemoteError, and drops the earlier records of `peer`.
+        """Apply the records that `peer` sent. Return whether our chain grew, and whether there is more to request.
+
+        An invalid record raises RemoteError and discards the earlier records from `peer`.
         """
         ours = self._context.chain
         ahead = self._ahead.get(peer)
@@ -110,7 +115,7 @@ class StateSync:
         return False, grew and message.height > ahead.chain.height
 
     def _adopt(self, ahead: Ahead, out: Outbox) -> None:
-        """Persist the copy's records, then make it this node's chain."""
+        """Persist the records of a synced chain copy, then make the copy this node's chain."""
         context = self._context
         for record in ahead.taken:
             out.persist(RecordKind.BLOCK, cbor.encode_struct(record))
@@ -122,7 +127,7 @@ class StateSync:
     # server
 
     def course(self, request: ChainRequest) -> list[HistoryRecord]:
-        """Return the records that advance the requester to a checkpoint; none if plain blocks are enough."""
+        """Return the records that advance the requester to a checkpoint, or [] if plain blocks are enough."""
         chain, held_height = self._context.chain, request.from_height - 1
         far = chain.height - held_height >= self._context.config.leap_from or request.from_height < chain.first
         if request.leaps is StateSyncMode.NONE or (request.leaps is StateSyncMode.FAR and not far):
@@ -131,7 +136,10 @@ class StateSync:
 
 
 def _does_not_continue(message: ChainBlocks, chain: Chain) -> bool:
-    """Return True if the records do not continue `chain`: they answer an old request, or announce a later block."""
+    """Whether the records in `message` fail to connect to the head of `chain`.
+
+    This happens when they answer an outdated request or announce a later block.
+    """
     if not message.blocks:
         return True
     first = cbor.decode_as(message.blocks[0].block, Block, MAX_BLOCK)

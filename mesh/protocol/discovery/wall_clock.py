@@ -13,16 +13,19 @@ from wire.time import Instant
 from zenmesh.codes import Code, Coded
 
 WARNING_MS = 1_000
-_ROUND_TRIPS = 3  # the offset is a median and the round trip an average, which hides some slow answers
+_ROUND_TRIPS = 3  # a margin, because the median offset and the average round trip hide some slow responses
 
 
 def is_measured(offset_ms: int, round_trip_ms: float) -> bool:
-    """Return False if slow responses, for example due to disk waits, could explain the clock offset."""
+    """Whether a clock offset is reliable.
+
+    It is not if slow responses, for example from disk waits, could explain it.
+    """
     return abs(offset_ms) <= WARNING_MS or abs(offset_ms) > _ROUND_TRIPS * round_trip_ms
 
 
 class Clock(Service):
-    """Keeps `Context.wall` current."""
+    """Keeps the wall clock reading in `Context.wall` up to date."""
 
     def __init__(self, context: Context) -> None:
         self._context = context

@@ -3,12 +3,12 @@
     backup ──more than half accuse the queen (FAILED)──► waits for its turn by rank, and for the queen's log
     FAILOVER submitted ──ordered──► queen of the next term, TAKING_OVER ──guard over, synced───► PROMOTE ──► ACTIVE
 
-The chain alone decides the role. A node is a backup if the chain lists its key and peer ID among its swarm's backups,
-and it is queen if the chain says so. A restart at any point therefore resumes from the chain. By the same rule, a
-replaced queen that comes back is a backup.
+Only the chain determines a node's role. A node is a backup if the chain lists its key and peer ID among its swarm's
+backups, and it is queen if the chain lists it as queen. A node that restarts at any point therefore recovers its role
+from the chain. By the same rule, a replaced queen that comes back is a backup.
 
-A backup asks for a failover only while the queen stays silent. A queen that answers before the failover is ordered
-stays queen. `mesh.protocol.replication.signing` says when the new queen starts to sign.
+A backup requests a failover only while the queen stays silent. A queen that responds before the failover is ordered
+remains queen. `mesh.protocol.replication.signing` describes when the new queen starts to sign.
 """
 
 from __future__ import annotations
@@ -72,7 +72,10 @@ class BackupQueen(Service):
             self._asked = None
 
     def _take_over(self, member: Member, evidence: FailureEvidence, position: int, now: Instant, out: Outbox) -> None:
-        """Submit the failover at this backup's turn. Wait longer if an accuser holds more of the queen's log."""
+        """Submit the failover once it is this backup's turn.
+
+        If an accuser has more of the queen's log than this node, wait a little longer for the rest to arrive.
+        """
         profile = self._context.config.profile
         due = evidence.since + position * profile.rank_delay
         lacks = self._log_head(member)[0] < evidence.seq
@@ -107,5 +110,5 @@ class BackupQueen(Service):
 
 
 def _successors(member: Member, wall_ms: int) -> list[Backup]:
-    """Return the backups that may take over, in their order."""
+    """Return the unexpired backups, in the order in which they take over."""
     return sorted((b for b in member.backups if b.not_after_ms > wall_ms), key=lambda b: (b.rank, b.key))

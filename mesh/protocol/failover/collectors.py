@@ -1,9 +1,9 @@
-"""Chooses the links that get an accusation in a large full mesh.
+"""Chooses the links on which an accusation is sent in a large full mesh.
 
-If every voter told every other, one failure would cost each node a message from each voter. So accusations go to one
-*collector*: the next voter after the accused that answers. It forwards them to all, in one frame, as soon as they
-confirm the failure. They are signed, so a collector can only withhold them. An accuser that sees no confirmation in
-time sends its accusation to all links itself.
+If every voter sent its accusation to every other, one failure would cost each node a message from each voter. So
+accusations go to one *collector*: the next responsive voter after the accused. As soon as the accusations confirm the
+failure, the collector forwards them to all members in one frame. They are signed, so a faulty collector can withhold
+them but not forge them. An accuser that sees no confirmation in time sends its accusation on all links itself.
 """
 
 from __future__ import annotations
@@ -26,6 +26,9 @@ def collector_of(context: Context, accused: SwarmId, voters: ValidatorSet) -> Sw
 
 
 def first_told(context: Context, accused: SwarmId, voters: ValidatorSet) -> list[Link]:
-    """Return the links to the collector, the accused and its backups, and nodes that do not support collectors."""
+    """Return the links that receive an accusation immediately.
+
+    These lead to the collector, to the accused and its backups, and to nodes that do not support collectors.
+    """
     named = accused, collector_of(context, accused, voters)
     return [link for link in context.links.members() if link.swarm in named or Feature.COLLECTOR not in link.features]

@@ -1,29 +1,31 @@
-"""The failure detector. It turns local suspicion into accusations, and enough accusations into a failure.
+"""The failure detector. It turns local suspicion into accusations, and enough accusations into a confirmed failure.
 
-    suspected (`mesh.protocol.failover.probes`) ──► accused by this node, and again while it stays silent
-    accused by more than half of the weight, the accused aside ──► FAILED, everywhere where that is known
+    suspected (`mesh.protocol.failover.probes`) ──► accused by this node, repeatedly while it stays silent
+    accused by more than half of the weight, excluding its own ──► FAILED, on each node that has the accusations
 
-A failure lets a backup take over, and never costs a vote. To give a vote back takes a quorum of the others, so the
-last member to go offline would become indispensable.
+A failure lets a backup take over, but never removes the member's vote. Restoring a vote would require a quorum of the
+other voters, so the last member to go offline would become indispensable.
 
-An accusation is a signed statement (`consensus.accusations`). The accused refutes it with a HEARTBEAT of a higher
-incarnation, which it persists first. That voids all accusations of lower incarnations. An accuser may miss the
-refutation, for example during a restart. Any node that has the HEARTBEAT then forwards it, because accusations of
-different incarnations do not add up, and the accused may really be dead by now.
+An accusation is a signed statement (`consensus.accusations`). The accused refutes it by persisting a higher
+incarnation number and sending that in a HEARTBEAT, which voids all accusations of lower incarnations. An accuser may
+miss the refutation, for example during a restart. Any node that has the HEARTBEAT then forwards it to that accuser.
+This matters if the accused later really fails, because accusations of different incarnations do not add up.
 
-An accusation is valid in one epoch, and is made again in the next if it still holds. A node may receive it just
-before the block that starts that epoch. The node keeps it until then: repeats are rare, and waiting for one would
-delay a takeover.
+An accusation is valid in one epoch, and is repeated in the next if the voter is still silent. A node may receive an
+accusation just before the block that starts its epoch. The node buffers it until that block arrives, because repeats
+are rare and waiting for one would delay a takeover.
 
-A node accuses nobody if the peers that it hears could not confirm a failure together. It is then more likely that
-this node is cut off or overloaded (as in Lifeguard). So a starved machine does not accuse all live members. Once it
-hears enough peers again, the others get the full timeout again, because links come back one by one.
+A node accuses nobody if the peers that it can reach have too little weight to confirm a failure. In that case it is
+more likely that this node is partitioned or overloaded (as in Lifeguard), so an overloaded machine does not accuse
+all live members. Once the node can reach enough peers again, it gives the remaining members a full timeout, because
+links come back one by one.
 
-Of the silent voters without a backup, only `MOST_ACCUSED` are accused. The others stay suspected: nothing depends on
-their failure, and accusations are repeated for as long as a voter is away.
+Of the silent voters without a backup, at most `MOST_ACCUSED` are accused. The rest are only suspected, because
+nothing depends on confirming their failure, and each accusation must be repeated for as long as the voter is offline.
 
-Only voters accuse and are accused, because a member without weight blocks nobody. Such a member is suspected by its
-link alone, and its own node relies on the voters' accusations. The detector is off while the creator governs.
+Only voters accuse and are accused, because a member without weight blocks nobody. A non-voting member is suspected
+based only on its link, and its own node relies on the voters' accusations. The detector is disabled while the creator
+governs.
 """
 
 from __future__ import annotations
@@ -110,7 +112,10 @@ class Detector(Service):
         self._wake(now)
 
     def _wake(self, now: Instant) -> None:
-        """Check the voters now. In a large federation they are checked rarely while all of them respond."""
+        """Bring the next check of the voters forward.
+
+        A large federation checks them rarely while they all respond.
+        """
         if self._epoch is not None and self._probes.next_look > now + self._context.config.profile.probe // LOOKS:
             self._context.timers.set(TIMER, now, self.look)
 
@@ -125,7 +130,7 @@ class Detector(Service):
         return self.condition(swarm, now)[0]
 
     def condition(self, swarm: SwarmId, now: Instant) -> tuple[Health, Instant | None]:
-        """Return a member's health, and since when it is silent or failed (None if it is active)."""
+        """Return a member's health, and the time at which it went silent or failed (None if it is active)."""
         voters = self._context.chain.validators()
         if self._me() is None or voters.validator(swarm) is None:
             since = self._probes.unheard_since(swarm, now)
@@ -141,7 +146,7 @@ class Detector(Service):
         return Health.ACTIVE, None
 
     def accusers(self, swarm: SwarmId, now: Instant) -> tuple[SwarmId, ...]:
-        """Return the swarms whose accusations against a voter count now."""
+        """Return the swarms that currently have a valid accusation against the voter `swarm`."""
         context, case = self._context, self._cases.get(swarm)
         return () if case is None else tuple(case.against(context.chain.validators(), context.chain_ms(now)))
 
@@ -164,7 +169,7 @@ class Detector(Service):
         return [(RecordKind.INCARNATION, cbor.encode([term, incarnation]))] if incarnation else []
 
     def restore(self, kind: RecordKind, body: bytes) -> bool:
-        """Restore the incarnation from disk. One from an earlier term is ignored."""
+        """Restore the incarnation number from disk. A record from an earlier term is ignored."""
         if kind is not RecordKind.INCARNATION:
             return False
         match cbor.decode(body):
@@ -183,7 +188,7 @@ class Detector(Service):
             self._context.timers.set(TIMER, now, self.look)
 
     def look(self, now: Instant, out: Outbox) -> None:
-        """Check every other voter, and accuse or clear it."""
+        """Check every other voter. Accuse those that are silent, and withdraw accusations of those that respond."""
         if self._epoch is None:
             self._cases = {}
             self._probes.reset(now)
@@ -216,7 +221,11 @@ class Detector(Service):
             self._confirm(swarm, case, voters, now, out)
 
     def _deferred(self, voters: Iterable[SwarmId]) -> frozenset[SwarmId]:
-        """Return the silent `voters` that are not accused. All nodes sort by swarm ID, so they agree."""
+        """Return the silent `voters` that are not accused, because they exceed the limit of `MOST_ACCUSED`.
+
+        Voters with a backup are exempt from the limit. The rest are sorted by swarm ID, so all nodes choose the same
+        ones.
+        """
         members = map(self._context.chain.member, sorted(voters))
         return frozenset([member.swarm for member in members if member and not member.backups][MOST_ACCUSED:])
 
@@ -225,7 +234,8 @@ class Detector(Service):
         return now >= self._cut_off.get(swarm, self._context.started) + self._probes.patience
 
     def _enter_epoch(self, epoch: int, others: list[SwarmId]) -> bool:
-        """Clear the accusations when a new epoch has begun, and return True then.
+        """Clear the accusations if a new epoch has begun, and return whether it has.
+
         Cases are dropped for swarms that no longer vote, and for the queen that this node has just replaced.
         """
         if self._epoch == epoch:
@@ -238,7 +248,10 @@ class Detector(Service):
         return True
 
     def _answered(self, swarm: SwarmId, out: Outbox) -> None:
-        """Drop this node's accusation of a voter that answers again. Those of other nodes stay until they expire."""
+        """Withdraw this node's accusation of a voter that is responding again.
+
+        Accusations from other nodes are kept until they expire.
+        """
         case = self._cases[swarm]
         if case.accused_at is not None or case.failed_at is not None:
             out.trace(TraceKind.RECOVERED, swarm=self._context.name_of(swarm))
@@ -266,7 +279,8 @@ class Detector(Service):
             return
         if me is None or self._driver.abstaining:
             return
-        if case.failed_at is None:  # a closed laptop must not fill the log
+        # Log only until the failure is confirmed, so that a sleeping laptop does not fill the log.
+        if case.failed_at is None:
             silent_ms = self._probes.silence(swarm, now) // 1_000
             out.trace(TraceKind.SUSPECTED, swarm=context.name_of(swarm), silent_ms=silent_ms)
         case.accused_at = now
@@ -289,7 +303,7 @@ class Detector(Service):
         self._spread(raw, swarm, voters, now, out)
 
     def _spread(self, raw: bytes, swarm: SwarmId, voters: ValidatorSet, now: Instant, out: Outbox) -> None:
-        """Send this node's accusation to all members, or to its collector."""
+        """Send this node's accusation to all members or, in a large full mesh, to the collector."""
         context = self._context
         if is_large_mesh(context):
             _send(first_told(context, swarm, voters), [raw], out)
@@ -302,7 +316,7 @@ class Detector(Service):
         _send(backups, [raw], out)  # a backup must be informed as early as the others
 
     def _collect(self, swarm: SwarmId, now: Instant, out: Outbox) -> None:
-        """Forward the accusations to all if this node is their collector and they confirm the failure."""
+        """If this node is the collector and the accusations confirm the failure, forward them to all members."""
         context, case = self._context, self._cases[swarm]
         voters, wall_ms = context.chain.validators(), context.chain_ms(now)
         lately = case.forwarded_at is not None and now < case.forwarded_at + context.config.accuse_again
@@ -314,14 +328,17 @@ class Detector(Service):
             _send(context.links.members(), [raw for _, raw in proof(swarm, against, voters, wall_ms).values()], out)
 
     def _bypass_collector(self, swarm: SwarmId, now: Instant, out: Outbox) -> None:
-        """Send this node's accusation to all if it still stands and the failure is not confirmed."""
+        """Send this node's accusation to all members if the collector has not confirmed the failure in time."""
         context, case = self._context, self._cases.get(swarm, Case())
         voters, mine = context.chain.validators(), case.said.get(context.me.swarm)
         if mine is not None and not confirmed(swarm, case.against(voters, context.chain_ms(now)), voters):
             _send(context.links.members(), [mine[1]], out)
 
     def verify(self, raw: bytes) -> bool:
-        """Return True if an accusation is authentic, False if this node cannot tell. Raises RemoteError if forged."""
+        """Return True if an accusation is authentic, or False if it cannot be verified now.
+
+        Raises RemoteError if forged.
+        """
         return self._opened(raw) is not None
 
     def on_accusation(self, raw: bytes, now: Instant, out: Outbox) -> None:
@@ -343,7 +360,10 @@ class Detector(Service):
             self._collect(swarm, now, out)
 
     def _opened(self, raw: bytes) -> Accusation | None:
-        """Verify and return the accusation in `raw`; None if it is of another epoch, or the creator governs."""
+        """Verify and return the accusation in `raw`.
+
+        Return None if it is from another epoch, or the creator governs.
+        """
         context = self._context
         if not context.chain.governed:
             return None
@@ -355,7 +375,7 @@ class Detector(Service):
             return None
 
     def _keep_early(self, raw: bytes) -> None:
-        """Keep an accusation of a later epoch if its accuser signed it: one for each accuser and accused."""
+        """Buffer an accusation from a later epoch if its accuser signed it. One is kept per accuser and accused."""
         context = self._context
         body, key = open_statement(
             raw, ContentType.ACCUSE, Accusation, context.federation, MAX_ACCUSATION, context.verify
@@ -371,8 +391,8 @@ class Detector(Service):
     def _confirm(self, swarm: SwarmId, case: Case, voters: ValidatorSet, now: Instant, out: Outbox) -> None:
         """Mark a voter as failed once enough weight accuses it.
 
-        The voter must also be silent here. Old accusations count for minutes, so a probe in flight must not make a
-        recovered voter fail again.
+        The voter must also have missed one of this node's probes. Accusations stay valid for minutes, so without this
+        check a recovered voter would be marked as failed again whenever a probe to it is in flight.
         """
         if case.failed_at is not None or not self._probes.watched(swarm, now):
             return
@@ -397,7 +417,7 @@ class Detector(Service):
         out.trace(TraceKind.REFUTED, by=context.name_of(SwarmId(body.accuser)), incarnation=context.incarnation)
 
     def on_heartbeat(self, swarm: SwarmId, term: int, incarnation: int, raw: bytes) -> None:
-        """Record a swarm's new incarnation, and drop the accusations of earlier ones."""
+        """Record a swarm's new incarnation, and drop the accusations against its earlier incarnations."""
         if (term, incarnation) <= self._refutations.get(swarm, (0, 0))[:2]:
             return
         self._refutations[swarm] = _Refutation(term, incarnation, raw)
@@ -413,7 +433,8 @@ class Detector(Service):
     def _forward_refutation(self, swarm: SwarmId, accuser: SwarmId, out: Outbox) -> None:
         """Forward the refuting heartbeat of `swarm` to an accuser that has missed it.
 
-        All members may have got the accusation, so in a large federation only a few random ones answer.
+        Every member may have received the accusation, so in a large federation only a few randomly selected members
+        respond.
         """
         context = self._context
         link = context.links.of_swarm(accuser)

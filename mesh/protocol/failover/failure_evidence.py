@@ -1,12 +1,13 @@
 """Collects the accusations against one voter in an epoch, and selects those that prove its failure.
 
-Only each accuser's latest accusation is kept. Accusations count together only if they name the same incarnation. The
-incarnation with the most accusing weight counts, not the highest. Otherwise one Byzantine accuser could name a
-made-up incarnation and void all other accusations.
+Only each accuser's latest accusation is kept. Accusations count together only if they refer to the same incarnation.
+The incarnation with the most accusing weight is used, rather than the highest one, because a single Byzantine accuser
+could make up a higher incarnation and void all other accusations.
 
-A certificate needs more than half of the weight, not every accuser. One accusation that is future-dated or too old
-when ordered would void it, so the freshest go in first. Those dated ahead of this node's clock come last; they are
-still used, since only a clock may be wrong.
+A certificate needs more than half of the weight, so it does not have to include every accusation. It is invalid if
+any of its accusations is too old or future-dated by the time it is ordered, so the freshest are chosen first.
+Accusations dated ahead of this node's clock are chosen last. They are not discarded, because the cause may just be
+clock skew.
 """
 
 from __future__ import annotations
@@ -24,8 +25,9 @@ Words = dict[SwarmId, tuple[Accusation, bytes]]  # by accuser: the parsed accusa
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailureEvidence:
-    """The evidence that a backup needs for a takeover: the time of the failure, the highest sequence number of the
-    queen's log that an accuser holds, and the accusations.
+    """The evidence that a backup needs for a takeover.
+
+    `since` is the time of the failure. `seq` is the highest sequence number of the queen's log that any accuser has.
     """
 
     since: Instant
@@ -38,14 +40,14 @@ class Case:
     """The accusations against one voter, in this epoch and its current incarnation."""
 
     said: Words = field(default_factory=dict)
-    accused_at: Instant | None = None  # by this node, the last time
+    accused_at: Instant | None = None  # when this node last accused the voter
     failed_at: Instant | None = None
     handed_in_at: Instant | None = None  # this and the next field are ignored; accepted for backward compatibility
     proven_at: Instant | None = None
-    forwarded_at: Instant | None = None  # by this node as the collector
+    forwarded_at: Instant | None = None  # when this node, as the collector, last forwarded the accusations
 
     def reopen(self) -> None:
-        """Forget the failure, because the voter has answered or refuted it."""
+        """Reset the failure, because the voter has responded or refuted the accusations."""
         self.accused_at = self.forwarded_at = self.failed_at = None
 
     def hear(self, body: Accusation, raw: bytes) -> None:
@@ -56,7 +58,11 @@ class Case:
             self.said[accuser] = body, raw
 
     def against(self, voters: ValidatorSet, wall_ms: int) -> Words:
-        """Return the accusations of the incarnation with the most weight that will still be valid when ordered."""
+        """Return the accusations that count against the voter.
+
+        Accusations that would be invalid by the time they are ordered are ignored. The rest are grouped by
+        incarnation, and the group with the most weight is returned.
+        """
         oldest, latest = wall_ms - ACCUSED_FOR_MS + CLOCKS_APART_MS, wall_ms + CLOCKS_APART_MS
         self.said = {accuser: said for accuser, said in self.said.items() if said[0].made_ms > oldest}
         counted: dict[int, Words] = {}

@@ -71,7 +71,7 @@ class Verdicts:
                 pass
 
     def against(self, member: Member) -> Verdict | None:
-        """Return why a member is SUSPENDED or QUARANTINED, or None if this node does not hold that block."""
+        """Return the verdict on a SUSPENDED or QUARANTINED member, or None if this node lacks the block with it."""
         if member.state is MemberState.SUSPENDED:
             return self._suspended.get(member.swarm)
         keys = [term.queen_key for term in member.terms.values()]  # of all terms: the key may have changed since
@@ -91,7 +91,10 @@ class HealthBook:
         self._verdicts = Verdicts(context.chain)
 
     def of(self, member: Member, now: Instant) -> results.Health | None:
-        """Return a member's health, the wall time at which it began, and the accusers; None if it is not tracked."""
+        """Return a member's health state, the wall time when it began, and the accusers.
+
+        None if health is not tracked.
+        """
         match member.state:
             case MemberState.SUSPENDED | MemberState.QUARANTINED:
                 self._verdicts.read()

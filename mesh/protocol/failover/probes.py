@@ -1,19 +1,19 @@
-"""Tracks how long each other voter has been silent, by direct and indirect probes.
+"""Tracks how long each other voter has been silent, using direct and indirect probes.
 
-    answers ──a probe stays unanswered for a period──► watched: some others are asked to probe it, once a period
+    responding ──a probe is unanswered for a period──► watched: once a period, other peers are asked to probe it
     watched ──silent for `missed_probes` periods──► suspected: the detector may accuse it
 
-A member counts as answering if its link is up and no probe is outstanding, or if a peer that we asked has reached it
-since (SWIM's indirect probe). Silence starts at the first unanswered probe or at the loss of the link, however rarely
-a large federation probes that member. Any other message also ends the silence, because a probe's answer may be slow
-on a busy link. A member that is not a neighbour is watched only once it is accused.
+A member counts as responding if its link is up and no probe is outstanding, or if a peer that we asked has reached it
+(SWIM's indirect probe). Silence starts at the first unanswered probe or when the link is lost, regardless of how
+rarely a large federation probes that member. Any other message from the member also ends the silence, because the
+response to a probe may be slow on a busy link. A member that is not a neighbour is watched only once it is accused.
 
-A node whose own loop lags extends its timeouts by that lag (Lifeguard, Dadgar et al. 2017). So a node that was paused
-does not suspect all others.
+A node whose own event loop lags extends its timeouts by that lag (Lifeguard, Dadgar et al. 2017), so a node that was
+paused does not suspect every other node.
 
-If many members are silent, as in a partition or while a large federation starts, indirect probes are rationed to
-about `ASKS_PER_PERIOD`, and none is sent while new links still come up. Otherwise a node that is slow to make its
-links would cause more work than a quick one.
+If many members are silent, as in a partition or while a large federation starts, indirect probes are limited to about
+`ASKS_PER_PERIOD`, and none is sent while new links are still coming up. Without this, a node that is slow to connect
+would create more work for its peers than a fast one.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from wire.time import Instant
 from wire.types import Channel, MessageType
 
 LOOKS = 4  # checks of all voters per probe period; a large federation makes one, unless a voter has just gone silent
-LONGEST_PAUSE = 16  # periods between two indirect probes of one member, unless the ration demands more
+LONGEST_PAUSE = 16  # maximum periods between indirect probes of one member, unless the rate limit requires more
 ASKS_PER_PERIOD = 1
 LONG_SILENCE = 64  # periods; a member that is silent for longer is probably switched off
 MAX_ASKERS = 64  # maximum number of peers waiting for one member's response
@@ -74,7 +74,10 @@ class Probes(Service):
             self._last_heard[link.swarm] = link.silent_since if link.missed else now
 
     def unheard_since(self, swarm: SwarmId, now: Instant) -> Instant | None:
-        """Return since when a member is silent, if that is suspiciously long. Uses only the link; sends nothing."""
+        """Return the time at which a member went silent, or None unless it has been silent for suspiciously long.
+
+        This looks only at the state of the member's link, and sends no probes.
+        """
         link = self._context.links.of_swarm(swarm)
         if link is not None:
             missed = link.missed + link.missed_elsewhere
@@ -91,7 +94,7 @@ class Probes(Service):
         return self._next
 
     def silence(self, swarm: SwarmId, now: Instant) -> int:
-        """Return the microseconds since a swarm stopped answering; 0 if it answers."""
+        """Return the microseconds since a swarm stopped responding, or 0 if it is responding."""
         since = self._silent_since.get(swarm)
         return 0 if since is None else max(0, now - since)
 
@@ -105,18 +108,18 @@ class Probes(Service):
 
     @property
     def patience(self) -> int:
-        """The longest silence of a healthy node, in microseconds."""
+        """How long a member may be silent before it is suspected, in microseconds."""
         return self._context.links.timeout * self._context.config.profile.missed_probes + self.lag
 
     def suspected(self, swarm: SwarmId, now: Instant) -> bool:
-        """Return True if the swarm has been silent for longer than a healthy node ever is."""
+        """Whether the swarm has been silent for long enough to be suspected of having failed."""
         link, silence = self._context.links.of_swarm(swarm), self.silence(swarm, now)
         if link is not None and link.missed_elsewhere and link.last_heard < now - silence:
             silence += self._context.config.profile.probe
         return silence >= self.patience
 
     def look(self, swarms: Iterable[SwarmId], now: Instant, out: Outbox) -> None:
-        """Update the silence of `swarms`, and stop watching all others."""
+        """Update how long each of `swarms` has been silent, and stop tracking any other swarm."""
         self._allow_for(now - self._next)
         before, self._silent_since = self._silent_since, {}
         for swarm in swarms:
@@ -147,14 +150,14 @@ class Probes(Service):
             self._silent_since[swarm] = min(now, self._silent_since.get(swarm, now))
 
     def _allow_for(self, late: int) -> None:
-        """Subtract this node's own delay from the silence of others."""
+        """Discount the time by which this node ran `late` from every member's silence."""
         late = late if late > self._context.config.profile.probe // LOOKS else 0
         self.lag = max(self.lag // 2, late)
         if late:
             self._silent_since = {swarm: since + late for swarm, since in self._silent_since.items()}
 
     def _since(self, swarm: SwarmId, before: Instant | None, now: Instant) -> Instant | None:
-        """Return since when a swarm is silent, as far as its link shows; None if it answers."""
+        """Return the time at which a swarm went silent according to its link, or None if it is responding."""
         link = self._context.links.of_swarm(swarm)
         if link is not None:
             if link.ping_sent is None:
@@ -167,7 +170,10 @@ class Probes(Service):
     # probing through others
 
     def _ask_others(self, swarm: SwarmId, now: Instant, out: Outbox, *, many: bool) -> None:
-        """Request indirect probes. Back off after a long silence. If `many` are silent, also ask only one peer."""
+        """Ask other peers to probe `swarm`, backing off after a long silence.
+
+        If `many` members are silent, always back off, and ask only one peer.
+        """
         config, timeout = self._context.config, self._context.links.timeout
         asked, silence = self._last_asked(swarm), self.silence(swarm, now)
         rarely = many or silence > LONG_SILENCE * timeout
@@ -188,7 +194,10 @@ class Probes(Service):
         return silent * config.profile.probe // ASKS_PER_PERIOD if silent > config.probed_links else 0
 
     def on_request(self, link: Link, request: ProbeRequest, now: Instant) -> None:
-        """Ping a member on behalf of `link`, if we are linked to it, and remember to report the answer."""
+        """Ping a member on behalf of the peer on `link`, and remember to report the response.
+
+        The request is ignored if this node is not connected to that member.
+        """
         swarm = SwarmId(request.swarm)
         target = self._context.links.of_swarm(swarm)
         if target is None or link.swarm is None or not link.queen or target is link:
@@ -199,7 +208,7 @@ class Probes(Service):
         self._context.links.ask(target.peer, now)
 
     def on_pong(self, link: Link, out: Outbox) -> None:
-        """Report a member's answer to the peers that asked for it."""
+        """Report a member's PONG to the peers that requested an indirect probe of it."""
         if not self._askers or link.swarm is None or not link.queen:
             return
         report = ProbeReport(swarm=link.swarm)
@@ -209,8 +218,11 @@ class Probes(Service):
                 out.send(other.peer, Channel.PRIORITY, MessageType.PROBE_REPORT, report)
 
     def on_report(self, report: ProbeReport, sender: Link | None = None) -> None:
-        """Handle a successful indirect probe. The member's silence restarts at the time of our request, or at its
-        next turn if probes are rationed. Only a request to `sender` counts, or one liar could hide every failure.
+        """Handle a report that an indirect probe succeeded.
+
+        The member's silence is then counted from the time of our request or, if probes are rate-limited, from when
+        its next probe is due. The report is ignored unless we sent `sender` a request, because a single Byzantine
+        peer could otherwise hide every failure.
         """
         swarm = SwarmId(report.swarm)
         since = self._silent_since.get(swarm)

@@ -1,21 +1,22 @@
 """Chooses which links to probe in a large federation, so that idle cost does not grow with the member count.
 
-All other links *rest*: they stay open, and carry no pings of this node. Every period a node probes
+All other links *rest*: they stay open, but this node does not ping them. In every period, a node probes:
 
-- its neighbour on each side, in the order of peer IDs, and the next one too if that is silent. So two others watch
-  each member all the time;
-- the links on which something depends now (`_needed`).
+- its neighbour on each side in the order of peer IDs, and the next peer too if that neighbour is silent, so that two
+  nodes are always watching each member;
+- the links that something currently depends on (`_needed`).
 
-It also probes one resting link every other period, in shuffled rounds as SWIM does (Das et al. 2002). That finds a
-path which is broken between two members only.
+It also probes one resting link every other period, in shuffled rounds as SWIM does (Das et al. 2002). This detects a
+network path that is broken between only two members.
 
-A watcher whose neighbour misses a ping sends PROBE_ALARM to all, and each probes that member itself. So no node
-suspects a member on another's report alone. Several silent links may mean a partition: then the node probes
-`SAMPLE` links for each of them. So a partition is found in a few rounds, and two failures cost only a few pings.
+A node whose neighbour misses a ping sends PROBE_ALARM to all members, and each of them probes that neighbour itself.
+So no node suspects a member based only on another node's report. Several silent links may indicate a partition, so
+the node then probes `SAMPLE` more links for each silent one. A partition is therefore detected in a few rounds, while
+two independent failures cost only a few pings.
 
-All nodes share one ration of alarms, and send none while answers are slow: on overloaded machines, alarms would cause
-the delays that they report. Without an alarm, the others learn of a silent voter from indirect probes and
-accusations, a few periods later.
+Alarms from all nodes count against one shared rate limit. No alarms are sent while responses are slow, because on
+overloaded machines they would add to the delays that they report. Without an alarm, other nodes learn of a silent
+voter a few periods later, from indirect probes and accusations.
 """
 
 from __future__ import annotations
@@ -175,6 +176,6 @@ def _up_to_an_answer(links: Iterable[Link]) -> Iterator[PeerId]:
 
 
 def _clock_in_doubt(link: Link) -> bool:
-    """Return True if the peer's clock is unknown, has just been set, or is too wrong for it to vote."""
+    """Whether the peer's clock offset is unknown, has just jumped, or is too large for the peer to vote."""
     usual = link.clock_offset_ms
     return usual is None or abs(link.clock_offsets_ms[-1] - usual) > CLOCK_JUMP_MS or abs(usual) > WINDOW_MS

@@ -1,4 +1,7 @@
-"""Reads a proposal's ballots from blocks, because the state keeps only the choices, and only while it is open."""
+"""Reads a proposal's ballots from the blocks.
+
+The chain state is not enough: it keeps only each voter's choice, and only while the proposal is open.
+"""
 
 from __future__ import annotations
 

@@ -17,11 +17,11 @@ from wire.time import Instant, seconds
 from zenmesh import results
 
 MAX_FOLLOWERS = 1024
-PAGE = 64  # a page ends with the block in which it reaches this many decisions
+PAGE = 64  # once a page has this many decisions, it ends with the current block
 
 
 class DecisionFeed(Service):
-    """Long-polls for decisions: a request waits until there is one at or above its height."""
+    """Serves long polls for decisions. A request waits until there is a decision at or above its height."""
 
     def __init__(self, context: Context) -> None:
         self._context = context

@@ -1,4 +1,4 @@
-"""Commands that read proposals and decisions, and those that wait for one."""
+"""Handles the commands that list proposals and decisions, or that wait for a decision."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class _Waiter:
 
 
 class DecisionWaiters(Service):
-    """Answers the commands that list proposals and decisions, or wait for one."""
+    """Answers the commands that list proposals and decisions, or that wait for a decision."""
 
     def __init__(self, context: Context) -> None:
         self._context = context

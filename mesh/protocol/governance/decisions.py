@@ -30,7 +30,10 @@ def with_votes(context: Context, now: Instant) -> list[results.OpenProposal]:
 
 
 def decided(context: Context, since: int = 0, limit: int | None = None) -> list[results.Decision]:
-    """Return the retained outcomes from height `since` on, or the newest `limit` of them. The oldest comes first."""
+    """Return the retained decisions from height `since` on, oldest first.
+
+    `limit` keeps only that many of the newest.
+    """
     found = [outcome for outcome in context.chain.standing.outcomes.values() if outcome.height >= since]
     return [outcome_row(context, outcome) for outcome in (found[-limit:] if limit else found)]
 
@@ -139,7 +142,10 @@ def _open_row(context: Context, entry: OpenProposal, now: Instant) -> results.Op
 
 
 def _open_votes(context: Context, entry: OpenProposal) -> list[results.Ballot]:
-    """Return the ballots on an open proposal. Those in blocks that this node skipped lack their reasons."""
+    """Return the ballots on an open proposal.
+
+    A ballot's reason is None if the ballot is in a block that this node skipped by state sync.
+    """
     held = cast_on(context.chain, entry.proposal.id, context.chain.height).ballots
     voters = {ballot.voter for ballot in held}
     skipped: list[results.Ballot] = [

@@ -1,9 +1,11 @@
 """Detects queens that cast two different ballots on one proposal. The two ballots are the evidence.
 
-The tally is safe without this, because only the first ballot on the chain counts. But such a queen equivocates, and
-is convicted like one that votes for two blocks. Ballots are recorded both when submitted and when seen in a block. A
-ballot is recorded only if the queen of its term signed it; otherwise anyone could fill an honest queen's slot. The
-oldest ballots are dropped beyond `MAX_BALLOTS`.
+The tally is safe without this, because only the first ballot on the chain counts. But casting two ballots is
+equivocation, so the queen is quarantined like one that votes for two blocks.
+
+Ballots are recorded both when they are submitted and when they appear in a block. A ballot is recorded only if the
+queen of its term signed it, so that nobody can plant a ballot in an honest queen's name. At most `MAX_BALLOTS` are
+kept, and the oldest are dropped first.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ Place = tuple[bytes, bytes, SwarmId, int]  # proposal, its hash, voter, term
 
 
 class EquivocationDetector:
-    """Records each voter's first ballot on a proposal. It starts at the block of the oldest open proposal."""
+    """Records each voter's first ballot on each proposal, reading blocks from the oldest open proposal onwards."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -42,7 +44,7 @@ class EquivocationDetector:
         ]
 
     def heard(self, tx: bytes) -> Contradiction | None:
-        """Record a transaction. Return a contradiction if it is a second, different ballot."""
+        """Record the ballot in `tx`, if any. Return a contradiction if it differs from the voter's first ballot."""
         try:
             body = decode_tx(tx)
             return self._saw(body.ballot) if isinstance(body, BallotTx) else None

@@ -1,10 +1,12 @@
-"""Keeps evidence against keys that are not a queen's key now, but may become one again.
+"""Keeps evidence of equivocation by keys that are not currently a queen's key, but may become one again.
 
 Evidence convicts only a swarm's current queen. If a backup replaces an equivocating queen before the evidence is
-ordered, the old queen has no vote to lose. But it becomes the last backup, and is queen again if the others fail. The
-evidence then applies.
-It does not apply to a new key in a new term. The root key has revoked the old key, which a thief may hold, so its
-signatures prove nothing against the successor. The oldest evidence is dropped beyond `MOST`.
+ordered, the old queen has no vote to lose. But it becomes the last backup, and is queen again if the other backups
+fail. The evidence is submitted at that point.
+
+The evidence does not apply to a new key in a new term. The root key has revoked the old key, which may have been
+stolen, so the old key's signatures prove nothing against its successor. At most `MOST` pieces of evidence are kept,
+and the oldest are dropped first.
 """
 
 from __future__ import annotations

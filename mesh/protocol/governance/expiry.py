@@ -1,12 +1,13 @@
-"""Warns of member certificates that expire soon, and submits EXPIRE when they have.
+"""Warns about member certificates that expire soon, and submits EXPIRE once they have expired.
 
-    30 days before    `status` and `members` warn, with the command that renews it
-    not_after         nothing happens by itself: clocks differ, and only the time of a block counts
-    10 s later        every validator submits EXPIRE, all of them the same bytes; ordered, the vote is gone
-    RENEW             by the root key, before or after: the vote stays, or is back
+    30 days before    `status` and `members` show a warning, with the command that renews the certificate
+    not_after         nothing happens yet, because clocks differ and only block time counts
+    10 s later        every validator submits the same EXPIRE; once it is ordered, the member loses its vote
+    RENEW             signed by the root key at any time; the member keeps or regains its vote
 
-A member keeps its vote while the other running voters could not decide alone, since they could not order its RENEW
-either. That gives its key no new power: the EXPIRE would need its vote too. Voters retry periodically.
+A member keeps its vote as long as the other running voters could not form a quorum without it, since they could not
+order its RENEW either. This gives the expired key no extra power, because ordering the EXPIRE would require its vote
+too. Voters retry periodically.
 """
 
 from __future__ import annotations
@@ -75,8 +76,9 @@ class Expiry(Service):
         self._set_timer(now)
 
     def _dispensable(self, now: Instant) -> list[SwarmId]:
-        """Return the voters with expired certificates that can all be removed without losing the quorum, oldest
-        first.
+        """Return the voters with expired certificates that can be removed together without losing the quorum.
+
+        Voters whose certificates expired first are chosen first.
         """
         context = self._context
         ended = [m for m in context.chain.members() if m.state in VOTING and m.not_after_ms <= context.chain_ms(now)]
@@ -88,7 +90,7 @@ class Expiry(Service):
 
 
 def warnings(context: Context, now: Instant) -> list[str]:
-    """Return warnings about certificates that have expired or will within 30 days, this swarm's first."""
+    """Return warnings about certificates that have expired or expire within 30 days, starting with this swarm's."""
     wall_ms = context.chain_ms(now)
     mine: list[str] = []
     others: list[str] = []

@@ -1,4 +1,7 @@
-"""Warns when losing one more voter would lose the quorum. Every fix requires a quorum, so it must come first."""
+"""Warns when losing one more voter would lose the quorum.
+
+The warning must come in advance, because every remedy itself requires a quorum.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,10 @@ class Margin(Service):
 
 
 def warnings(context: Context, now: Instant) -> Iterator[str]:
-    """Yield the warning, with its cause and remedy. One or two voters get none, because they never have a margin."""
+    """Yield the low-margin warning, with its cause and remedy, if it applies.
+
+    Federations with one or two voters get no warning, because they can never tolerate losing a voter.
+    """
     membership, voters = context.chain.state.membership, context.chain.validators()
     seen = common_reach(context, now)
     if seen.refusal or seen.total < SMALL_FEDERATION:
@@ -65,5 +71,5 @@ def warnings(context: Context, now: Instant) -> Iterator[str]:
 
 
 def _survives_a_loss(voters: ValidatorSet, swarms: Iterable[SwarmId]) -> bool:
-    """Return True if `swarms` are a quorum even without the heaviest of them."""
+    """Whether `swarms` would still form a quorum without the one that has the most weight."""
     return voters.is_quorum(sorted(swarms, key=lambda swarm: voters.weight([swarm]))[:-1])

@@ -1,8 +1,9 @@
-"""Builds the proof of a decision: a document that anyone with the genesis can verify, member or not.
+"""Builds the proof of a decision: a document that anyone with the genesis can verify, including non-members.
 
-The document holds the certified blocks up to the decision, or a certified state in place of earlier blocks. A
-verifier replays them from the genesis and must get the identical document, so no field can be altered. Swarms appear
-by ID, because their names may change later. It has all blocks since the proposal, so it proves the ballots too.
+The document contains the certified blocks up to the decision, or a certified state in place of earlier blocks. A
+verifier replays them from the genesis and must get the identical document, so no field can be altered. Swarms are
+identified by ID, because their names may change later. The document includes every block since the proposal was
+opened, so it proves the ballots too.
 
     chain = replay(genesis, proof)         # raises RemoteError where a block does not follow, or is not certified
     document(chain, proposal, proof) == the document being verified
@@ -27,7 +28,7 @@ DecidedStatus = Literal["APPROVED", "REJECTED", "EXPIRED"]
 
 
 class ProposalFacts(TypedDict):
-    """The fields that all rows of a proposal have."""
+    """The fields that every JSON representation of a proposal has."""
 
     proposal: str
     proposer_id: str
@@ -39,7 +40,7 @@ class ProposalFacts(TypedDict):
 
 
 class OutcomeFacts(TypedDict):
-    """The fields that all rows of a decision have."""
+    """The fields that every JSON representation of a decision has."""
 
     status: DecidedStatus
     void: str | None
@@ -52,7 +53,10 @@ class OutcomeFacts(TypedDict):
 def document(
     chain: Chain, proposal: ProposalId, proof: Sequence[HistoryRecord] | None = None
 ) -> results.ProvenDecision:
-    """Return the decision on `proposal` with `proof`, by default a short one. `chain` must retain the outcome."""
+    """Return the decision on `proposal`, together with its proof.
+
+    If `proof` is None, a short proof is built from the chain. The outcome must still be in the chain's state.
+    """
     outcome = chain.standing.outcomes[proposal]
     ballots, opened = cast_on(chain, proposal, outcome.height)
     facts = outcome_facts(chain, outcome)

@@ -1,15 +1,15 @@
 """Drives this node's consensus replica, and resubmits the node's transactions until they are ordered.
 
-    a transaction of ours ──TX_SUBMIT──► the leader and the next one; after a while, not ordered: everyone
+    our transaction ──TX_SUBMIT──► the current and next leader; if it is not ordered in time, all validators
     PRE_PREPARE, PREPARE, COMMIT, VIEW_CHANGE, NEW_VIEW ──► `consensus.bft.replica` ──► effects, executed here
 
-Any member may submit, but only voters take part in consensus. A transaction is resent until it is on the chain or can
-no longer be ordered. Votes use the priority channel, so other traffic on a link does not delay them.
+Any member may submit transactions, but only voters take part in consensus. A transaction is resent until it is on the
+chain or can no longer be ordered. Votes use the priority channel, so other traffic on a link does not delay them.
 
-A replica abstains if its disk may have lost votes through damage or a rollback. It may have voted at the height after
-the others' last block, or asked for a higher view than it remembers. It votes again once that height is decided
-without it and a new epoch has begun, in which the lost votes do not count. Until then a file on disk preserves this
-state across restarts.
+A replica abstains if its disk may have lost votes through corruption or a rollback. It may already have voted at the
+next height, or requested a higher view than it remembers, so voting now could be equivocation. It resumes voting once
+that height has been decided without it and a new epoch has begun, in which the lost votes do not count. Until then, a
+file on disk keeps it abstaining across restarts.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ class ReplicaDriver(Service):
 
     @property
     def abstaining(self) -> bool:
-        """True if this node must not vote: it may not sign, or its disk may have lost its votes."""
+        """Whether this node must not vote, because it may not sign or because its disk may have lost votes."""
         if not self._signing:
             return True
         if not self._own_log.forgetful:
@@ -151,7 +151,8 @@ class ReplicaDriver(Service):
     def allow(self, signing: bool, now: Instant, out: Outbox) -> None:
         """Record whether this node may sign, and update whether the replica abstains.
 
-        If votes may be lost, also set the height at which it votes again. Peers have reported their heights by now.
+        If the disk may have lost votes, also set the height that must be decided before the replica votes again. That
+        height is based on the peers' chain heights, which are known by the time this node may sign.
         """
         self._signing = signing
         if signing and self._own_log.forgetful and self._abstains_until is None and self._caught_up(now):
@@ -166,14 +167,14 @@ class ReplicaDriver(Service):
             self._stepped(self.replica.chain_grew(now, self._context.wall_ms(now)), now, out)
 
     def _caught_up(self, now: Instant) -> bool:
-        """Return True if no peer claims a longer chain, or if those that do have had time to deliver it."""
+        """Whether no peer claims a longer chain, or every such peer has had time to deliver its blocks."""
         context = self._context
         self._asked_at = now if self._asked_at is None else self._asked_at
         longer = any(link.height > context.chain.height for link in context.links.members())
         return not longer or now >= self._asked_at + context.config.claim_patience
 
     def _remember(self, abstaining: bool, out: Outbox) -> None:
-        """Save to a file whether the disk may have lost votes that still count. The next start needs to know."""
+        """Record on disk whether this node may have lost votes that still count, for use after a restart."""
         votes = self._context.queens_decide and self._context.backup() is None  # a backup has cast none
         lost = self._own_log.doubt_after(self._remembered) if votes and abstaining else False
         if lost != self._remembered:
@@ -194,7 +195,7 @@ class ReplicaDriver(Service):
         self._send_and_retry(self._submitted[sha256(tx)], now, out)
 
     def waits(self, tx: bytes) -> bool:
-        """Return True if `tx` was submitted here, and is neither ordered yet nor refused."""
+        """Whether this node submitted `tx`, and it has been neither ordered nor rejected yet."""
         return sha256(tx) in self._submitted
 
     def withdraw(self, tx: bytes) -> None:
@@ -223,7 +224,9 @@ class ReplicaDriver(Service):
 
     def _restored(self, tx: bytes, now: Instant, out: Outbox) -> bool:
         """Confirm the other voter's new term in a federation with two voters. Return True if a block was appended.
-        Only this queen can confirm it. It first waits for any newer blocks that a peer has.
+
+        No quorum is possible without the lost queen, so this queen certifies a RESTORE block alone. It does not do so
+        while a peer has newer blocks.
         """
         context, body = self._context, decode_tx(tx)
         if not isinstance(body, TermBumpTx) or not self._signing or ahead(context, now):
@@ -298,7 +301,10 @@ class ReplicaDriver(Service):
                     out.send(link.peer, Channel.MESH, MessageType.TX_SUBMIT, submitted.tx)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Handle new blocks, and drop the transactions that are ordered or obsolete. Halt if this node is too old."""
+        """Handle new blocks, and drop the transactions that are ordered or obsolete.
+
+        Halt the node if it does not support the federation's rules version.
+        """
         if reason := outdated(self._context):
             out.add(Halt(reason=reason))
             return
@@ -318,7 +324,10 @@ class ReplicaDriver(Service):
         self.evidence.keep(tx)
 
     def _is_finished(self, tx: bytes, now: Instant) -> bool:
-        """Return True if `tx` is ordered, or is invalid both now and after the pending transactions."""
+        """Whether to stop submitting `tx`, because it has been ordered or can no longer be ordered.
+
+        A transaction that is invalid now is kept if the pending transactions would make it valid.
+        """
         if is_revoked_join(self._context, tx):
             return True
         time_ms = self._context.chain_ms(now)
@@ -330,7 +339,7 @@ class ReplicaDriver(Service):
 
     def _tick(self, now: Instant, out: Outbox) -> None:
         if self.voting:
-            # A leader with the revocation would not order these.
+            # A leader that knows of the revocation would never order these joins.
             self.replica.discard(partial(is_revoked_join, self._context))
             self._stepped(self.replica.tick(now, self._context.wall_ms(now)), now, out)
 
@@ -368,7 +377,10 @@ class ReplicaDriver(Service):
                     out.trace(TraceKind.CONSENSUS, step=kind_.value, view=view, height=height, detail=detail)
 
     def _decided(self, block: bytes, certificate: bytes, out: Outbox, *, alone: bool = False) -> None:
-        """Persist a decided block. The leader sends it to the non-voters; with `alone`, this node sends it to all."""
+        """Persist a decided block. If this node is the leader, also send the block to the non-voters.
+
+        Set `alone` if this node certified the block by itself. The block is then sent to all members.
+        """
         chain = self._context.chain
         record = BlockRecord(block=block, certificate=certificate)
         out.persist(RecordKind.BLOCK, cbor.encode_struct(record))

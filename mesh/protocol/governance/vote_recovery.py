@@ -1,10 +1,12 @@
 """Sends a reconnecting queen its own undecided votes and ballots, in case its disk lost them.
 
-    a link is up  ──HEARD, before HELLO──► the queen knows every statement: it continues
-                                           an unknown vote: its disk was rolled back, and it abstains
-                                           an unknown ballot: it adopts that ballot, and casts no other
+When a link comes up, the queen receives these statements in a HEARD message:
 
-HEARD precedes HELLO on the same channel, because a queen starts to sign once it has HELLO from a majority.
+- If it knows every statement, it continues normally.
+- An unknown vote means that its disk was rolled back, so it abstains.
+- It adopts an unknown ballot as its own, and casts no other ballot on that proposal.
+
+HEARD precedes HELLO on the same channel, because a queen starts to sign once it has received HELLO from a majority.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ from wire.types import Channel, ContentType, MessageType
 
 
 class VoteRecovery(Service):
-    """Sends each queen the votes that this node has from it, and checks those that peers send back."""
+    """Echoes each queen's votes back to it, and checks the votes that peers echo back to this node."""
 
     def __init__(self, context: Context, own_log: OwnLogCheck, driver: ReplicaDriver, voting: Voting) -> None:
         self._context = context

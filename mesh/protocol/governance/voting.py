@@ -5,8 +5,9 @@ ordered. A queen either votes automatically according to its `VotingPolicy`, or 
 `zenmesh vote`) until the proposal is decided (`Conclude`).
 
 A ballot is persisted before it is sent. There is only one per proposal and term: a retry sends the same bytes, even
-after a restart. A queen that cannot vote now votes once it can. It votes only on proposals that are open or valid for
-the next block, because any other may already be closed, with no remaining record of this queen's vote.
+after a restart. A queen that is temporarily unable to vote casts its ballot later. It votes only on proposals that
+are open or valid for the next block. Any other proposal may already be closed, and the queen may no longer have a
+record of how it voted.
 
 A custom action that needs newer rules is proposed in two steps, as `deferred.py` describes.
 """
@@ -85,7 +86,10 @@ LOG_TIMEOUT = seconds(15)
 
 
 class Voting(Service):
-    """Handles this queen's proposals and ballots. `obstacle` returns why it cannot propose or vote now, or ""."""
+    """Handles this queen's proposals and ballots.
+
+    The `obstacle` callback returns the reason why the queen cannot propose or vote now, or "" if it can.
+    """
 
     name = "ballots"
     only_kind = RecordKind.BALLOT
@@ -159,8 +163,9 @@ class Voting(Service):
         return [(RecordKind.BALLOT, ballot) for ballot in self._ballots.values()]
 
     def recall(self, ballot: bytes, out: Outbox) -> None:
-        """Adopt this queen's own ballot that a peer has and the disk has lost, so that it casts no other.
-        Raises RemoteError for a forged one.
+        """Adopt a ballot that this queen signed but its disk has lost, so that it does not cast a conflicting one.
+
+        `ballot` was sent back by a peer. Raises RemoteError if it is forged.
         """
         context = self._context
         body, signer = open_ballot(ballot, context.federation, context.verify)
@@ -375,9 +380,9 @@ class Voting(Service):
     def sponsor(
         self, what: str, action: str, details: Mapping[str, object], now: Instant, out: Outbox
     ) -> Failure | None:
-        """Create a policy proposal and approve it, which decides it if this is the only voter.
+        """Create a FEDERATION_POLICY proposal and vote for it. If this swarm is the only voter, that decides it.
 
-        `what` is the prefix for a failure message.
+        Return None on success, or a failure whose message starts with `what`.
         """
         deadline_s = self._context.config.admission_deadline_s
         try:
@@ -388,7 +393,10 @@ class Voting(Service):
         return outcome if isinstance(outcome, Failure) else None
 
     def allow_non_voters(self, what: str, now: Instant, out: Outbox) -> Failure | None:
-        """Ensure that the rules allow non-voting members. A sole voter upgrades them if all nodes support that."""
+        """Ensure that the federation's rules allow non-voting members, or return a failure.
+
+        If this swarm can decide alone and all nodes are new enough, the rules version is upgraded automatically.
+        """
         context = self._context
         if context.chain.standing.protocol_version >= NON_VOTERS:
             return None
@@ -537,7 +545,10 @@ class Voting(Service):
         return peek_ballot(body.ballot).choice if isinstance(body, BallotTx) else None
 
     def _ends_quorum(self, body: ProposalBody, now: Instant) -> str:
-        """Return an error if the proposal removes a vote that the reachable quorum needs, otherwise ""."""
+        """Return an error message if the proposal removes a vote without which the reachable voters lack a quorum.
+
+        Return "" if it does not.
+        """
         context, seen = self._context, reach(self._context, now)
         details = read_details(body.subject, body.action, body.details)
         if not isinstance(details, SetWeight) or details.weight or seen.refusal or not seen.away:
@@ -651,8 +662,10 @@ class Voting(Service):
         return Choice.APPROVE if within else None
 
     def _answered(self, proposal: Proposal) -> Choice | None:
-        """Return this queen's vote on an identical open proposal.
-        Operators who admit a swarm at the same time each make a proposal. Without this, none would get enough votes.
+        """Return this queen's vote on an identical open proposal, if any, so that the same vote can be cast again.
+
+        When several operators admit a swarm at the same time, each creates its own proposal. If their votes were not
+        copied, none of those proposals would get enough votes.
         """
         if proposal.body.subject is not Subject.FEDERATION_POLICY or deferred.is_adoption(proposal):
             return None  # two identical allocations are still separate requests
@@ -717,7 +730,7 @@ class Voting(Service):
         return encode_tx(BallotTx(seal_ballot(body, context.me.queen_key)))
 
     def _repeat(self, proposal: ProposalId, now: Instant, out: Outbox) -> None:
-        """Submit our ballot again unless the chain has it. A restart may have kept it from being sent."""
+        """Resubmit our ballot unless it is already on the chain. A restart may have prevented it from being sent."""
         entry = self._context.chain.standing.open.get(proposal)
         mine = self._ballots.get(proposal)
         if mine is not None and (entry is None or self._context.me.swarm not in entry.ballots):

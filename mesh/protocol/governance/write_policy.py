@@ -1,4 +1,4 @@
-"""Adds log positions to a proposal that revokes `write`, so that all nodes count the same writes."""
+"""Adds log positions to a proposal that revokes `write`, so that all nodes accept the same set of earlier writes."""
 
 from __future__ import annotations
 
@@ -11,10 +11,13 @@ from wire.errors import UsageError
 
 
 def with_positions(context: Context, details: Details) -> Details:
-    """Fill in missing positions in `details`: each swarm's current write limit, or else the end of its log here.
+    """Fill in `details.positions` for a policy that revokes `write`, unless they are already set.
+
+    Each swarm's position is its current write limit if it has one, and otherwise the end of this node's copy of its
+    log.
 
     Raises:
-        UsageError: a policy for all would name too many swarms.
+        UsageError: the policy applies to all swarms, and there are too many to list.
     """
     standing = context.chain.standing
     if not isinstance(details, SetPolicy) or details.write or details.positions:

@@ -75,9 +75,10 @@ class CreatorRule(Service):
         return None
 
     def allows_new_term(self, now: Instant) -> bool:
-        """Return True if this swarm may start a new term now.
+        """Whether this swarm may start a new term now.
 
-        A creator orders its own term, so it must know other members, and none may have later blocks (a takeover).
+        A governing creator orders its own new term, so it must first make sure that there was no takeover. It must
+        know of other members, and none of them may have later blocks.
         """
         context = self._context
         if not self._governs():
@@ -192,7 +193,10 @@ class CreatorRule(Service):
         return JoinStatus.ACCEPTED, ""
 
     def _refused(self, request: JoinRequest, name: str, reason: str, out: Outbox) -> tuple[JoinStatus, str]:
-        """Answer a request that the rules refuse. Under the `vote` policy it waits for the operator instead."""
+        """Answer a join request that the rules reject.
+
+        With the admission policy `vote`, the request is instead queued for the operator's approval.
+        """
         context = self._context
         if context.chain.params.admission == "vote" and len(self._waiting) < context.config.max_pending_joins:
             if name not in self._waiting:

@@ -1,13 +1,13 @@
 """Governance transfer from the creator to the queens. Members declare support, and the creator orders GOVERN.
 
-    member, ACTIVE: SUPPORT, sealed by its queen ──► creator: GOVERN on the chain, once every active member is ready,
-                                                     or after a while a quorum of them
-                                                 ──► others: for a TAKEOVER, where the creator is lost
+Each ACTIVE member sends a SUPPORT statement, signed by its queen, to the other members. The creator orders GOVERN
+once it has support from every active member or, after a timeout, from a quorum. The other members keep the statements
+for a TAKEOVER, in case the creator is lost.
 
-A new federation transfers governance immediately, while it has one member, so most never wait for this. It is for
-federations that were founded before queen governance, or that still have older nodes. A member that was not ready
-becomes a learner, and regains its weight once it proves liveness. A node with `govern = false` neither supports nor
-orders the transfer, so that operators can upgrade all nodes first.
+A new federation transfers governance immediately, while it has one member, so most federations never wait for this.
+The module is for federations that were founded before queen governance, or that still have older nodes. A member that
+was not ready becomes a learner, and regains its weight once it proves liveness. A node with `govern = false` neither
+supports nor orders the transfer, so that operators can upgrade all nodes first.
 """
 
 from __future__ import annotations
@@ -44,7 +44,10 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class _Support:
-    """A member's support. `raw` is signed by `key`, which claims to be the swarm's queen key in `term`."""
+    """A member's support statement.
+
+    `raw` is signed by `key`, which is claimed to be the swarm's queen key in `term`.
+    """
 
     term: int
     key: PublicKey
@@ -94,16 +97,14 @@ class Handover(Service):
             out.send(link.peer, Channel.MESH, MessageType.SUPPORT, self._own())
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Retry the transfer, since this swarm may have gained its weight or the last unready member may have
-        left.
-        """
+        """Retry the transfer, since this swarm may have become a voter, or the last unready member may have left."""
         if not self._context.chain.governed:
             for link in self._context.links.members():
                 self.linked(link, now, out)
             self._context.timers.set("handover", now, self._hand_over)
 
     def supports(self) -> dict[SwarmId, bytes]:
-        """Return this queen's support and that of linked members, for a takeover from the creator."""
+        """Return the support statements of this queen and of connected members, for a takeover from the creator."""
         links = self._context.links
         mine = {self._context.me.swarm: self._own()} if self._context.signing and self._ready() else {}
         ready = [swarm for swarm in self._others() if self._supported(swarm) and links.of_swarm(swarm) is not None]
@@ -125,7 +126,10 @@ class Handover(Service):
         self._hand_over(now, out)
 
     def _hand_over(self, now: Instant, out: Outbox) -> None:
-        """Order GOVERN if this node is the creator and all members, or after a while a quorum, support it."""
+        """Order GOVERN if this node is the creator and has enough support.
+
+        All active members must support the transfer. After `govern_patience`, a quorum is enough.
+        """
         context = self._context
         chain = context.chain
         if (

@@ -1,1 +1,1 @@
-"""Membership of a swarm: joining, new terms, and leaving."""
+"""A swarm's membership in a federation: joining, starting new terms, and leaving."""

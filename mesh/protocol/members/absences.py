@@ -1,8 +1,7 @@
-"""Tracks how long each voter has been absent, and eventually suggests expelling it. Votes are never removed
-automatically.
+"""Tracks how long each voter has been absent, and eventually suggests expelling it.
 
-The start of an absence is stored on disk, because a laptop restarts more often than a teammate returns from a
-holiday. The node checks rarely, so a short absence writes no record.
+Votes are never removed automatically. The start of an absence is stored on disk, because an absence can last for days
+and this node may restart in the meantime. The node checks infrequently, so a short absence writes no record.
 """
 
 from __future__ import annotations

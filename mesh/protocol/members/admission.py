@@ -1,8 +1,8 @@
 """Admits new members by issuing tickets and handling join requests.
 
-Any member can issue tickets and accept join requests. Requests that need a decision go to the `Authority`. Until it
-can decide, the response is PENDING and the joiner retries. Retries are idempotent: an existing member is ACCEPTED
-again.
+Any member can issue tickets and accept join requests. Requests that need a decision are passed to the `Authority`.
+Until they are decided, the response is PENDING and the joiner retries. Retries are idempotent: an existing member is
+ACCEPTED again.
 """
 
 from __future__ import annotations
@@ -173,7 +173,7 @@ class Admission(Service):
         return farthest, note
 
     def _relayed_members(self) -> list[str]:
-        """Return the addresses of two members with relayed links. A guest can use them while this node is offline."""
+        """Return the relayed addresses of up to two members, for a joiner to use if this node is offline."""
         carried = [link for link in self._context.links.members() if link.queen and carrier_of(link.address)]
         return [f"{link.address}/p2p/{link.peer}" for link in carried][:2]
 
@@ -183,7 +183,7 @@ class Admission(Service):
         return [f"{link.address}/p2p/{link.peer}" for link in direct if not link.inbound][:2]
 
     def _guest_note(self, no_vote: bool) -> str:
-        """Return a note on what the holder of our ticket must wait for, and the remedy; empty if there is no wait."""
+        """Return a note for the inviter if our ticket will not immediately give its holder a vote, or ""."""
         chain, me = self._context.chain, self._context.me.swarm
         membership, creator = chain.state.membership, chain.genesis.creator
         if not (no_vote or self._authority.bounds_tickets()):
@@ -220,9 +220,10 @@ class Admission(Service):
             self._authority.apply(peer, request, now, out)
 
     def _returns(self, peer: PeerId, request: JoinRequest) -> bool:
-        """Return True, and record the peer as returning, if a member's root key names it as queen of a later term.
+        """Whether a member's root key has certified `peer` as the queen of a later term.
 
-        It needs a member's link to submit that term. Raises RemoteError for a forged certificate.
+        If so, the peer is recorded as returning and treated as a member, because it needs a member link to submit the
+        new term. Raises RemoteError if the certificate is forged.
         """
         context = self._context
         if request.certificate is None or request.federation != context.federation or context.swarm_of(peer):
@@ -235,13 +236,16 @@ class Admission(Service):
         return True
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Forget the returning nodes whose new terms the chain now has."""
+        """Forget the returning nodes whose new terms are now on the chain."""
         chain, returning = self._context.chain, self._context.returning
         for swarm, peer in list(returning.items()):
             if chain.member(swarm) is None or chain.member_by_peer(peer) is not None:
                 del returning[swarm]
 
     def _outdated(self, request: JoinRequest) -> bool:
-        """Return True if the joiner is too old for our chain. A backup is exempt: its queen has our version."""
+        """Whether the joiner is too old for the federation's rules version.
+
+        A backup is exempt, because its queen already supports that version.
+        """
         asks = request.certificate is not None and request.federation in (None, self._context.federation)
         return asks and request.rules < self._context.chain.standing.protocol_version

@@ -26,9 +26,11 @@ from zenmesh.common.old_sentences import recognise
 
 @dataclass(slots=True, kw_only=True)
 class Applicant:
-    """The node that wants to join. `certify` returns a root-signed certificate that is still valid at the given time,
-    or raises. If the chain lists the swarm with another queen, the certificate is for the next term. A backup does
-    not use `certify`: it waits until its queen's certificate names it.
+    """The node that wants to join a federation.
+
+    `certify` returns a root-signed certificate that is valid at the given time, or raises an error. If the chain
+    already lists the swarm with another queen, the certificate is for the next term. A backup does not use `certify`:
+    it waits until its queen's certificate lists it.
     """
 
     swarm: SwarmId
@@ -40,7 +42,10 @@ class Applicant:
     home_option: str = ""  # the option that suggested commands need in order to use this home
 
     def belongs(self, chain: Chain) -> bool:
-        """Return True if the chain names this node's swarm or, for a backup, this node itself."""
+        """Whether the chain lists this node's swarm as a member.
+
+        For a backup, the chain must list this node itself.
+        """
         if not self.backup:
             return chain.member(self.swarm) is not None
         named = chain.state.membership.by_backup(self.peer) or chain.member_by_peer(self.peer)
@@ -146,7 +151,7 @@ def _named(targets: dict[PeerId, Target]) -> list[str]:
 
 
 def unreached(targets: dict[PeerId, Target], relays: tuple[RelayState, ...], *, keeps_trying: bool = True) -> str:
-    """Return a message that lists the failed addresses and a remedy; empty until every address has failed."""
+    """Return a message that lists the failed addresses and suggests a fix, or "" until every address has failed."""
     named = [target for target in targets.values() if target.named]
     untried = any(address not in target.tried for target in named for address in target.addresses)
     if not named or untried or any(target.linked for target in targets.values()):

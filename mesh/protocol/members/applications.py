@@ -17,7 +17,10 @@ from wire.ids import SwarmId
 
 
 def applications(context: Context) -> dict[str, list[Proposal]]:
-    """Return the open admissions without this queen's ballot, by swarm name. Empty if this queen has no vote."""
+    """Return the open admission proposals that this queen has not voted on, by swarm name.
+
+    The result is empty if this queen has no vote.
+    """
     found: dict[str, list[Proposal]] = {}
     if context.chain.validators().validator(context.me.swarm) is None:
         return found
@@ -42,12 +45,15 @@ def open_admissions(context: Context, certificate: str) -> dict[ProposalId, Admi
 
 
 def without_vote(context: Context, member: Member) -> str:
-    """Return why a member has no vote even though its node is online, or "" for all other members."""
+    """Return why `member` cannot get a vote without a proposal, or "" if it has a vote or gets one automatically."""
     return context.chain.against_vote(member.swarm)
 
 
 def _applicant(context: Context, body: ProposalBody) -> str | None:
-    """Return the swarm that a proposal admits or gives a vote. None for other actions, or without a certificate."""
+    """Return the name of the swarm that a proposal would admit or grant a vote to.
+
+    Return None for any other action, or if the proposal's certificate is invalid.
+    """
     try:
         details = read_details(body.subject, body.action, body.details)
         if isinstance(details, Admit):

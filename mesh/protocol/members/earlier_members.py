@@ -1,7 +1,7 @@
 """Remembers the members of the federations that this home belonged to before.
 
-Their names still resolve to them (`mesh.protocol.core.names`), and work that needs one of them waits until it has
-joined the new federation. The records are written when the home switches federations.
+The names of those swarms still resolve to their IDs (`mesh.protocol.core.names`). Work that requires one of those
+swarms waits until it has joined the new federation. The records are written when the home switches federations.
 """
 
 from __future__ import annotations

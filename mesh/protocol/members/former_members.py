@@ -1,10 +1,11 @@
-"""Notifies the services, once, that a swarm has left or was expelled, so that they delete its data.
+"""Notifies the services when a swarm has left or was expelled, so that they delete its data.
 
-The notice is derived from the chain, so a node that was down receives it after catching up. The DEPARTED record is
-written after all other services have handled the notice, so a crash before that repeats the notice.
+The notice is derived from the chain, so a node that was down receives it after catching up. A DEPARTED record
+prevents the notice from being sent twice. The record is written after all other services have handled the notice, so
+after a crash in between, the notice is repeated.
 
-When this swarm leaves, every other swarm departs from its point of view, because none of them could ask it to delete
-their data afterwards.
+When this swarm itself leaves, every other swarm is treated as departed, because none of them could ask this node to
+delete their data afterwards.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class Handled(Struct, frozen=True, array_like=True):
 
 
 class FormerMembers(Service):
-    """Sends `Departed`. It must come after every service that handles this notice."""
+    """Sends `Departed` notices. It must be listed after every service that handles them."""
 
     name = "departed"
 

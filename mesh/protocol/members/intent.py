@@ -20,7 +20,7 @@ _ADDRESS = re.compile(r"[!-~]+")  # one line of visible characters
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JoinIntent:
-    """The user's request to join. The home keeps it until the join succeeds."""
+    """The user's request to join. It is stored in the home until the join succeeds."""
 
     ticket: Ticket | None = None
     federation: FederationId | None = None

@@ -14,7 +14,10 @@ from wire.types import Channel, MessageType
 
 
 def without_decision(context: Context, request: JoinRequest, now: Instant = 0) -> tuple[JoinStatus, str] | None:
-    """Return the answer if the request needs no decision, else None. Raises RemoteError if it is forged."""
+    """Return the response to a join request that can be answered without a decision, or None if it needs one.
+
+    Raises RemoteError if the request's certificate is forged.
+    """
     if request.federation not in (None, context.federation):
         return JoinStatus.WRONG_FEDERATION, "this node belongs to another federation"
     if request.certificate is None:
@@ -31,8 +34,10 @@ def without_decision(context: Context, request: JoinRequest, now: Instant = 0) -
 
 
 def too_heavy(context: Context, certificate: MemberCert) -> str:
-    """Return why a certificate claims too much weight; empty if it does not. Under version 1 of the rules a
-    certificate states its swarm's weight, so this node submits only certificates with weight 1.
+    """Return an error message if a joiner's certificate claims too much voting weight, or "".
+
+    Under rules version 1, a new member gets whatever weight its certificate states, so this node submits only
+    certificates with weight 1.
     """
     if context.chain.standing.bounds_invitations or certificate.body.weight == 1:
         return ""

@@ -93,7 +93,7 @@ class Joiner:
 
     @property
     def progress(self) -> tuple[str, str]:
-        """The state of the join and its reason, for a command that joins without a running node."""
+        """The state of the join and the reason for it. Used by commands that join without a running node."""
         state, reason = self._progress.state, self._progress.reason
         return state, (state == "asking" and unreached(self._targets, self._relays, keeps_trying=False)) or reason
 
@@ -221,8 +221,9 @@ class Joiner:
         return tuple(relayed_address(state.relay.peer) for state in self._relays if state.connected)
 
     def _relays_changed(self, states: tuple[RelayState, ...], out: Outbox) -> None:
-        """Immediately dial the targets through each newly connected relay, since private addresses can be slow to
-        fail.
+        """Update the relay states, and immediately dial the targets through each newly connected relay.
+
+        This avoids waiting for dials to private addresses, which can be slow to fail.
         """
         before, self._relays = self._relay_routes(), states
         if self._progress.state != "rejected" and (
@@ -238,7 +239,10 @@ class Joiner:
             target.tried = {one: why for one, why in target.tried.items() if one in current} | {address: cause}
 
     def _found(self, peer: PeerId, addresses: tuple[str, ...], federation: str, now: Instant) -> None:
-        """Make a discovered peer a target, if we search the LAN or it belongs to the ticket's federation."""
+        """Add a discovered peer as a target if it belongs to the federation that we want to join.
+
+        When searching the LAN without a specific federation, any federation qualifies.
+        """
         intent = self._intent
         wanted = self._federation.hex() if self._federation else None
         if intent is None or peer == self._applicant.peer or not federation:
@@ -260,7 +264,10 @@ class Joiner:
             target.next_try = min(target.next_try, now)
 
     def _make_room(self) -> bool:
-        """Evict one target found on the LAN: a failed one, else the oldest. Return False if there is none."""
+        """Evict one idle target that was found on the LAN, and return whether there was one.
+
+        A target that has failed is evicted first, and otherwise the oldest.
+        """
         idle = [peer for peer, target in self._targets.items() if target.idle and not target.named]
         failed = [peer for peer in idle if self._targets[peer].error]
         for peer in (failed or idle)[:1]:
@@ -285,7 +292,7 @@ class Joiner:
         return min(self._config.join_retry << doublings, self._config.refused_cap)
 
     def _mistrust(self, peer: PeerId) -> None:
-        """Discard a target's invalid chain, and fetch it again block by block."""
+        """Discard the invalid chain that a target sent, so that it is fetched again block by block."""
         target = self._targets.get(peer)
         if target is not None and target.told is not None:
             target.told, target.plain = None, True
@@ -305,7 +312,7 @@ class Joiner:
         if self._federation is None and response.genesis is not None:
             self._federation, introduced = FederationId(sha256(response.genesis)), True
             self._founded_ms = parse_genesis(response.genesis).created_ms
-            target.next_try = now  # now that we know whom to ask, ask with a certificate
+            target.next_try = now  # the federation ID is now known, so repeat the request with a certificate
         match JoinStatus(response.status):
             case JoinStatus.ACCEPTED:
                 self._accepted(peer, target, response.genesis, out)
@@ -324,7 +331,11 @@ class Joiner:
         out.effects += self.tick(now)
 
     def _why_pending(self, response: JoinResponse, now: Instant) -> str:
-        """Return why the join is pending. An older member is unaware of revocations, so it stays pending forever."""
+        """Return the reason why the join is pending.
+
+        After a long wait, the reason mentions that the ticket may have been revoked. An older member does not know
+        about revocations, so it reports such a join as pending forever.
+        """
         if self._applicant.backup:
             return _UNNAMED
         if self._intent and self._intent.ticket and now > self._started + _LONG_WAIT:
@@ -332,7 +343,7 @@ class Joiner:
         return response.reason
 
     def _accepted(self, peer: PeerId, target: Target, genesis: bytes | None, out: Outbox) -> None:
-        """Ask a peer that has accepted us for the chain that proves it."""
+        """Request the chain from a peer that has accepted us, to verify that we were really admitted."""
         if genesis is None or self._federation is None or FederationId(sha256(genesis)) != self._federation:
             raise DecodeError("the response contains the genesis of a different federation")
         if target.told is None:
@@ -340,7 +351,7 @@ class Joiner:
         self._ask_chain(peer, target.told, out)
 
     def _on_blocks(self, peer: PeerId, message: bytes, out: Outbox) -> None:
-        """Append blocks that may prove our admission. Ignore other messages: they are meant for a member's node."""
+        """Append blocks that may prove our admission. Other message types are meant for members, and are ignored."""
         code, payload = unpack_message(message)
         target = self._targets.get(peer)
         if code != MessageType.CHAIN_BLOCKS or target is None or target.told is None:
@@ -355,7 +366,8 @@ class Joiner:
             ):  # persist the relays: the ticket is deleted now, and they may be the only route to the members
                 out.persist(RecordKind.RELAYS, cbor.encode_struct(relay_list(relays)))
             joined = self._joined(chain)
-            if used := self._used[0]:  # the ticket is used up, and the node starts without a chain to show instead
+            # The ticket is used up, and the new node starts without a chain to present to the relays.
+            if used := self._used[0]:
                 credentials = Credentials.of_member(self._applicant.peer, chain, joined.certificate)
                 out.add(Instruct(order=UseRelays(relays=used, credentials=credentials)))
             out.add(joined)
@@ -370,9 +382,10 @@ class Joiner:
             self._progress.reason = f"{peer}: {target.error}"
 
     def _joined(self, chain: Chain) -> Joined:
-        """Build the `Joined` effect. A member that returns in a new term is anchored at the current head.
+        """Build the `Joined` effect.
 
-        It must not trust a shorter chain, because an early part may show its swarm as the only member.
+        If a member is returning in a new term, the current head becomes its anchor. The node must not trust a shorter
+        chain, because early in the chain its swarm may appear to be the only member.
         """
         member, genesis = chain.member(self._applicant.swarm), chain.genesis.raw
         if self._applicant.backup or member is None:
@@ -398,7 +411,10 @@ class Joiner:
         return parse_genesis(response.genesis).params.admission == "ticket"
 
     def _pair(self, peer: PeerId, target: Target, out: Outbox) -> None:
-        """Start a pairing unless one is running. The link is closed, because members limit non-member links."""
+        """Start a pairing unless one is running.
+
+        The link to `peer` is closed in either case, because members accept only a limited number of non-member links.
+        """
         target.linked = False
         out.disconnect(peer, "this node needs a ticket first")
         if self._pairing is None:
@@ -435,7 +451,7 @@ class Joiner:
                 self._add_target(PeerId(peer), [] if carrier_of(host) else [host], self._started, named=True)
 
     def _known_ms(self) -> int:
-        """Return the latest known time of the federation. Our certificate must expire after it."""
+        """Return the latest timestamp known from the federation. Our certificate must expire after this time."""
         ticket = self._intent.ticket if self._intent else None
         return max(self._founded_ms, ticket.expires_ms if ticket else 0)
 

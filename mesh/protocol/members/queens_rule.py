@@ -1,7 +1,7 @@
 """The queens as the `Authority`: consensus orders transactions, and the members vote on joins that require it.
 
-A join by ticket is a transaction, and normally needs no vote. Any other join becomes a proposal. The applicant gets
-its response once it is on the chain.
+A join by ticket is a transaction, and normally needs no vote. Any other join becomes a proposal. The applicant is
+accepted once its admission is on the chain.
 """
 
 from __future__ import annotations
@@ -143,7 +143,11 @@ class QueensRule(Service):
         return self._vote(proposal, Choice.APPROVE, now, out)
 
     def _approve_without_vote(self, proposal: Proposal, now: Instant, out: Outbox) -> Failure | None:
-        """Approve a non-voting admission. Reject a voting one, and propose a non-voting one if there is none yet."""
+        """Approve a swarm's admission, but only as a non-voting member.
+
+        If `proposal` already specifies no vote, vote for it. Otherwise vote against it, and create a non-voting
+        proposal unless one exists.
+        """
         asked, what = admission_of(proposal), "cannot admit the swarm"
         assert asked is not None, "a non-member can only be waiting for admission"
         if asked.no_vote:
@@ -177,16 +181,19 @@ class QueensRule(Service):
             respond(self._context, peer, JoinStatus.REJECTED, refusal, out)
             return
         wait = "" if context.signing else "the member's node is not ready to sign: check `zenmesh status` on it"
-        if not context.chain.standing.bounds_invitations:  # else one more member changes no quorum
+        # With newer rules a joiner has weight 0, so it cannot affect the quorum.
+        if not context.chain.standing.bounds_invitations:
             wait = wait or quorum_loss(context, now)
         if wait:
             respond(self._context, peer, JoinStatus.PENDING, wait, out)
             return
         transaction = join_tx(request.grant, request.certificate, request.join)
-        # A proposed block cannot be withdrawn. So a ticket waits for a quorum, and can be revoked until then.
+        # A proposed block cannot be withdrawn. So the join is not submitted until there is a quorum, which lets the
+        # ticket be revoked in the meantime.
         waits = request.grant is not None and bool(reach(context, now).refusal)
         try:
-            if waits or context.chain.against_vote(context.me.swarm):  # no pool checks it
+            # In these cases the local pool does not validate the transaction.
+            if waits or context.chain.against_vote(context.me.swarm):
                 context.chain.check_transaction(transaction, context.chain_ms(now))
             if not waits:
                 self._driver.submit(transaction, now, out)
@@ -202,10 +209,10 @@ class QueensRule(Service):
     def _ask_for_votes(
         self, peer: PeerId, request: JoinRequest, cert: MemberCert, reason: str, now: Instant, out: Outbox
     ) -> None:
-        """Propose the admission once. A rejection is final for this swarm.
+        """Propose admitting an applicant, unless that was already proposed. A rejection is final for the applicant.
 
-        Non-members must not exhaust the queen's proposal limit, so only a few admissions are open at a time, and each
-        ticket opens at most one.
+        Non-members must not be able to exhaust this queen's limit on open proposals. So only a few admission
+        proposals are open at a time, and at most one per ticket.
         """
         self._conclude(now)
         if why := self._declined.get(cert.swarm):
@@ -239,9 +246,10 @@ class QueensRule(Service):
         respond(self._context, peer, JoinStatus.PENDING, f"{reason}; {why}", out)
 
     def _conclude(self, now: Instant) -> None:
-        """Forget the decided admissions. Remember the rejected ones for a while.
+        """Stop tracking the admission proposals that have been decided, and remember the recent rejections.
 
-        A rejection is not final while another proposal would admit the swarm, such as one without a vote.
+        A rejection is not final while another open proposal would admit the same swarm, for example as a non-voting
+        member.
         """
         outcomes = self._context.chain.standing.outcomes
         for swarm, asked in list(self._proposed.items()):
@@ -261,7 +269,7 @@ class QueensRule(Service):
             self._declined[swarm] = f"the members did not approve the admission: {outcome.status.value}"
 
     def _await(self, peer: PeerId, cert: MemberCert, now: Instant, out: Outbox) -> None:
-        """Register `peer` to get its answer once the chain names its swarm."""
+        """Register `peer` to receive ACCEPTED once its swarm is on the chain."""
         context, swarm = self._context, cert.swarm
         if len(self._applicants) < _MAX_APPLICANTS:
             self._applicants[swarm] = _Applicant(peer, cert.name)

@@ -1,4 +1,4 @@
-"""Handles `relays/drop`: this swarm stops using a relay, and asks the others to stop too.
+"""Handles `relays/drop`: this swarm stops using a relay, and asks the other members to stop too.
 
 The request is an entry in the swarm's own log, so offline members receive it later. `mesh.protocol.discovery.relays`
 reads these entries.

@@ -1,4 +1,4 @@
-"""Explains how to join when the name is already taken, which usually means that the machine was reinstalled."""
+"""Builds the advice for a joiner whose swarm name is taken, which usually means that its machine was reinstalled."""
 
 from __future__ import annotations
 
@@ -12,12 +12,18 @@ _RECOVER = f"stop this node and run `{RECOVER_COMMAND}` with its old root key"
 
 
 def for_home(refusal: str, home_option: str) -> str:
-    """Add this node's home option to the command in a member's rejection, since the member cannot know it."""
+    """Add this node's home option to the command that a member's rejection suggests.
+
+    The member does not know which home directory this node uses.
+    """
     return refusal.replace(RECOVER_COMMAND, RECOVER_COMMAND + home_option)
 
 
 def name_refusal(context: Context, name: str, swarm: bytes, now: Instant) -> str:
-    """Return why `swarm` cannot use this name and what to do, or "" if it can. The text fits in a response."""
+    """Return why `swarm` cannot use `name` and what to do about it, or "" if it can.
+
+    The text is short enough for the `reason` field of a response.
+    """
     member = context.chain.member_by_name(name)
     if member is None or member.swarm == swarm:
         return ""

@@ -1,15 +1,17 @@
-"""This swarm's membership: promotion from learner to active member, new terms, renewal and leaving.
+"""Manages this swarm's own membership: promotion to active member, new terms, certificate renewal and leaving.
 
 A learner (a new member without a vote), a suspended member, and a backup that took over each submit PROMOTE once they
-are in sync. Its signature over a recent block proves that they are alive. On the operator's command a swarm submits
-LEAVE, RESIGN, or RENEW with another certificate. Each transaction is repeated until the chain has it.
+are in sync. PROMOTE contains a signature over a recent block, which proves that the node is alive. On the operator's
+command, a swarm submits LEAVE, RESIGN, or RENEW with a new certificate. Each transaction is resubmitted until it is
+on the chain.
 
-A home may have a certificate of a newer term than the chain (`zenmesh recover --new-term`, a restored archive). It
-asks every member how far the old term's log goes, fetches it, and submits TERM_BUMP. That closes the old term there,
-and fences the holder of the old key.
+A home may have a certificate for a newer term than the one on the chain, for example after
+`zenmesh recover --new-term` or after restoring an archive. The node then asks every member how much of the old term's
+log it has, fetches that log, and submits TERM_BUMP. This closes the old term at the end of the fetched log, and
+fences the holder of the old key.
 
-LEAVE and RESIGN are answered only when another voter has shown that it has the block too. With two voters, this
-node may be the only one that can decide it, and stopping it too early would leave the other stuck.
+The LEAVE and RESIGN commands return only after another voter has shown that it has the deciding block. With two
+voters, this node may be the only one that has the block, and stopping it too early would leave the other voter stuck.
 """
 
 from __future__ import annotations
@@ -71,9 +73,9 @@ class Terms(Service):
         self._context.timers.set("terms", now if self._pending() else None, self._submit)
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """Submit a blocked transaction if this node is ready now.
+        """Submit a blocked transaction if this node is now ready, and complete pending commands.
 
-        Answer a LEAVE or a RESIGN once another voter has its block.
+        A LEAVE or RESIGN command is complete once another voter has the block that contains its transaction.
         """
         if self._blocked:
             self._submit(now, out)
@@ -124,7 +126,7 @@ class Terms(Service):
         return None
 
     def _wait(self, request_id: int, request: bytes | Leave | Resign, now: Instant) -> None:
-        """Register a request. It is answered once the chain has its transaction, or on timeout."""
+        """Register a command, which is answered once its transaction is on the chain, or on timeout."""
         context = self._context
         self._requests[request_id] = request
         deadline = now + context.config.decision_patience_s * SECOND
@@ -147,7 +149,7 @@ class Terms(Service):
     # steps
 
     def _submit(self, now: Instant, out: Outbox) -> None:
-        """Submit the due transaction repeatedly, until the chain has it."""
+        """Submit this swarm's pending transaction, and schedule retries until it is on the chain."""
         pending = self._pending()
         transaction = self._transaction(now) if pending else None
         self._blocked = pending and transaction is None
@@ -188,7 +190,7 @@ class Terms(Service):
         return None
 
     def _renewed(self, out: Outbox) -> None:
-        """Answer the requests whose certificate is on the chain, or was replaced by a later one."""
+        """Complete the `renew` commands whose certificate, or a later one, is now on the chain."""
         member = self._context.chain.member(self._context.me.swarm)
         for request_id, certificate in list(self._requests.items()):
             if not isinstance(certificate, bytes):
@@ -219,14 +221,17 @@ class Terms(Service):
                 return encode_tx(RenewTx(request))
 
     def _is_done(self, request: bytes | Leave | Resign) -> bool:
-        """Return True if the chain has the LEAVE or the RESIGN that was asked for."""
+        """Whether the requested LEAVE or RESIGN is on the chain."""
         if isinstance(request, Resign):
             member = self._context.chain.member(self._context.me.swarm)
             return member is not None and member.no_vote
         return isinstance(request, Leave) and self._context.has_left()
 
     def _others_know(self) -> bool:
-        """Return True if another voter claims to have our last block. A false claim would gain it nothing."""
+        """Whether another voter claims to have our latest block.
+
+        The claim is trusted, since lying would gain nothing.
+        """
         height, voters = self._context.chain.height, self._context.voters_near()
         return any(
             link.queen and link.swarm in voters and link.height >= height for link in self._context.links.all()

@@ -150,7 +150,7 @@ class Tickets(Service):
         return grant.ticket_id
 
     def _revoked(self, ticket_id: bytes) -> dict[str, object]:
-        """Return the reply, with the other voters that could still accept the ticket."""
+        """Build a revocation's result, listing the offline and older voters that could still accept the ticket."""
         context = self._context
         voters = [member for member in context.chain.members() if member.weight and member.swarm != context.me.swarm]
         links = {member.name: context.links.of_swarm(member.swarm) for member in voters}

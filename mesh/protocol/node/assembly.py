@@ -1,7 +1,7 @@
-"""Builds a node from its home: genesis, chain, snapshots, journal, peer book.
+"""Builds a node from the data in its home: the genesis, chain, snapshots, journal and address book.
 
 Data from disk is verified like data from peers. An invalid record is skipped and counted, and anti-entropy fetches it
-again from other members. The chain is loaded first, because it names the keys that signed the batches.
+again from other members. The chain is loaded first, because it contains the keys that signed the batches.
 """
 
 from __future__ import annotations
@@ -103,14 +103,14 @@ def assemble(
     archive: TaskArchive | None = None,
     verified: Chain | None = None,
 ) -> Node:
-    """Build the node of `me` from its stored state.
+    """Build the node for the identity `me` from its stored state.
 
-    A caller that starts many nodes on the same blocks may pass their chain as `verified`. The nodes then skip its
-    verification.
+    A caller that starts many nodes on the same blocks may pass an already verified chain as `verified`, so that each
+    node does not verify it again.
 
     Raises:
-        RemoteError: the genesis is damaged, and the node cannot run without it.
-        ConfigError: the federation has rules by now that this code does not know.
+        RemoteError: the genesis is corrupt, and the node cannot run without it.
+        ConfigError: the federation uses a rules version that this release does not support.
     """
     memo = verify if isinstance(verify, MemoVerifier) else MemoVerifier(verify)  # simulated nodes share one
     chain = Chain.from_genesis(genesis, memo, anchor=anchor) if verified is None else verified.copy(memo)
@@ -146,7 +146,8 @@ def assemble(
     disk = _disk_report(recovered, skipped, own_batches(beyond, me.author))
     node = Node(context, make_services(context, disk, replicated, secrets, archive))
     context.counters["disk_records_skipped"] += _restore_services(node, recovered)
-    if not disk.damaged:  # the next start must find the same damage, until the members have confirmed the log
+    # On a damaged disk, do not compact yet: a restart must see the damage until members have confirmed the log.
+    if not disk.damaged:
         node.services.find(Compaction).count_earlier(recovered.records)
     return node
 
@@ -189,8 +190,11 @@ def _saved(recovered: Recovered, name: str) -> tuple[list[Any], int]:
 
 
 def load_chain(chain: Chain, recovered: Recovered) -> int:
-    """Append the stored blocks, and return how many were invalid. A state sync counts only once the chain is complete
-    after it. The records of an interrupted one are ignored."""
+    """Append the stored blocks to `chain`, and return how many were invalid.
+
+    A state sync is applied only if its records lead to a complete chain. The records of an interrupted state sync are
+    ignored.
+    """
     records, skipped = _saved(recovered, CHAIN_FILE)
     records += [body for kind, body in recovered.records if kind == RecordKind.BLOCK]
     ahead = chain
@@ -225,10 +229,13 @@ def _record(body: bytes) -> HistoryRecord:
 
 
 def load_logs(replica: Replica, recovered: Recovered) -> tuple[int, list[bytes]]:
-    """Load snapshots, then replay batches and proofs. Return the number of invalid ones, and batches after a gap.
+    """Load the owner log snapshots, then replay the journal's batches and fork proofs.
 
-    A corrupt record leaves a gap, and the batch fetched to fill it comes after later ones in the journal. After a
-    corrupt block, the author of a batch may be unknown.
+    Return the number of invalid records, and the batches that could not be applied.
+
+    A batch cannot be applied if a corrupt record left a gap before it, or if a corrupt block left its author unknown.
+    Such batches are retried once at the end, because a batch that was fetched to fill a gap is stored after its
+    successors in the journal.
     """
     skipped = 0
     for name, blob in sorted(recovered.snapshots.items()):

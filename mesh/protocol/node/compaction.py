@@ -28,7 +28,7 @@ CHECKPOINT_FILE = "checkpoint"  # the state after most of the blocks: a start re
 
 
 class Compaction(Service):
-    """Counts journal bytes and compacts them into snapshots."""
+    """Counts the bytes written to the journal, and compacts the journal into snapshots."""
 
     def __init__(self, context: Context, services: Sequence[Service]) -> None:
         self._context = context
@@ -37,7 +37,10 @@ class Compaction(Service):
         self._grew = True  # the chain may have a new checkpoint
 
     def count_earlier(self, records: Iterable[tuple[int, bytes]]) -> None:
-        """Count the journal of earlier runs. Without it, a node that restarts often would never reach the limit."""
+        """Count the journal records from earlier runs towards the compaction limit.
+
+        Without this, a node that restarts often would never reach the limit.
+        """
         self._written += sum(len(body) for _, body in records)
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
@@ -73,7 +76,7 @@ class Compaction(Service):
             out.add(SaveFile(name=CHECKPOINT_FILE, data=checkpoint.encode(chain.saved(newest)), durable=False))
 
     def repair(self, path: str, detail: str, out: Outbox) -> None:
-        """Repair damage that the scrub found: rewrite everything from memory, changed or not."""
+        """Repair corruption that the background scrub found, by rewriting all snapshots from memory."""
         out.trace(TraceKind.DAMAGE, path=path, detail=detail)
         self._context.counters["damage_found"] += 1
         self._compact(dict.fromkeys(self._context.replica.logs), out)

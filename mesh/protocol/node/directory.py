@@ -77,7 +77,10 @@ class Directory:
 
 
 def _agent(agent: ReportedAgent, ahead_ms: int) -> results.KnownAgent:
-    """Describe an agent, with the end of its lease by this node's clock. Its lender's clock is `ahead_ms` ahead."""
+    """Describe an agent, converting the end of its lease to this node's clock.
+
+    `ahead_ms` is how far the lender's clock is ahead of this node's.
+    """
     return {
         "agent": agent.name,
         "type": agent.type,

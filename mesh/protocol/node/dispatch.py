@@ -59,7 +59,7 @@ class Dispatch:
             self._context.counters["unexpected_messages"] += 1  # a JOIN_RESPONSE that came after another one
 
     def gossip(self, topic: str, message: bytes, now: Instant, out: Outbox) -> None:
-        """Pass a gossip message to its service. The service verifies it again, as was done before relaying."""
+        """Pass a gossip message to its service, which repeats the verification that was done before relaying it."""
         if topic != state_topic(self._context.federation):
             return
         kind, payload = self._unpack(message, Channel.GOSSIP)
@@ -67,10 +67,12 @@ class Dispatch:
             self._services.gossip[kind].handle(payload, now, out)
 
     def check_gossip(self, forwarder: PeerId, topic: str, message: bytes, now: Instant) -> bool:
-        """Return True if a gossip message is authentic. One that cannot be checked is neither relayed nor scored.
+        """Whether a gossip message is authentic.
+
+        A message that cannot be verified is not relayed, but its forwarder is not penalized.
 
         Raises:
-            RemoteError: an honest member makes the same checks and would not relay it.
+            RemoteError: the message is invalid, so an honest member would not have relayed it.
         """
         context = self._context
         if topic != state_topic(context.federation) or context.swarm_of(forwarder) is None:

@@ -70,7 +70,7 @@ class _Source:
 
 
 class FederationStatus(Service):
-    """Answers `federation/status`, and with a `directory` also `federation/agents`."""
+    """Answers `federation/status`. If a `directory` is given, it also answers `federation/agents`."""
 
     def __init__(self, context: Context, reporting: Reporting, directory: Directory | None = None) -> None:
         self._context = context

@@ -1,4 +1,7 @@
-"""Identifies the stored data that belongs to one federation. A swarm that switches keeps everything else."""
+"""Identifies the stored data that is specific to one federation.
+
+When a swarm switches federations, this data is removed and everything else is kept.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +71,11 @@ def entry_records(replica: Replica, swarm: SwarmId) -> Iterator[tuple[RecordKind
 
 
 def entries_of(replica: Replica, swarm: SwarmId) -> dict[str, dict[str, object]]:
-    """Return a swarm's own entries, the shared ones, and other swarms' entries by ID, as JSON values."""
+    """Return the shared memory as JSON values.
+
+    The keys are "own" for this swarm's entries, "shared" for the shared entries, and a swarm ID for each other
+    swarm's entries.
+    """
     shared = replica.shared
 
     def shared_value(key: str, kind: Kind) -> object:

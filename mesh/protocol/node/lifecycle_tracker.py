@@ -26,7 +26,7 @@ class LifecycleTracker(Service):
         self._seen: tuple[int, int, bool, bool] | None = None  # the inputs of the last computed state
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """Recompute the state if one of its main inputs changed, and always while the node is alone."""
+        """Recompute the state if one of its main inputs changed, or if no other member is connected."""
         context = self._context
         self._starting = now < context.started + context.config.startup_patience
         seen = context.links.established, context.chain.epoch, self._sync.in_step(), self._is_sole_voter()
@@ -44,7 +44,7 @@ class LifecycleTracker(Service):
         return {"lifecycle": state.value, "lifecycle_reason": self.reason(), "waiting_for": self._waiting_for()}
 
     def _waiting_for(self) -> list[str]:
-        """Return the members with a vote that have no link, while the node is not operational."""
+        """Return the names of the voters that are not connected. The list is empty if the node is operational."""
         context = self._context
         if context.lifecycle in (Lifecycle.INIT, Lifecycle.OPERATIONAL):
             return []

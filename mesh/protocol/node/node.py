@@ -2,11 +2,11 @@
 
 A node takes one step for each event and each timer:
 
-1. The services that registered for it handle it.
-2. The node delivers what they reported: growth of the chain first, then notices.
-3. Each service may finish the step (`Service.end_step`).
+1. The services that registered for the event or timer handle it.
+2. The node delivers what those services reported: first that the chain has grown, then notices.
+3. Each service may do final work for the step (`Service.end_step`).
 
-A step returns a list of effects, which must be carried out in order. The same class runs in the daemon and in the
+A step returns a list of effects, which must be executed in order. The same class runs in the daemon and in the
 simulator.
 """
 

@@ -1,8 +1,8 @@
 """Counts and logs peers' protocol violations, which add up to a ban. A banned non-member is disconnected.
 
-A new term ends a member's ban, because its swarm's root key signed the term and the others approved it. But the
-member must sync before it can submit the term, and a ban prevents that. So its ban ends when its HELLO claims a later
-term. That claim is unproven, so it is honoured only once per term.
+A new term ends a member's ban, because the swarm's root key signed the term and the other voters approved it.
+However, the member must sync before it can submit the new term, and a ban prevents syncing. So the ban is lifted as
+soon as the member's HELLO claims a later term. That claim is unproven, so it is honoured only once per term.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Joins the handlers of a node's services into one table for each kind of input."""
+"""Merges the handlers of a node's services into one table for each kind of input."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A cache of other members' reports, in two levels.
+"""A two-level LRU cache of other members' reports.
 
-The warm level holds each entry encoded. The hot level also holds the decoded values of the entries that were read
-last. Each level has a size in bytes, and drops the entry that was used least recently.
+The warm level holds each entry in encoded form. The hot level also holds the decoded values of the most recently read
+entries. Each level has a size limit in bytes.
 """
 
 from __future__ import annotations

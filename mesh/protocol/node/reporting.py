@@ -3,7 +3,8 @@
     peer  ──REPORT_REQUEST──► this node ──REPORT──► the peer caches each part for its lifetime
                                         ──REPORT_CHANGED──► once, if a part changes within that time
 
-Nothing is sent, and no timer runs, while nobody asks. A swarm whose policy has `read: false` is refused.
+Until a peer requests a report, nothing is sent and no timer runs. Requests from a swarm whose policy has
+`read: false` are refused.
 """
 
 from __future__ import annotations
@@ -59,7 +60,11 @@ _MAX_COUNT = (1 << 63) - 1
 
 @dataclass(slots=True)
 class _Reader:
-    """A member that asked for a report: the parts that it caches, with their expiry. None stands for a refusal."""
+    """A member that requested a report.
+
+    `holds` maps each part that the member has cached to its value and expiry time. The value is None if the request
+    was refused.
+    """
 
     holds: dict[str, tuple[Struct | None, Instant]] = field(default_factory=dict)
     requests: RateLimit = field(default_factory=lambda: RateLimit(burst=16, rate=4))

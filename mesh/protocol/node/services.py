@@ -1,6 +1,6 @@
-"""The services of a node, in the order in which they get events.
+"""The services of a node, in the order in which they receive events.
 
-One row here makes a service part of every node.
+To add a service to every node, add it to the list in `make_services`.
 """
 
 from __future__ import annotations

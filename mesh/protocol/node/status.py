@@ -128,7 +128,7 @@ def _capabilities(capabilities: Capabilities, lent: Sequence[str]) -> results.Ca
 
 
 def peers(context: Context, now: Instant) -> list[results.Peer]:
-    """Return the live links, then the peers being dialed with their errors."""
+    """Return a row for each live link, followed by a row for each unconnected peer with its last dial error."""
     rows: list[results.Peer] = []
     for link in context.links.all():
         carrier = carrier_of(link.address)

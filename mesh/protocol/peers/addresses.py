@@ -1,9 +1,9 @@
 """Ranks the known addresses of one peer.
 
-Anyone on a LAN can announce any number of addresses for a member, so addresses are ranked by trust: first those that
-a connection succeeded on, then those that the member signed or the user specified, then unverified ones. Unverified
-addresses displace at most a quarter of the others. Within a rank the newest comes first, and failed ones last. Failed
-addresses are evicted first, then the oldest.
+Anyone on a LAN can announce any number of addresses for a member, so addresses are ranked by trust: first those where
+a connection succeeded, then those that the member signed or the user specified, then unverified ones. Unverified
+addresses can displace trusted ones from at most a quarter of the list. Within a rank, newer addresses come first and
+failed addresses come last. Failed addresses are evicted first, then the oldest.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ _FOR_HEARD = 4  # 1/4 of the capacity is reserved for unverified addresses, if t
 
 
 class Trust(IntEnum):
-    """The source of an address, which ranks it."""
+    """How trustworthy an address is, based on its source. Lower values rank higher."""
 
     PROVEN = 0
     NAMED = 1  # signed by its owner, specified by the user, or loaded from the address book
@@ -40,7 +40,7 @@ class KnownAddresses:
     _count: int = 0
 
     def learn(self, addresses: Iterable[str], trust: Trust) -> bool:
-        """Add these addresses, given best first. Return True if any is new."""
+        """Add `addresses`, which are ordered best first. Return True if any is new."""
         named = list(dict.fromkeys(addresses))
         news = [address for address in named if address not in self._known]
         self._count += len(news)
@@ -65,14 +65,14 @@ class KnownAddresses:
         return not first
 
     def fail(self, addresses: Iterable[str]) -> None:
-        """Record that nobody, or another peer, answered at these addresses."""
+        """Record that dialling `addresses` failed, or reached a different peer."""
         for address in addresses:
             if address in self._known:
                 self._known[address].failed = True
         self._sort()
 
     def sure(self) -> list[str]:
-        """Return the proven and named addresses, or all if there are none."""
+        """Return the PROVEN and NAMED addresses, or all addresses if there are none of those."""
         return [one for one in self.addresses if self._known[one].trust is not Trust.HEARD] or list(self.addresses)
 
     def _sort(self) -> None:

@@ -1,19 +1,20 @@
 """The dialer, which maintains the address book and the backoff between connection attempts.
 
-A member without a link is redialled indefinitely, with exponential backoff and jitter up to the profile's cap, or a
-longer cap while it rejects this node. A new address (from mDNS, an announcement or a bootstrap list) resets the
-backoff. If two members would dial each other simultaneously, the one with the lower peer ID goes first. Addresses
-that have worked are tried first, then those that their owner signed (`mesh.protocol.peers.addresses`). The address
-book is stored on disk, so that a federation can reconnect after every node has restarted.
+A member without a link is redialled indefinitely, with exponential backoff and jitter up to the profile's cap. The
+cap is longer while the member rejects this node. A new address (from mDNS, an announcement or a bootstrap list)
+resets the backoff. If two members would dial each other simultaneously, the one with the lower peer ID goes first.
+Addresses that have worked are tried first, then those that their owner signed (`mesh.protocol.peers.addresses`). The
+address book is stored on disk, so that a federation can reconnect after every node has restarted.
 
 A missing member is also dialled through other members and relays (`mesh.protocol.peers.relaying`). A direct
 connection is preferred, so a member with a relayed connection is still dialled directly from time to time.
 
-In a large federation all members would dial a new member simultaneously, and every handshake would time out. So a
-node waits longer the more links it has (`crowding`). The new member has few links, and dials the others at its own
-pace.
+If all members of a large federation dialled a new member simultaneously, every handshake would time out. So the more
+links a node has, the longer it waits before dialling (`crowding`). The new member has few links, and dials the
+existing members at its own pace.
 
-Only idle peers are scanned: those that are wanted, have an address, and are neither connected nor being dialled.
+Each tick scans only the idle peers: those that are wanted, have an address, and are neither connected nor being
+dialled.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ class Contact:
 
 
 class Dialer:
-    """The address book and every pending attempt. `wake` sets the timer for `tick`."""
+    """Keeps the address book and the pending dials. The `wake` callback sets the timer that calls `tick`."""
 
     def __init__(
         self, config: NodeConfig, me: PeerId, rng: Rng, wake: Callable[[Instant | None], None] = lambda at: None
@@ -148,12 +149,15 @@ class Dialer:
         return bool(self._missing)
 
     def lost_track(self) -> list[PeerId]:
-        """Return the unlinked peers that have no address, or could not be reached at any."""
+        """Return the wanted, unconnected peers that have no known address, or whose last dial failed."""
         missing = ((peer, self._book.get(peer)) for peer in self._missing)
         return [peer for peer, contact in missing if contact is None or contact.failures or not contact.addresses]
 
     def unwanted(self, now: Instant | None) -> Iterator[PeerId]:
-        """Return the unwanted peers that have an address; with `now`, only those that may be dialled again."""
+        """Yield the peers that have an address but are not among those that this node stays connected to.
+
+        If `now` is given, peers that are still in their backoff period are skipped.
+        """
         for peer, contact in self._book.items():
             if contact.addresses and peer not in self._wanted and (now is None or contact.next_dial <= now):
                 yield peer
@@ -161,7 +165,10 @@ class Dialer:
     # attempts
 
     def visit(self, peers: Iterable[PeerId], out: Outbox) -> None:
-        """Dial one random peer of `peers` once, wanted or not. It must have an address and no dial in progress."""
+        """Dial one randomly chosen peer from `peers`, even if it is not a wanted peer.
+
+        Only unconnected peers with an address and no dial in progress are considered.
+        """
         known = ((peer, self._book.get(peer)) for peer in peers if peer not in self._linked)
         resting = [peer for peer, contact in known if contact and contact.addresses and not contact.dialing]
         if resting:
@@ -169,9 +176,9 @@ class Dialer:
         self._set_timer()
 
     def know_backups(self, peers: Iterable[PeerId]) -> None:
-        """Record the backups as possible relaying nodes.
+        """Record the backups as nodes that can relay connections.
 
-        After a failover, only the old queen may have an open port.
+        This matters after a failover, when the old queen, now a backup, may be the only node with an open port.
         """
         self._backups = frozenset(peers)
 
@@ -225,7 +232,10 @@ class Dialer:
         self._contact(peer).refusal = f"refused: {reason}"
 
     def closed(self, peer: PeerId, established: bool, cause: str, now: Instant) -> None:
-        """Handle a closed connection. An `established` one is dialled again soon; any other is a failed dial."""
+        """Handle a closed connection.
+
+        If the link was `established`, the peer is redialled soon. If not, it counts as a failed dial.
+        """
         self._linked.pop(peer, None)
         contact = self._book.get(peer)
         if contact is not None and established:
@@ -265,7 +275,8 @@ class Dialer:
 
     def save(self, now: Instant, out: Outbox) -> None:
         """Write the book if it has changed."""
-        if self._dirty:  # saving a version starts no pause, so that it cannot delay saving a new address
+        # A version change alone does not restart the save interval, so it cannot delay saving a new address.
+        if self._dirty:
             self._next_save = now + self._config.book_interval
         if self._dirty or self._has_new_version:
             self._dirty = self._has_new_version = False
@@ -293,9 +304,10 @@ class Dialer:
         self._reindex(peer)
 
     def _relay_routes(self, peer: PeerId, contact: Contact) -> tuple[str, ...]:
-        """Return routes through all relays and through a few connected members, which rotate with each attempt.
+        """Return relayed addresses for `peer`: through every relay, and through a few connected members.
 
-        The previously used route comes last. Each pair of nodes has its own order, which spreads the relaying load.
+        Different members are chosen for each attempt. The route that was used last time comes last. Each pair of
+        nodes has its own order, which spreads the relaying load.
         """
         direct = [one for one, carrier in self._linked.items() if carrier is None]
         near = [one for one in direct if one in self._wanted or one in self._backups]
@@ -330,7 +342,10 @@ class Dialer:
             self._idle.pop(peer, None)
 
     def _back_off(self, peer: PeerId, failures: int, now: Instant) -> None:
-        """Delay the next dial according to the number of failures, or for longer while the link is relayed."""
+        """Schedule the next dial with exponential backoff.
+
+        While the link is relayed, use a longer, fixed interval.
+        """
         contact = self._book[peer]
         many = len(self._missing) - _FEW_MISSING
         longest = max(self._config.profile.redial_cap, many * SECOND // DIALS_PER_SECOND)
@@ -350,7 +365,7 @@ class Dialer:
         return max(0, len(self._linked) - self._config.probed_links) * SECOND // _DIALLED_PER_SECOND
 
     def _turn(self) -> int:
-        """Return a random delay for the first dial of a peer, which all other members may want to dial too."""
+        """Return a random delay for the first dial of a peer, so that members do not all dial it simultaneously."""
         crowding = self.crowding()
         return crowding and self._rng.randbelow(2 * crowding)
 

@@ -5,23 +5,25 @@ becomes a member link when the chain maps the peer ID to a swarm. One ping cross
 sends at most `pings_per_second`, so more links make the period longer.
 
 The two ends take turns, because a ping carries as much information as a pong: liveness, chain height and state root.
-The end that was pinged pings back a period later. The other end waits a quarter period longer for that, then pings
-itself.
+The end that was pinged pings back one period later. The other end waits an extra quarter period for that ping, and
+sends its own if none arrives.
 
-An unanswered ping counts as missed once per period, and is resent at growing intervals. A stream loses nothing unless
-its channel is full, so another ping would only queue behind the last, and a peer slower than one period could never
-answer the latest.
+An unanswered ping counts as missed once per period, and is resent only at increasing intervals. Resending more often
+would not help: a stream loses nothing unless its channel is full, so a new ping would just queue behind the previous
+one. Also, a peer that takes longer than one period to respond could never answer the latest ping.
 
-`missed_probes` consecutive misses make a member suspected, and twice as many close its link. A new link costs a
-hundred times as much as a probe, so closing early would overload slow machines further. A node that is itself late
-counts no miss, since the response may be waiting unread. Any message in the period proves that the peer is alive.
+After `missed_probes` consecutive misses a member is suspected, and after twice as many its link is closed. A new link
+costs a hundred times as much as a probe, so closing early would overload slow machines further. A node that is itself
+running late does not count a miss, since the response may be waiting unread. Any message from the peer during the
+period proves that it is alive.
 
-In a large federation most links rest: they are pinged only when a service requests it
-(`mesh.protocol.failover.watchlist`). There the ping `timeout` adapts to round-trip times, as in TCP. If most peers
-respond slowly, machines are overloaded, and alarms, accusations and new links would prolong that.
+In a large federation most links *rest*: they are pinged only when a service requests it
+(`mesh.protocol.failover.watchlist`). The ping `timeout` of a large federation also adapts to round-trip times, as in
+TCP. If most peers respond slowly, their machines are overloaded, and alarms, accusations and reconnections would only
+prolong the overload.
 
-Only `Links` changes a link's state. To avoid scanning all links, it indexes the established links, the others, and a
-heap of pings by due time.
+Only `Links` changes a link's state. To avoid scanning all links, it keeps separate indexes of established and
+unestablished links, and a heap of pings ordered by due time.
 """
 
 from __future__ import annotations
@@ -48,11 +50,12 @@ _PATIENCE = 2  # a link closes after this many times the misses that make a memb
 _LATE = 4  # a node that is more than 1/4 period late for a ping was stalled itself
 _SAMPLES = 5  # the timeout comes from the last round trips of this many peers, so one or two slow ones do not matter
 _ROUND_TRIPS = 4  # the timeout is at least this many round trips
-# And one round trip per this many links: a leader or new member has work for everyone, and responds later.
+# The timeout is also at least one round trip per this many links, because a leader or a new member has work for every
+# peer and responds later.
 _LINKS_PER_TRIP = 4
 _PINGS_PER_TIMEOUT = 3
-_RECOVERY = 5  # the timeout shrinks by one second per this many, so that an overload does not return immediately
-_FEW_LOST = 8  # links that come back after fewer losses are no sign that this node is still `linking`
+_RECOVERY = 5  # the timeout shrinks by 1 s every this many seconds, so that an overload does not return immediately
+_FEW_LOST = 8  # reconnecting after losing up to this many links does not count as `linking`
 _LINKING = 10  # ping timeouts
 _LONGEST_TIMEOUT = 10  # periods
 _TOGETHER = 8  # pings due within 1/8 of a period are batched, so that the node wakes less often
@@ -62,7 +65,7 @@ _TOGETHER = 8  # pings due within 1/8 of a period are batched, so that the node 
 class Link:
     """A connection to a peer. `swarm` is None for a non-member, and `queen` is False for a backup.
 
-    Only `Links` sets these two fields and `hello`.
+    Only `Links` sets `swarm`, `queen` and `hello`.
     """
 
     peer: PeerId
@@ -111,7 +114,7 @@ class Link:
     judged: Instant = 0  # when its timeout last began
 
     def is_watched(self, now: Instant) -> bool:
-        """Return True if work depends on this link, and only pings can show that it is still alive."""
+        """Whether ongoing work depends on this link, and no recent traffic has proven that it is alive."""
         return self.proven_until <= now < self.watched_until
 
     @property
@@ -121,24 +124,24 @@ class Link:
 
     @property
     def silent_since(self) -> Instant:
-        """Return since when the peer is silent. Time in which the link rested does not count."""
+        """The time at which the peer went silent. Time during which the link was resting does not count."""
         return max(self.last_heard, self.woken)
 
     def shows(self, height: int, ours: int) -> None:
-        """Record the peer's chain height; `ours` is our own."""
+        """Record the chain height that the peer reported. `ours` is this node's chain height."""
         if self.height <= ours < height:
             self.ahead_since = self.last_heard
         self.height = max(self.height, height)
 
     @property
     def clock_offset_ms(self) -> int | None:
-        """Median of the last estimates of (peer's wall clock - ours), in milliseconds."""
+        """The median of recent estimates of how far the peer's wall clock is ahead of ours, in milliseconds."""
         samples = sorted(self.clock_offsets_ms)
         return samples[len(samples) // 2] if samples else None
 
 
 class Links:
-    """All live links, by peer. `wake` sets the timer for `due_pings` and `overdue`."""
+    """All live links, by peer. The `wake` callback sets the timer for `due_pings` and `overdue`."""
 
     def __init__(self, config: NodeConfig, wake: Callable[[Instant | None], None] = lambda at: None) -> None:
         self._wake = wake
@@ -182,7 +185,7 @@ class Links:
         return link
 
     def belongs(self, link: Link, swarm: SwarmId | None, queen: bool = True) -> None:
-        """Record that the chain names `link`'s peer as `swarm`'s queen or backup, or as no member."""
+        """Record that `link`'s peer is the queen or a backup of `swarm`, or a non-member if `swarm` is None."""
         self._forget_queen(link)
         link.swarm, link.queen = swarm, queen and swarm is not None
         self._reindex(link)
@@ -203,7 +206,7 @@ class Links:
             del self._queens[link.swarm]
 
     def _reindex(self, link: Link) -> None:
-        """Move a link between the established and the waiting ones."""
+        """Move a link between the indexes of established and waiting links, if its state has changed."""
         peer = link.peer
         if self._links.get(peer) is not link:
             return
@@ -261,7 +264,7 @@ class Links:
         return list(takewhile(lambda link: now >= link.since + patience, self._waiting.values()))
 
     def stretched(self, duration: int) -> int:
-        """Scale `duration` by the factor by which the ping timeout has grown."""
+        """Scale `duration` by the ratio of the current ping timeout to the profile's normal timeout."""
         return duration * self.timeout // self._config.profile.probe
 
     @property
@@ -270,10 +273,10 @@ class Links:
         return self.timeout > self._config.profile.probe
 
     def linking(self, now: Instant) -> bool:
-        """Return True if the number of links is still rising, as after a start or a partition.
+        """Whether the number of links is still rising, as it does after startup or after a partition heals.
 
-        A few peers that come and go cannot keep this true, because only a new high counts. Backups do not count,
-        or one member would have enough links to do so.
+        Only a new maximum counts, so a few peers that keep reconnecting cannot keep this true. Links to backups are
+        not counted, so that one member cannot keep it true by connecting more of its backups.
         """
         return now < self._grew + _LINKING * self.timeout
 
@@ -312,33 +315,42 @@ class Links:
         return due, lost
 
     def _was_away(self, link: Link, now: Instant) -> bool:
-        """Return True if the peer is active again, but the ping or its answer was lost."""
+        """Whether the peer has sent messages since our last ping, but the ping or its response appears to be lost."""
         return link.last_heard > link.last_ping and now - link.last_ping > _LONGEST_TURN * self.ping_period()
 
     def _patience(self, link: Link) -> int:
-        """Return how many consecutive misses close a link. It is fewer if the relaying member is also silent."""
+        """Return how many consecutive missed pings close a link.
+
+        The number is lower for a relayed link whose relaying member is also silent.
+        """
         suspected = self._config.profile.missed_probes
         carrier = carrier_of(link.address) if link.missed >= suspected else None
         below = None if carrier is None else self._links.get(carrier)
         return suspected if below is not None and below.missed >= suspected else _PATIENCE * suspected
 
     def ping_period(self) -> int:
-        """Return the ping interval per link in microseconds: the profile's, or longer if links are many or slow."""
+        """Return the ping interval per link, in microseconds.
+
+        This is the profile's interval, or longer if there are many links or responses are slow.
+        """
         return max(self._usual_period(), 0 if self.fenced else self.timeout // _PINGS_PER_TIMEOUT)
 
     def _usual_period(self) -> int:
-        """Return the ping period of a node that is not slow. The fence and the contact window are sized for it."""
+        """Return the ping interval without any adjustment for slow responses.
+
+        The fence timeout and the contact window are sized for this interval.
+        """
         return self._config.profile.period_of(len(self._established) - len(self._resting))
 
     def pinged(self, link: Link, now: Instant) -> None:
-        """Record the peer's ping, and postpone our next one, unless we still await a pong."""
+        """Record a ping from the peer, and postpone our own next ping unless we are still waiting for a pong."""
         if link.ping_sent is None and not link.resting:
             turn = min(now + self.ping_period(), link.last_ping + _LONGEST_TURN * self._usual_period())
             link.next_ping = max(link.next_ping, turn)
             self._set_timer()
 
     def ask(self, peer: PeerId, now: Instant) -> None:
-        """Make a ping to `peer` due now, unless we still await its pong."""
+        """Schedule an immediate ping to `peer`, unless a ping is already outstanding."""
         link = self._established.get(peer)
         if link is None or link.ping_sent is not None:
             return
@@ -353,7 +365,7 @@ class Links:
         self._set_timer()
 
     def rest(self, link: Link, now: Instant) -> None:
-        """Send no more pings until `ask`. A link whose ping is due or unanswered stays as it is."""
+        """Stop pinging `link` until `ask` is called. This has no effect if a ping is due or outstanding."""
         if link.planned and link.ping_sent is None and link.next_ping > now:
             link.planned, link.resting = 0, True
             self._resting[link.peer] = link
@@ -370,14 +382,15 @@ class Links:
             self.ask(peer, now)
 
     def forget_clocks(self) -> None:
-        """Drop the clock offsets of all peers, because our own clock was set."""
+        """Discard the clock offsets of all peers, because our own clock has jumped."""
         for link in self._links.values():
             link.clock_offsets_ms.clear()
 
     def pong(self, link: Link, pong: Ping, wall_ms: int, now: Instant) -> bool:
-        """Record a PONG. Return False if it answers no outstanding ping.
+        """Record a PONG. Return False if it does not match an outstanding ping.
 
-        A slow peer may answer a ping that was repeated meanwhile. That answer counts from the first ping's send time.
+        A slow peer may answer a ping that has since been resent. In that case the round trip is measured from the
+        first unanswered ping.
         """
         first, first_sent = link.unanswered
         latest = pong.nonce == link.ping_nonce

@@ -1,9 +1,9 @@
 """Chooses a node's neighbours: all members up to `full_mesh`, and a random subset in a larger federation.
 
-Two members are neighbours if the hash of their IDs, as a fraction of one, is below `neighbours` divided by the number
-of other members. So both ends agree without exchanging messages, no dial is rejected, and a join or leave changes few
-links. The graph is random: with 64 expected neighbours it is disconnected with a probability below 2⁻⁸⁰. An attacker
-that grinds IDs can add itself to a victim's neighbours, but cannot displace any.
+Two members are neighbours if the hash of their IDs, scaled to the range 0 to 1, is below `neighbours` divided by the
+number of other members. So both ends agree without exchanging messages, no dial is rejected, and a join or leave
+changes few links. The graph is random: with 64 expected neighbours it is disconnected with a probability below 2⁻⁸⁰.
+An attacker that brute-forces its swarm ID can become a victim's neighbour, but cannot displace existing neighbours.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _BITS = 64
 
 
 def neighbours(me: SwarmId, others: Sequence[SwarmId], config: NodeConfig) -> list[SwarmId]:
-    """Return the neighbours of `me` among `others`, in their order."""
+    """Return the members of `others` that are neighbours of `me`, preserving their order."""
     if len(others) <= config.full_mesh:
         return list(others)
     limit = (config.neighbours << _BITS) // len(others)

@@ -66,7 +66,10 @@ def reach_of(address: str) -> Reach:
 
 
 def widest(addresses: Iterable[str], relays: Iterable[str] = ()) -> Reach:
-    """Return the widest reach of `addresses`. A relay helps only as far as its own address reaches."""
+    """Return the widest reach among `addresses` and `relays`.
+
+    A relay counts as `Reach.RELAY` only if its own address is public. Otherwise it has the reach of its address.
+    """
     through = [Reach.RELAY if reach is Reach.PUBLIC else reach for reach in map(reach_of, relays)]
     return max([*map(reach_of, addresses), *through], key=list(Reach).index, default=Reach.MACHINE)
 

@@ -73,7 +73,7 @@ def parse_relays(texts: tuple[str, ...]) -> list[RelayAddress]:
 
 
 def admits(token: str, shown: str, now_s: float) -> bool:
-    """Return True if `shown` equals the relay's `token`, or is an unexpired guest token made from it."""
+    """Whether the presented token `shown` is the relay's `token`, or an unexpired guest token derived from it."""
     if guest := _GUEST.fullmatch(shown):
         ends_s = int(guest["ends_s"])
         return now_s < ends_s and hmac.compare_digest(shown, _guest_token(token, ends_s))

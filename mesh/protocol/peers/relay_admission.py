@@ -1,18 +1,18 @@
 """Decides which nodes a relay admits to its limited connection slots.
 
-Every node needs the token, or a guest token. But a member that leaves still knows the token, can make guest tokens
-from it, and can come back with a new peer ID. So the relay follows the federation's membership, which the nodes prove
-to it (`consensus.light_client`), and ranks them:
+Every node needs the relay's token, or a guest token. But a member that leaves still knows the token, can derive guest
+tokens from it, and can come back with a new peer ID. So the relay tracks the federation's membership, which the nodes
+prove to it (`consensus.light_client`), and ranks each node:
 
-    MEMBER     the chain names the node, as queen or backup of a present member
-    EXPECTED   it has an unused ticket of a present member, or the certificate of a present member's next term
-    STRANGER   it has only the token. This is enough until a member has left
+    MEMBER     the node is the queen or a backup of a current member
+    EXPECTED   it has an unused ticket from a current member, or the certificate for a current member's next term
+    STRANGER   it has only the token, which is enough until the first member leaves
 
-On a full relay, a node evicts one with a lower rank. A node needs no slot to send a membership proof, so nobody
-can hide its own departure from the relay.
+On a full relay, a new node evicts one with a lower rank. Sending a membership proof does not require a slot, so a
+former member cannot hide its departure by occupying all slots.
 
-A relay follows the federations that its operator names, or else the first one that it is shown. It follows no later
-one, because a former member could found it.
+A relay tracks the federations that its operator specifies or, by default, the first federation that a node presents.
+It ignores later federations, because a former member could have founded them.
 """
 
 from __future__ import annotations
@@ -64,7 +64,10 @@ class _Claim(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The result of a request. Save `learnt` before the reply is sent, and disconnect the nodes in `evicted`."""
+    """The result of an admission request.
+
+    The caller must save `learnt` before sending `reply`, and must disconnect the nodes in `evicted`.
+    """
 
     reply: AdmissionReply
     evicted: tuple[PeerId, ...] = ()
@@ -74,7 +77,8 @@ class Verdict:
 class Places:
     """Tracks the nodes admitted to a relay.
 
-    `known` are the federations stored on its disk, and `named` the federation IDs that its operator specified.
+    `known` lists the federations stored on the relay's disk, and `named` the federation IDs that its operator
+    specified.
     """
 
     def __init__(
@@ -116,7 +120,7 @@ class Places:
         claim = self._claim(peer, shown, now_ms)
         held = self._held.get(peer)
         if held and claim.refusal and wanted is not None:
-            shown = held[0]  # a guest has joined: its ticket counts until it has proven that
+            shown = held[0]  # a guest has joined: its ticket remains valid here until it has proven its membership
             claim = self._claim(peer, shown, now_ms)
         evicted = [one for one in self._review(now_ms) if one != peer] if learnt else []
         refusal = claim.refusal or self._make_room(peer, claim, evicted)
@@ -139,7 +143,7 @@ class Places:
     # the membership
 
     def _wanted(self, request: AdmissionRequest) -> int | None:
-        """Return the first part of the node's proof that this relay lacks and would accept."""
+        """Return the index of the next part of the membership proof that this relay needs, or None."""
         if request.federation is None or request.epoch is None:
             return None
         if known := self.federations.get(request.federation):
@@ -149,7 +153,7 @@ class Places:
         return 0 if not self.federations and TOKEN.fullmatch(request.token) else None
 
     def _learn(self, request: AdmissionRequest) -> LightClient | None:
-        """Follow the proof in `request` as far as it is valid. Return the federation if it has changed."""
+        """Apply the valid prefix of the membership proof in `request`. Return the light client if it has changed."""
         if request.federation is None or self._wanted(request) is None:
             return None
         client = before = self.federations.get(request.federation)
@@ -174,7 +178,10 @@ class Places:
         return [peer for peer in judged if peer not in self._held]
 
     def _make_room(self, peer: PeerId, claim: _Claim, evicted: list[PeerId]) -> str:
-        """Return why there is no slot for `claim`, or "". A displaced node is added to `evicted`."""
+        """Find a slot for `claim`, and return "", or return the reason why there is none.
+
+        If a lower-ranked node has to be displaced, it is added to `evicted`.
+        """
         vouchers = (other.voucher for one, (_, other) in self._held.items() if one != peer)
         if claim.voucher and claim.voucher in vouchers:
             return IN_USE

@@ -38,7 +38,7 @@ class AdmissionRequest(Struct, frozen=True, array_like=True):
 
 
 class AdmissionReply(Struct, frozen=True, array_like=True):
-    """A relay's reply. A refusal is not final while `wanted` requests more of the proof."""
+    """A relay's reply. If `wanted` is set, the relay needs more of the proof, and a refusal is not final."""
 
     refusal: Annotated[str, Meta(max_length=255)] = ""
     wanted: Natural | None = None
@@ -72,11 +72,14 @@ class Credentials:
         return cls(federation=chain.federation_id, chain=chain.copy(), certificate=unnamed)
 
     def updated(self, later: Credentials) -> Credentials:
-        """Return `later`, unless its chain is behind: a node that has just joined fetches its chain again."""
+        """Return `later`, unless its chain is in an earlier epoch than this one's.
+
+        This happens after a join, because the new node fetches its chain again from the start.
+        """
         return self if self.chain and later.chain and later.chain.epoch < self.chain.epoch else later
 
     def request(self, token: str, wanted: int | None = None) -> AdmissionRequest:
-        """Build a request, with a page of the proof from the part `wanted` on."""
+        """Build an admission request. If `wanted` is given, include a page of the proof starting at that part."""
         chain, genesis, ends = self.chain, None, []
         if chain is not None and wanted is not None:
             genesis = None if wanted else chain.genesis.raw

@@ -20,7 +20,7 @@ OTHER_PEER = str(frozen("relay", Code.OTHER_PEER))
 
 
 class UseRelays(msgspec.Struct, frozen=True, kw_only=True):
-    """Stay connected to exactly these relays. Several addresses of one relay are tried in their order."""
+    """Stay connected to exactly these relays. If a relay has several addresses, they are tried in order."""
 
     relays: tuple[RelayAddress, ...]
     credentials: Credentials = Credentials()
@@ -33,7 +33,7 @@ class RelaysConfigured(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RelayState(msgspec.Struct, frozen=True):
-    """The outcome of the last attempt at one address. Before the first one, `error` is empty."""
+    """The outcome of the last connection attempt to one relay address. `error` is empty before the first attempt."""
 
     relay: RelayAddress
     connected: bool = False
@@ -42,11 +42,14 @@ class RelayState(msgspec.Struct, frozen=True):
 
     @property
     def code(self) -> str:
-        """The code of a refusal, or "". Refused dials are retried rarely: a relay allows an address few failures."""
+        """The error code if the relay refused this node, or "".
+
+        A refused connection is retried only rarely, because a relay allows few failed attempts from one address.
+        """
         return recognise("relay", self.error)
 
     def row(self) -> results.RelayStatus:
-        """Return its row in `status`, without the token."""
+        """Return this relay's row for `status`, without the token."""
         return {
             "name": self.relay.name,
             "address": self.relay.address,
@@ -59,13 +62,13 @@ class RelayState(msgspec.Struct, frozen=True):
 
 
 class RelaysChanged(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of every address of the last `UseRelays`."""
+    """Reports the state of every relay address in the last `UseRelays` order."""
 
     states: tuple[RelayState, ...]
 
 
 def by_relay(states: tuple[RelayState, ...]) -> list[RelayState]:
-    """Return one state per relay: that of its working address, or else of its first address."""
+    """Return one state per relay: that of its connected address, or of its first address if none is connected."""
     best = {state.relay.peer: state for state in states if state.connected}
     for state in states:
         best.setdefault(state.relay.peer, state)

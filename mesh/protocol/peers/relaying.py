@@ -1,14 +1,14 @@
 """Relayed connections: two members that cannot dial each other connect through a third node, the `carrier`.
 
     member behind a firewall ──link──► carrier ◄──link── another member behind a firewall
-                            └───────── pipe of bytes ───────────┘
+                         └───────── pipe of bytes ───────────┘
 
-The carrier is a member, or a relay (`mesh.protocol.discovery.relays`), which does nothing else.
+The carrier is either a member or a dedicated relay (`mesh.protocol.discovery.relays`).
 
-Both ends run the usual handshake in the pipe. So the layers above treat a relayed link like any
-other, and the carrier sees only encrypted bytes. The dialling node asks for a pipe while it dials
-(`mesh.protocol.peers.dialer`); the other end accepts it like a connection. The address of a relayed link names
-its carrier, as libp2p writes it.
+Both ends run the usual handshake inside the pipe. So the layers above treat a relayed link like any other, and the
+carrier sees only encrypted bytes. The dialling node requests a pipe as part of its dial
+(`mesh.protocol.peers.dialer`), and the other end accepts it like an incoming connection. The address of a relayed
+link identifies its carrier, in libp2p's `/p2p-circuit` notation.
 """
 
 from __future__ import annotations
@@ -39,7 +39,10 @@ def carrier_of(address: str) -> PeerId | None:
 
 
 class RelayedLinks:
-    """Counts the connections that this node relays. `near` returns whether a peer is a directly connected member."""
+    """Counts and limits the connections that this node relays.
+
+    The `near` callback returns whether a peer is a directly connected member.
+    """
 
     def __init__(self, near: Callable[[PeerId], bool], most: int = MAX_PIPES) -> None:
         self._near = near
@@ -52,7 +55,7 @@ class RelayedLinks:
         return self._asked.total()
 
     def open(self, asker: PeerId, target: PeerId) -> str:
-        """Register a relayed connection from `asker` to `target`, or return the reason for rejecting it."""
+        """Register a relayed connection from `asker` to `target`. Return "", or the reason for rejecting it."""
         if not self._near(asker) or not self._near(target) or asker == target:
             return NOT_NEAR
         if self._asked.total() >= self._most or max(self._asked[asker], self._led[target]) >= PIPES_OF_ONE:

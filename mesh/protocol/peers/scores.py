@@ -51,7 +51,7 @@ class Scores:
         self._scores: dict[PeerId, _Score] = {}
 
     def penalize(self, peer: PeerId, offence: Offence, now: Instant) -> bool:
-        """Charge `peer` for `offence`. Return True if this charge starts a ban."""
+        """Penalize `peer` for `offence`. Return True if this starts a ban."""
         score = self._scores.get(peer)
         if score is None:
             self._make_room()

@@ -58,7 +58,7 @@ _DATA = (
 
 @dataclass(slots=True)
 class _Active:
-    """An open session. Only data in either direction keeps it open; keep-alive messages do not."""
+    """An open sync session. It times out unless data flows in either direction; keep-alive messages do not count."""
 
     session: SyncSession
     begun: Instant
@@ -111,7 +111,10 @@ class AntiEntropy(Service):
         self._set_timer()
 
     def chain_grew(self, now: Instant, out: Outbox) -> None:
-        """Truncate the logs of ended terms to their closing record. A term ends only when an epoch does."""
+        """Truncate the logs of ended terms after their last valid batch.
+
+        Ending a term always starts a new epoch, so this runs only once per epoch.
+        """
         if self._cut_in == self._context.chain.epoch:
             return
         self._cut_in = self._context.chain.epoch
@@ -159,11 +162,13 @@ class AntiEntropy(Service):
             self._acknowledge(source, receipt.author, out)
 
     def _check_sender(self, source: Link, receipt: Receipt, now: Instant, out: Outbox) -> None:
-        """Penalize replays and future timestamps. On its own link a member sends only its own batches, once each and
-        in order, so any other duplicate is a replay.
+        """Penalize the sender of a batch if the batch is a replay or has a future timestamp.
 
-        A clock that is ahead is penalized once per link. The peer may be honest, and its timestamps have no effect
-        until their time has come.
+        Outside sync sessions, a member sends only its own batches, once each and in order. A duplicate that breaks
+        this pattern is a replay.
+
+        A clock that is ahead is penalized only once per link. The peer may be honest, and its writes have no effect
+        until their timestamps are reached.
         """
         author, place = receipt.author, (receipt.author.term, receipt.seq)
         own = source.swarm == author.swarm
@@ -214,7 +219,10 @@ class AntiEntropy(Service):
     # sessions
 
     def linked(self, link: Link, now: Instant, out: Outbox) -> None:
-        """Schedule a session on a new link if the peer's state root differs, or its claim on our log needs proof."""
+        """Schedule a sync session on a new link if the peer's state root differs from ours.
+
+        A session is also needed if the peer makes a claim about our own log that it must prove.
+        """
         assert link.hello is not None, "an established link must have a HELLO"
         assert link.swarm is not None, "an established link must belong to a member"
         informed = link.queen or link.swarm == self._context.me.swarm
@@ -244,7 +252,10 @@ class AntiEntropy(Service):
         self._set_timer()
 
     def differs(self, link: Link, root: bytes, now: Instant) -> None:
-        """Schedule a session with a peer whose HELLO showed another root. It is dropped if the roots agree first."""
+        """Schedule a session with a peer whose HELLO had a different state root.
+
+        The session is cancelled if the roots match before it starts.
+        """
         self.scheduler.differs(link.peer, root, now, patient=link.inbound)
         self._set_timer()
 
@@ -257,7 +268,7 @@ class AntiEntropy(Service):
         self._set_timer()
 
     def on_message(self, code: int, link: Link, payload: bytes, now: Instant, out: Outbox) -> None:
-        """Handle a session's message. When the session ends, the peer's unproven claims about our log are dropped."""
+        """Handle a sync session message. If the session ends, drop the peer's unproven claims about our log."""
         try:
             if self._receive(code, link, payload, now, out) and link.swarm is not None:
                 self._own_log.void(link.swarm)
@@ -265,7 +276,7 @@ class AntiEntropy(Service):
             self._set_timer()
 
     def _receive(self, code: int, link: Link, payload: bytes, now: Instant, out: Outbox) -> bool:
-        """Pass a message to the peer's session. Return True if the session ends with it."""
+        """Pass a message to the peer's session. Return True if this finishes the session."""
         active = self._active.get(link.peer) or self._prepared(link.peer, now)
         active.received += len(payload)
         if code in _DATA:
@@ -305,8 +316,9 @@ class AntiEntropy(Service):
         return active.session.finished
 
     def _charge(self, link: Link, active: _Active, written: int, now: Instant) -> None:
-        """Charge a peer for the snapshots that it made this node write.
-        Raises ProtocolViolation if its small messages keep causing large writes.
+        """Count the snapshots that a peer made this node write against the peer's rate limit.
+
+        Raises ProtocolViolation if the peer's small messages keep causing large writes.
         """
         link.writes.spend(max(0, written - active.received), now)
         active.received = 0
@@ -334,7 +346,11 @@ class AntiEntropy(Service):
         out.trace(TraceKind.SYNC_FINISHED, peer=link.peer)
 
     def in_step(self) -> bool:
-        """Return True if this node is admitted, its log is confirmed, and it synced with a member or is alone."""
+        """Whether this node is in sync with the federation.
+
+        This requires that the node is admitted, that its own log is confirmed, and that it has synced with a
+        connected member or is the only member.
+        """
         context = self._context
         compared = any(map(context.links.is_established, self._finished)) or context.population() == 1
         return compared and self._own_log.confirmed and context.admitted()
@@ -391,7 +407,7 @@ class AntiEntropy(Service):
         return min(soonest, max(self._next_opening(soonest), self._slot_free_at()))
 
     def _slot_free_at(self) -> Instant:
-        """Return when another session may start. Stalled sessions do not count towards the limit."""
+        """Return when the limit on concurrent sessions next allows a new one. Stalled sessions do not count."""
         config = self._context.config
         ends = sorted(active.gained_at + config.sync_stall for active in self._active.values() if active.gained_at)
         return ends[-config.sync_sessions] if len(ends) >= config.sync_sessions else 0
@@ -427,7 +443,7 @@ class AntiEntropy(Service):
         self._pump(link, active, now, out)
 
     def _ask(self, peer: PeerId, now: Instant) -> None:
-        """Ask `peer` for its root before a session is opened."""
+        """Ping `peer` for its current state root, to find out whether a session is needed."""
         self.scheduler.ask(peer, now)
         self._context.links.ask(peer, now)
 
@@ -462,7 +478,10 @@ class AntiEntropy(Service):
         return said
 
     def _close(self, peer: PeerId, now: Instant) -> bool:
-        """End the session and pause sessions with `peer`. Return True if it left some logs to other sessions."""
+        """End the session with `peer`, and delay the next one.
+
+        Return True if it skipped logs that other sessions claimed.
+        """
         self._pause_until[peer] = now + self._context.config.sync_pause
         return self._end(peer)
 
@@ -480,7 +499,10 @@ class AntiEntropy(Service):
         return bool(active.session.left)
 
     def _offer(self, author: Author, seq: int, peer: PeerId) -> None:
-        """Note that `peer` has a log up to `seq`. Fetch it, unless we have it by now or a session is fetching it."""
+        """Record that `peer` has `author`'s log up to `seq`, and sync with `peer` if we lack part of it.
+
+        If another session is already fetching that log, the offer is kept for later.
+        """
         log = self._context.replica.logs.get(author)
         if log is not None and log.seq >= seq:
             return

@@ -1,8 +1,9 @@
 """Limits how often this node writes a batch to its own log.
 
 Every batch costs each member a signature check and a disk write, and counts against the member's rate limit for this
-node. So the interval grows with the number of members, and concurrent writers share the rate that a single writer may
-use. Memory writes and published messages count as two writers, so that neither can starve the other.
+node. So the interval grows with the number of members, and swarms that write concurrently share the rate that a
+single writer may use. Within this node, memory writes and published messages count as two separate writers, so that
+neither can starve the other.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ class BatchPace:
         return self._due.get(stream, 0)
 
     def wrote(self, stream: Stream, now: Instant, size: int = 0) -> None:
-        """Record a batch. `size` is the number of bytes that count against `publish_rate`."""
+        """Record that `stream` wrote a batch. `size` is the number of bytes that count against `publish_rate`."""
         config, others = self._context.config, max(2, self._context.population() - 1)
         streams = 1 + sum(other is not stream and now < due + SECOND for other, due in self._due.items())
         shared = self._writers(now) * streams * self._shortest(others, now)
@@ -47,7 +48,11 @@ class BatchPace:
         self._due[stream] = (due if 0 <= now - due < interval else now) + interval
 
     def _shortest(self, others: int, now: Instant) -> int:
-        """Return the interval of a single writer. Gossip has a lower rate limit, and consensus shares the links'."""
+        """Return the batch interval for a single writer.
+
+        The interval is longer if batches are gossiped, because gossip has a lower rate limit. It is also longer just
+        after a new block, because consensus messages share the links' rate limit.
+        """
         config, height = self._context.config, self._context.chain.height
         if height != self._height:
             self._height, self._consensus_until = height, now + config.flush_longest

@@ -1,7 +1,7 @@
 """Writes the entries that a swarm migrated from another federation into its new log.
 
-A signature is valid in only one federation, so a switch stores the entries as plain records. Each record is kept
-until its key is in the log.
+A signature is valid in only one federation, so the old batches cannot be reused. Instead, switching federations
+stores the entries as unsigned records. Each record is kept until its key has been written to the new log.
 """
 
 from __future__ import annotations

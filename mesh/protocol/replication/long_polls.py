@@ -1,4 +1,4 @@
-"""Requests that wait for the replicated state to change. Subscriptions and memory watches share this wake-up."""
+"""Long polls: requests that wait for the replicated state to change. Subscriptions and memory watches use them."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Read = Callable[[Instant], tuple[Mapping[str, object], bool]]
 
 
 class LongPolls(Service):
-    """Answers each waiting request in the step that produces its result, or when its time is up."""
+    """Answers each waiting request as soon as it has a new result, or when it times out."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -24,7 +24,11 @@ class LongPolls(Service):
         self._version: int | None = None  # the replica's version when the waiting requests were last checked
 
     def serve(self, request_id: int, read: Read, wait_s: float, now: Instant, out: Outbox) -> None:
-        """Answer a request or let it wait. Beyond `max_long_polls`, requests do not wait, so their clients poll."""
+        """Answer a request immediately if it has a new result, and otherwise let it wait up to `wait_s`.
+
+        Once `max_long_polls` requests are waiting, further ones are answered immediately, so their clients fall back
+        to polling.
+        """
         result, is_new = read(now)
         if is_new or not wait_s or len(self._waiting) >= self._context.config.max_long_polls:
             out.reply(request_id, Success(result=result))

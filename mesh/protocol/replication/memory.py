@@ -1,7 +1,7 @@
-"""Federated memory: a swarm writes its own namespace and reads everyone's.
+"""Federated memory: each swarm writes to its own namespace, and can read every swarm's namespace.
 
-Values are JSON texts, kept as their UTF-8 bytes in the collection `memory` of the owner's log; they are opaque to
-replication and parsed only where a person or program asked for them.
+Values are JSON texts, stored as UTF-8 in the `memory` collection of the owner's log. They are opaque to replication,
+and are parsed only when a client reads or writes them.
 """
 
 from __future__ import annotations
@@ -109,7 +109,7 @@ def _absent(message: str, key: str, context: Context) -> Failure:
 
 
 def get(operation: MemoryGet, context: Context) -> Outcome:
-    """Return the value of a key in every namespace as `{swarm: value}`, or in the one that was asked for."""
+    """Return the value of a key in one swarm's namespace or, if no swarm is specified, `{swarm: value}` for all."""
     if operation.swarm is None:
         values = {}
         for swarm in context.replica.swarms():
@@ -149,7 +149,10 @@ def list_keys(operation: MemoryList, context: Context) -> Outcome:
 
 
 def page(rows: Iterable[tuple[str, str]], groups: Iterable[str], prefix: str, limit: int | None) -> Success:
-    """Return the first `limit` keys of sorted (key, group) rows, by group, with `next` if more keys follow."""
+    """Build one page of a key listing from sorted (key, group) rows.
+
+    The page has the first `limit` keys, arranged by group, and a `next` cursor if more keys follow.
+    """
     keys: dict[str, list[str]] = {group: [] for group in groups}
     last = ""
     for count, (key, same) in enumerate(groupby(rows, itemgetter(0))):

@@ -1,15 +1,16 @@
-"""The ring of a swarm's newest messages, stored in the `messages` collection of its log.
+"""The ring buffer of a swarm's newest messages, stored in the `messages` collection of its log.
 
 Each entry is a *chunk*: consecutive messages on one topic.
 
     key    first (12 hex digits) ‖ count (4) ‖ offset (12) ‖ topic
     value  a JSON array of `count` values
 
-`first` numbers the messages of one term from 0, and `offset` is the size of all earlier chunks. The publisher deletes
-the oldest chunks as it adds new ones. Nodes that do not know the collection replicate it like any other.
+`first` is the number of the chunk's first message, counted from 0 within a term. `offset` is the total size of all
+earlier chunks. The publisher deletes the oldest chunks as it adds new ones. Nodes that do not know the collection
+replicate it like any other.
 
-Readers order chunks by the timestamp of their batch, which every node checks, and use the numbers to detect gaps. A
-publisher that reuses or skips numbers therefore causes only a gap in its own messages.
+Readers order chunks by the timestamp of their batch, which every node validates, and use the message numbers only to
+detect gaps. A publisher that reuses or skips numbers therefore causes only a gap in its own messages.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ def split_array(text: bytes) -> list[msgspec.Raw]:
 
 
 def pack(values: Sequence[msgspec.Raw]) -> Iterator[tuple[int, bytes]]:
-    """Group messages into arrays that fit an entry. Yield the length and the JSON text of each."""
+    """Group messages into JSON arrays that each fit into one entry. Yield (message count, JSON text) for each."""
     start, size = 0, 0
     for index, length in enumerate(map(len, values)):
         if size + length > MAX_MESSAGE:

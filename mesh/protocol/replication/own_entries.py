@@ -1,7 +1,7 @@
-"""Keeps the entries that the node maintains in its swarm's log, such as its catalog, up to date.
+"""Maintains the entries that the node itself keeps in its swarm's log, such as its catalog.
 
-No request waits for these writes, so they are deferred until the node is in sync with a majority. By then a node
-whose home was rolled back has recovered its own log, and will not fork it.
+No request waits for these writes, so they are deferred until the node is in sync with a majority. By then, a node
+whose home was rolled back has recovered its own log, so writing to the log cannot fork it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ RETRY = seconds(10)  # after a refused write: the log is full, or no quorum answ
 
 
 class OwnEntries(Service):
-    """Writes the node's own entries, but only when the log has a different value."""
+    """Writes the node's own entries, skipping those that already have the desired value."""
 
     def __init__(self, context: Context, writer: Writer, sync: AntiEntropy) -> None:
         self._context = context
@@ -43,7 +43,10 @@ class OwnEntries(Service):
                 context.timers.set("own entries", now + RETRY, self._check)
 
     def _cut_off(self) -> bool:
-        """Return True if this node is in sync with no other member. A sole voter is operational even then."""
+        """Whether the federation has other members, but this node is not in sync with any of them.
+
+        The lifecycle state does not show this, because a sole voter is OPERATIONAL even when it is isolated.
+        """
         context = self._context
         return context.population() > 1 and not (context.links.others(context.me.swarm) and self._sync.in_step())
 

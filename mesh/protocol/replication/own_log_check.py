@@ -1,33 +1,35 @@
-"""The start-up check: before a node signs anything, it asks its peers how much of its own log they hold.
+"""The startup check: before a node signs anything, it asks its peers how much of its own log they have.
 
 A node may have lost its last record through bit rot, a rolled-back disk or a copied home. If it kept signing, it
-would fork its own log although it is honest. So each HELLO says what the sender holds of the receiver's log, and
-every start checks these answers.
+would fork its own log although it is honest. So each HELLO reports how much of the receiver's log the sender has, and
+the node checks these reports at every start.
 
 | finding | action |
 |---|---|
-| a longer log with our own signatures | adopt it by anti-entropy, then sign |
+| a peer has a longer log with our own signatures | fetch it by anti-entropy, then sign |
 | a peer claims a different record at our head's number | read-only until the claim is proven or dropped |
 | a peer claims a newer term of this swarm | the same; permanently once the chain shows that term |
-| the journal ends with the clean-shutdown marker, and all it names is here | sign, except in the cases below |
-| nobody else in the federation, and at most the last record was cut | sign |
+| the journal ends with the clean-shutdown marker, and the log reaches its head | sign, except in the cases below |
+| there are no other members, and at most the last record was truncated | sign |
 | a majority answered | sign |
-| no majority, the journal was whole | sign after `startup_patience` |
-| no majority, the last record was cut | read-only until a majority answers |
-| the marker names more than is here, and nothing was damaged | as if the last record was cut |
+| no majority answered, and the journal was intact | sign after `startup_patience` |
+| no majority answered, and the last record was truncated | read-only until a majority answers |
+| the log is shorter than the marker says, but nothing was damaged | as if the last record was truncated |
 | more than the last record was damaged | read-only until every other member has answered, or a new term |
 | such damage despite a clean-shutdown marker, and the queens govern | the same: the marker does not cover votes |
-| an earlier start found that votes may be missing, and they may still count | the same: no other sign of it is left |
-| an earlier start got a claim of a longer log, and then fetched some of it | the same: the claim was true |
-| own records on disk behind a gap | read-only until peers have filled it, so that no number is signed twice |
+| an earlier start found that votes that still count may be missing | the same: no other evidence remains |
+| an earlier start fetched part of a longer log that a peer claimed | the same: the claim was true |
+| the disk has our own records after a gap | read-only until peers fill the gap, so no number is signed twice |
 
-A peer's claim of a different head or a newer term comes without proof. A session proves a different head, which marks
-the log as forked. The chain proves a newer term. A claim is dropped if no proof came by the end of the session or
-link, or if the peer is banned. A node that may already sign ignores claims. Otherwise one Byzantine member could
-silence any queen with a single message. For the same reason, claims by less than a third of the weight, including
-claims of a longer log, block a node for at most `claim_patience` after it last received any of its log.
+A peer's claim of a different head or a newer term comes without proof. A sync session can prove a different head,
+which marks the log as forked, and the chain can prove a newer term. A claim is dropped if it is still unproven when
+the session or the link ends, or if the peer is banned.
 
-A read-only node still reads, syncs and serves others. `status` gives the reason and the remedy.
+A node that may already sign ignores claims, because a single Byzantine member could otherwise silence any queen with
+one message. For the same reason, claims by less than a third of the weight, including claims of a longer log, block a
+node for at most `claim_patience` after it last received any part of its log.
+
+A read-only node still reads, syncs and serves other nodes. `status` shows the reason and the remedy.
 """
 
 from __future__ import annotations
@@ -64,8 +66,9 @@ _WAITING = (ReceiptStatus.GAP, ReceiptStatus.HELD)
 
 
 class Told(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A saved, unproven claim that peers hold more of our log. If it is true, votes may be missing too.
-    `ends` has the (term, last number) pairs that this node held at the time.
+    """A saved, unproven claim that peers have more of our log than we do. If it is true, votes may be missing too.
+
+    `ends` lists the (term, last sequence number) pairs that this node had at the time.
     """
 
     ends: tuple[tuple[int, int], ...]
@@ -79,7 +82,7 @@ def save_doubt(doubt: Doubt) -> bytes:
 
 
 def load_doubt(saved: bytes | None) -> Doubt:
-    """Decode the doubt that an earlier start saved. An unreadable file means that votes may be missing."""
+    """Decode the `Doubt` that an earlier start saved. If the file is unreadable, assume that votes may be missing."""
     if saved is None or saved in (save_doubt(False), save_doubt(True)):
         return saved == save_doubt(True)
     try:
@@ -107,8 +110,10 @@ class Verdict(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DiskReport:
-    """What the store found at startup. `clean_head` is the head in the clean-shutdown marker, or None without one.
-    `beyond` has this node's own batches behind a gap, by number.
+    """What the store found at startup.
+
+    `clean_head` is the log head recorded in the clean-shutdown marker, or None if there is no marker. `beyond` has
+    this node's own batches that follow a gap in its log, by sequence number.
     """
 
     clean_head: HeldRow | None
@@ -141,7 +146,8 @@ class OwnLogCheck(Service):
         self._settled = False
         self._disk = replace(disk, damaged=disk.damaged or self._proven(disk.doubt))
         if self._shorter_than_mark() and not self._disk.damaged:
-            # Nodes of 8eff742 and 5b0be0d, stopped during a write, name a batch that they never wrote or sent.
+            # Old builds (8eff742, 5b0be0d) that were stopped during a write left a marker for a batch that they never
+            # wrote or sent.
             self._disk = replace(self._disk, clean=False, clean_head=None, cut=True, torn=True)
 
     def notices(self) -> Mapping[type, OnNotice]:
@@ -152,7 +158,7 @@ class OwnLogCheck(Service):
             self.void(closed.link.swarm)
 
     def end_step(self, now: Instant, out: Outbox) -> None:
-        """Continue the check. Any step may have brought an answer, a part of our log, or the proof of a fork."""
+        """Continue the check, since any step may have delivered a peer's answer, part of our log, or a fork proof."""
         if self._beyond:
             self._append_beyond_gap(out)
         log = self._context.replica.logs.get(self._context.me.author)
@@ -181,7 +187,7 @@ class OwnLogCheck(Service):
         return self._confirmed
 
     def forgot(self) -> None:
-        """Record that a peer showed a vote of this queen that is not on its disk, which was therefore rolled back."""
+        """Record that this queen's disk was rolled back: a peer has sent back a vote that is not on the disk."""
         self._forgot, self._unheard = True, False
 
     def unheard(self) -> None:
@@ -190,9 +196,10 @@ class OwnLogCheck(Service):
 
     @property
     def forgetful(self) -> bool:
-        """True if the disk may have lost a vote that others have received.
-        That is so if the disk was damaged, a peer showed such a vote, or this node had to fetch its own log, as after
-        a rollback. A torn write that was never durable does not count.
+        """Whether the disk may have lost a vote that other members have received.
+
+        This is the case if the disk was damaged, if a peer sent back an unknown vote, or if this node had to fetch
+        its own log, as after a rollback. A torn write that was never durable does not count.
         """
         if self._unheard:
             return False
@@ -204,7 +211,10 @@ class OwnLogCheck(Service):
         return self._disk.doubt
 
     def doubt_after(self, saved: Doubt) -> Doubt:
-        """Return the doubt to save for the next start. `saved` is the one on disk now."""
+        """Return the `Doubt` (whether votes may be missing) to save for the next start.
+
+        `saved` is the value now on disk.
+        """
         if self.forgetful or self._beyond or self._shorter_than_mark():
             return True
         if not self._behind():
@@ -212,8 +222,10 @@ class OwnLogCheck(Service):
         return saved or Told(tuple(sorted(self._found.items())))
 
     def _proven(self, doubt: Doubt) -> bool:
-        """Return True if the saved doubt is certain, or if our log has grown since a peer claimed to hold more.
-        The growth must have been fetched, because nothing is signed until the claim is settled.
+        """Whether the saved `doubt` shows that this disk lost data.
+
+        A saved claim that peers have more of our log is proven if the log has grown since. This node signs nothing
+        until the claim is settled, so any growth must have been fetched from peers.
         """
         if isinstance(doubt, bool):
             return doubt
@@ -229,11 +241,11 @@ class OwnLogCheck(Service):
 
     @property
     def beyond(self) -> int:
-        """The number of the last own batch that was found on disk behind a gap; 0 if there is none."""
+        """The sequence number of our last batch that was found on disk after a gap, or 0 if there is none."""
         return max(self._beyond, default=0)
 
     def answer(self, swarm: SwarmId, row: HeldRow | None) -> bool:
-        """Record what `swarm` holds of our log. Return True if a session is needed to prove its claim."""
+        """Record how much of our log `swarm` has. Return True if it makes a claim that a sync session must prove."""
         self._answers[swarm], self._ends = row, None
         self._claims.pop(swarm, None)
         if row is None or row.swarm != self._context.me.swarm:
@@ -254,8 +266,9 @@ class OwnLogCheck(Service):
         self._claims.pop(swarm, None)
 
     def _append_beyond_gap(self, out: Outbox) -> None:
-        """Append the own batches that were found behind a gap, once the gap is filled.
-        They are persisted again, because a compaction may have dropped them from the disk meanwhile.
+        """Append our own batches that were found on disk after a gap, once the gap is filled.
+
+        They are persisted again, because a compaction may have dropped them from the disk in the meantime.
         """
         while self._beyond:
             author = self._context.me.author
@@ -282,7 +295,7 @@ class OwnLogCheck(Service):
         return Verdict.CATCHING_UP if self._behind() else Verdict.ASKING
 
     def _forget_claims(self, now: Instant) -> None:
-        """Drop a small minority's claims about our log if they are not proven in time."""
+        """Drop claims about our log that are not proven in time, if less than a third of the weight makes them."""
         ends = {swarm: row for swarm, row in self._answers.items() if row is not None and self._lacks(row)}
         claiming = {*self._claims, *ends}
         if not claiming or includes_honest_member(self._context, claiming):
@@ -318,7 +331,7 @@ class OwnLogCheck(Service):
                 return f"read-only: verifying this swarm's log with the other members{self._doubt()}"
 
     def _doubt(self) -> str:
-        """Describe which answers this node waits for because its disk was damaged."""
+        """Describe the confirmations that this node is waiting for because its disk was damaged, or return ""."""
         if not self._doubtful():
             return ""
         if not self._disk.damaged:
@@ -350,13 +363,14 @@ class OwnLogCheck(Service):
         return self._context.started + self._context.config.startup_patience
 
     def _doubtful(self) -> bool:
-        """Return True if the end of the log may be lost and no marker says where it was."""
+        """Whether the end of the log may have been lost, with no clean-shutdown marker to say where it ended."""
         return (self._disk.cut or self._disk.damaged) and not self._mark_covers_all()
 
     def _mark_covers_all(self) -> bool:
-        """Return True if the clean-shutdown marker covers all that was signed.
-        It covers our log but not votes. So it proves nothing if the queens govern and the disk was damaged. The
-        damage may even have removed the record that they govern.
+        """Whether the clean-shutdown marker accounts for everything that this node signed.
+
+        The marker covers our log but not consensus votes, so it is not enough if the disk was damaged and the queens
+        may govern. The damage may even have removed the block that transferred governance to the queens.
         """
         return self._disk.clean and not (self._disk.damaged and self._context.queens_decide)
 
@@ -369,7 +383,10 @@ class OwnLogCheck(Service):
         return term > self._context.me.term and self._context.backup() is None
 
     def _behind(self) -> bool:
-        """Return True if a peer or the marker reports more of our log than we have, up to each term's close."""
+        """Whether a peer or the shutdown marker reports more of our log than we have.
+
+        Batches after the last valid batch of a closed term are ignored.
+        """
         return bool(self._beyond) or any(
             self._held(term) < self._up_to_close(term, seq)
             for term, seq in self._known_ends().items()
@@ -381,7 +398,7 @@ class OwnLogCheck(Service):
         return seq if close is None else min(seq, close[0])
 
     def _known_ends(self) -> dict[int, int]:
-        """Return our log's highest sequence number in each term, by the peers' answers and the shutdown marker."""
+        """Return our log's highest known sequence number in each term, according to peers and the shutdown marker."""
         if self._ends is None:
             self._ends = {}
             for row in (*self._answers.values(), self._disk.clean_head):
@@ -397,7 +414,8 @@ class OwnLogCheck(Service):
         others = self._context.neighbours()
         if self._mark_covers_all():
             return True
-        if self._disk.damaged:  # ask all: few may hold the lost records, which may even add members
+        # Ask every member: few may have the lost records, and those records may even have added members.
+        if self._disk.damaged:
             return bool(others) and all(swarm in self._answers for swarm in others)
         if not others or self.majority_answered():
             return True

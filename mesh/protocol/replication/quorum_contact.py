@@ -1,17 +1,18 @@
 """The queen's lease: a queen that may have been replaced stops acknowledging writes.
 
-    a quorum answered this node's own probes within the fence ──► it acknowledges writes
-    longer ago ──► a backup may have taken over: it acknowledges nothing until a quorum answers again
+A queen acknowledges writes only if a quorum has answered its probes within the fence timeout. After that, a backup
+may have taken over, so the queen acknowledges nothing until a quorum answers again.
 
-Only a queen that can be replaced is fenced: it has backups, and the queens govern. No backup takes over for a member
-without a vote, and that member gets one only by its own PROMOTE. It is fenced again before it signs that.
+Only a queen that can be replaced is fenced, which requires that it has backups and that the queens govern. No backup
+takes over for a member without a vote. Such a member gets a vote only through its own PROMOTE, and the fence applies
+again before it signs that.
 
-Contact counts from when the answered probe was sent, so a delayed answer does not extend the lease. An answer from a
-peer with a longer chain does not count, because its newer blocks may replace this queen. A HELLO does not count
+The lease is measured from when the answered probe was sent, so a delayed response does not extend it. A response from
+a peer with a longer chain does not count, because the newer blocks may replace this queen. A HELLO does not count
 either: it answers no probe, and may have been queued while this node was paused.
 
-A backup that takes over waits a little longer than the fence (`Profile.guard_of`). The process may pause between
-making a reply and sending it, so each reply carries the time until which it may be sent.
+A backup that takes over waits a little longer than the fence timeout (`Profile.guard_of`). The process may be paused
+between building a reply and sending it, so each reply carries the time until which it may be sent.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class QuorumContact(Service):
             self._context.links.ask(link.peer, now + 1)  # the pings of this moment may have been sent already
 
     def lost(self, link: Link) -> None:
-        """Keep the last answer of a link that has closed."""
+        """Remember when the peer of a closed link last responded."""
         self._keep_answer(link)
 
     def _keep_answer(self, link: Link) -> None:
@@ -72,12 +73,15 @@ class QuorumContact(Service):
         return self._until
 
     def closed(self, now: Instant) -> bool:
-        """Return True if the lease has ended, so a backup may have taken over."""
+        """Whether the lease has expired, in which case a backup may have taken over."""
         until = self.until(now)
         return until is not None and now > until
 
     def may_be_replaced(self, since: Instant, now: Instant) -> bool:
-        """Return True if the members that have been silent since `since`, or recently, could order a takeover."""
+        """Whether the silent voters form a quorum, and so could have ordered a takeover of this queen.
+
+        A voter is silent if it has not responded since `since` or, if that is longer ago, within the fence timeout.
+        """
         if self.until(now) is None:
             return False
         chain = self._context.chain
@@ -86,7 +90,7 @@ class QuorumContact(Service):
         return voters.is_quorum(one.swarm for one in voters.validators if self._contact(one, now) < since)
 
     def reason(self, now: Instant) -> str:
-        """Return why writes are refused now, or "" if the lease holds."""
+        """Return why writes are currently refused, or "" if the lease is valid."""
         if not self.closed(now):
             return ""
         members = len(self._context.chain.members())

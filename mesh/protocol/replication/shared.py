@@ -1,10 +1,10 @@
-"""Shared memory: values, sets and counts that all swarms write together (`crdt.shared` says how they are merged).
+"""Shared memory: values, sets and counters that all swarms can write. `crdt.shared` describes how they merge.
 
-A key holds one of the three kinds at a time, and a write of another kind is refused. If two swarms write different
-kinds concurrently, one is visible and hides the other until it is removed.
+A key holds one of the three kinds at a time, and a write of another kind is rejected. If two swarms write different
+kinds concurrently, one kind is visible, and hides the other until it is removed.
 
-The writes of a member that leaves or is expelled stay until somebody removes them, so a count never changes by
-itself.
+The writes of a member that leaves or is expelled stay until somebody removes them, so a membership change never
+changes a counter's value.
 """
 
 from __future__ import annotations
@@ -233,7 +233,10 @@ class SharedMemory(Service):
         return finish
 
     def _write(self, kind: Kind, write: Write, now: Instant, out: Outbox) -> None:
-        """Submit `write`, which gives its key this `kind`. Raises UsageError if it is invalid or the kind differs."""
+        """Submit `write`, which stores a value of type `kind`.
+
+        Raises UsageError if the write is invalid, or its key already holds another kind.
+        """
         if self._context.chain.standing.write_limit(self._context.me.swarm):
             refusal = Failure(kind=FailureKind.REJECTED, message=f"cannot write: {_NO_WRITE}")
             out.reply(write.request_id, refusal)

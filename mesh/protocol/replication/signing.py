@@ -1,13 +1,13 @@
 """Decides whether this node may sign for its swarm, and explains why if it may not.
 
-It signs when all of these hold:
+The node signs when all of these conditions hold:
 
-- The chain names it as its swarm's queen, by term and key.
-- The start-up check has confirmed its own log (`mesh.protocol.replication.own_log_check`).
-- If it took over as a backup, its guard time is over. The guard is a little longer than the time after which a queen
-  without a quorum stops by itself, so the old queen has stopped even if its clock ran slow.
+- The chain lists it as its swarm's queen, with the same term and key.
+- The startup check has confirmed its own log (`mesh.protocol.replication.own_log_check`).
+- If it took over as a backup, its guard time has passed. The guard time is a little longer than the time after which
+  a queen without a quorum stops by itself, so the old queen has stopped even if its clock ran slow.
 
-To acknowledge a user's write it also needs contact with a quorum (`mesh.protocol.replication.quorum_contact`).
+To acknowledge a user's write, the node also needs contact with a quorum (`mesh.protocol.replication.quorum_contact`).
 """
 
 from __future__ import annotations
@@ -170,7 +170,10 @@ class Signing(Service):
         return ""
 
     def _unconfirmable(self) -> str:
-        """Return why our new term can never be confirmed: too many voters have also lost their terms. Else empty."""
+        """Return an explanation if our new term can never be confirmed, or "" if it can.
+
+        It cannot be confirmed if so many other voters are also waiting for new terms that the rest have no quorum.
+        """
         context, voters = self._context, self._context.chain.validators()
         links = ((voter, context.links.of_swarm(voter.swarm)) for voter in voters.validators)
         anew = [v.swarm for v, link in links if link and link.hello and link.hello.term > v.term]

@@ -1,10 +1,10 @@
-"""Delivers messages from this node's copies of the swarms' rings (`mesh.protocol.replication.message_ring`).
+"""Delivers messages to subscribers from the replicated ring buffers (`mesh.protocol.replication.message_ring`).
 
 The node stores nothing for a subscriber. Each request carries a cursor with a position for every swarm that has
-published, so a subscriber can resume after any restart, and one that stops reading costs nothing.
+published. So a subscriber can resume after any restart, and a subscriber that stops reading costs nothing.
 
-A swarm's terms are delivered in order. Repair may bring a new term's log before the end of the previous one, so
-delivery waits for that, and reports a gap if it does not arrive.
+A swarm's terms are delivered in order. Anti-entropy may fetch a new term's log before the end of the previous term's
+log. Delivery then waits for the missing part, and reports a gap if it does not arrive.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class ReadMessages(ServiceOperation):
 
 
 class Position(NamedTuple):
-    """A place in one swarm's messages: before message `number`, and in or after the batch stamped `stamp`."""
+    """A position in one swarm's messages: before message `number`, and in or after the batch stamped `stamp`."""
 
     term: int = 0
     stamp: int = 0
@@ -92,7 +92,7 @@ class Cursor:
 
 
 class Unread(NamedTuple):
-    """A chunk that a subscriber has not passed yet. Chunks of different swarms are merged by `stamp`."""
+    """A chunk that a subscriber has not fully read. Chunks from different swarms are merged in `stamp` order."""
 
     stamp: int
     author: Author
@@ -124,13 +124,16 @@ class Subscriptions(Service):
         self._polls.serve(request_id, partial(self._read, command.prefix, cursor), command.wait_s, now, out)
 
     def _start(self, cursor: Cursor, replay: bool) -> None:
-        """Move `cursor` before each swarm's oldest message, or after its newest."""
+        """Position `cursor` after each swarm's newest message or, with `replay`, before its oldest."""
         for author, log in sorted(self._context.replica.logs.items(), reverse=replay):
             if chunk := next(oldest_first(log) if replay else newest_first(log), None):
                 cursor.move(author.swarm, Position(author.term, chunk.stamp, chunk.first if replay else chunk.end))
 
     def _read(self, prefix: str, cursor: Cursor, now: Instant) -> tuple[results.MessagePage, bool]:
-        """Return the next page, and advance `cursor`. It also passes other topics, so they cause no gap later."""
+        """Return the next page of messages, and advance `cursor`.
+
+        The cursor also skips over messages on other topics, so that their later deletion is not reported as a gap.
+        """
         terms: dict[SwarmId, list[int]] = {}
         for swarm, term in sorted(self._context.replica.logs):
             terms.setdefault(swarm, []).append(term)
@@ -164,7 +167,7 @@ class Subscriptions(Service):
                 yield Unread(chunk.stamp, author, chunk, bool(missing) and index == 0)
 
     def _incomplete_terms(self, swarm: SwarmId, start: int, stop: int) -> list[Author]:
-        """Return the swarm's terms in the range whose log this node does not have up to its end."""
+        """Return the swarm's terms from `start` to before `stop` for which this node lacks the end of the log."""
         replica, member = self._context.replica, self._context.chain.state.membership.everyone.get(swarm)
         ended = [Author(swarm, term) for term in (member.terms if member else ()) if start <= term < stop]
         return [one for one in ended if replica.cut_of(one) != (head.seq if (head := replica.head(one)) else 0)]

@@ -1,28 +1,30 @@
 """Decides with which peers to open sync sessions, and when.
 
-A *root* is the Merkle hash of a node's shared memory. A session is *certain* if this node knows that it lacks writes,
-or if a peer answers a request with a different root. Otherwise a different root is only a *doubt*, since it is normal
-while writes are in flight. A doubt calls for a session in three cases:
+A *root* is the Merkle hash of a node's shared memory. A session is *certain* to be needed if this node knows that it
+lacks writes, or if a peer answers a request for its root with a different one. Any other difference in roots is only
+a *doubt*, since roots normally differ while writes are in flight. A doubt leads to a session in three cases:
 
-- HELLO shows the different root.
-- A peer's probes show different roots for half a probe period. Probes that arrive together do not suffice, because
+- The different root is in a HELLO.
+- A peer's probes show different roots for half a probe period. Probes that arrive together are not enough, because
   they may have been queued during a partition.
-- The same foreign root appears again, from any peer, after half a period in which our own root did not change.
+- The same different root appears again, from any peer, after half a period in which our own root did not change.
 
-A root that was ours less than a period ago is no doubt, because the missing writes are on their way to the peer. A
-doubt may also resolve before its turn: we reach the peer's root, or it reaches ours. So sessions for doubts are
-paced:
+A root that was ours less than a period ago is not a doubt, because the missing writes are on their way to the peer. A
+doubt may also resolve before its session starts, when we reach the peer's root or the peer reaches ours. So sessions
+for doubts are rate-limited:
 
-- The dialer starts immediately. The other end starts after half a probe period, if the roots still differ.
+- The node that dialled starts a session immediately. The other end starts one after half a probe period, if the roots
+  still differ.
 - The next session starts when the previous one ends or has run for a quarter of a period.
 - At most `sync_sessions` start per probe period.
-- A doubt that has waited for half a period asks for the root again (a ping) before it compares rows.
+- If a doubt has waited for half a period, the node first pings the peer to check that its root still differs.
 
-This saves work. When a partition of a large federation heals, each node differs from half of the others, but one or
-two sessions resolve all of that. A restarted node also needs no session with every peer.
+This saves work. When a partition of a large federation heals, each node differs from half of the other nodes, but one
+or two sessions resolve all of those differences. Likewise, a restarted node does not need a session with every peer.
 
-Some differences persist and no session helps, for example because a banned member is not heard. So a session in which
-neither side asked for anything holds its slot for `sync_sessions` periods. That allows one such session per period.
+Some differences persist and no session resolves them, for example because a node ignores a banned member. So a
+session in which neither side requested anything occupies its slot for `sync_sessions` periods, which limits such
+sessions to one per period.
 """
 
 from __future__ import annotations
@@ -63,30 +65,36 @@ class SyncScheduler:
         self._seen: dict[bytes, Instant] = {}  # foreign roots since our own changed
 
     def certain(self, peer: PeerId) -> None:
-        """Require a session with `peer`, whatever its root."""
+        """Require a session with `peer`, regardless of its root."""
         self._certain[peer] = None
         self._drop(peer)
 
     def differs(self, peer: PeerId, root: bytes, now: Instant, patient: bool = False) -> None:
-        """Record that `peer` has a different root. With `patient`, the peer may start the session first."""
+        """Record that `peer` has a different root.
+
+        With `patient`, first give the peer time to start a session itself.
+        """
         if peer not in self._certain and peer not in self._asked:
             self._drop(peer)
             waiting = self._patient if patient else self._doubted
             waiting[peer] = _Doubt(root, now, now + self._period // 2)
 
     def ask(self, peer: PeerId, now: Instant) -> None:
-        """Note that `peer` is asked for its root. A different answer makes the session certain."""
+        """Record that we have asked `peer` for its root.
+
+        If the response differs from our root, a session is required.
+        """
         self._take_slot(peer, now)
         if peer not in self._certain:
             self._asked[peer] = None
 
     def old(self, peer: PeerId, now: Instant) -> bool:
-        """Return True if `peer` showed its differing root so long ago that the difference may be gone."""
+        """Whether `peer` reported its differing root so long ago that the difference may have been resolved."""
         doubt = self._doubted.get(peer)
         return doubt is not None and now >= doubt.old_at
 
     def probe(self, peer: PeerId, root: bytes, own: bytes, now: Instant) -> None:
-        """Record the `root` that a probe of `peer` showed, and queue a session if it keeps differing from `own`."""
+        """Record the `root` from a peer's probe, and queue a session if it keeps differing from our root, `own`."""
         self._hold(own, now)
         left = self._left.get(root)
         if root == own or (left is not None and now <= left + self._period):
@@ -131,7 +139,10 @@ class SyncScheduler:
         self._asked.pop(peer, None)
 
     def settled(self, own: bytes, now: Instant) -> list[PeerId]:
-        """Drop and return the peers whose root we have reached. Queue those that did not start a session in time."""
+        """Remove and return the queued peers whose root we have reached in the meantime.
+
+        Also queue the peers that were expected to start a session themselves, but have not done so in time.
+        """
         self._hold(own, now)
         doubts = self._doubted | self._patient
         settled = [
@@ -144,11 +155,11 @@ class SyncScheduler:
         return settled
 
     def wanted(self) -> list[PeerId]:
-        """Return the peers that are due for a session, the certain ones first."""
+        """Return the peers that need a session, starting with those for which this is certain."""
         return [*self._certain, *self._doubted]
 
     def opens(self, peer: PeerId) -> Instant:
-        """Return when a session with this wanted peer may start."""
+        """Return the earliest time at which a session with the queued `peer` may start."""
         return 0 if peer in self._certain else self._next_turn()
 
     def earliest(self) -> Instant:
@@ -156,7 +167,7 @@ class SyncScheduler:
         return 0 if self._certain else self._next_turn()
 
     def ripen(self) -> Instant | None:
-        """Return when this node stops waiting for a peer to start a session; None if it waits for none."""
+        """Return when this node stops waiting for a peer to start a session, or None if it is not waiting for any."""
         first = next(iter(self._patient.values()), None)
         return None if first is None else max(first.old_at, self._next_turn())
 

@@ -1,8 +1,8 @@
-"""Tells clients when keys in the shared memory, or in one swarm's memory, change.
+"""Notifies clients when keys change in the shared memory, or in one swarm's memory.
 
-After the first watch, the node keeps a bounded journal of the keys that batches touch. A cursor is a position in that
-journal. If the journal cannot say what changed, for example after a restart or a snapshot, the client gets all
-matching keys and compares them with those that it knows.
+Once a client has started a watch, the node keeps a bounded journal of the keys that batches modify. A cursor is a
+position in that journal. Sometimes the journal cannot tell what changed, for example after a restart or after a
+snapshot is installed. The client then receives all matching keys, and must compare them with its own copy.
 """
 
 from __future__ import annotations
@@ -134,7 +134,10 @@ class Watches(Service):
         return changes, complete or bool(keys)
 
     def _follow_clock(self, now: Instant) -> None:
-        """Check all keys again in a second if a log is stamped in the future: its writes appear as time passes."""
+        """If any log has timestamps in the future, schedule a recheck of all keys in one second.
+
+        The writes in such a log become visible as time passes, without any new batch.
+        """
         context = self._context
         if context.timers.when("watches") is None and any(context.ahead_ms(one, now) for one in context.replica.logs):
             context.timers.set("watches", now + SECOND, self._on_timer)

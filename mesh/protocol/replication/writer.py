@@ -1,12 +1,12 @@
 """Writes this swarm's own log. Writes become signed batches, and a batch is sent only once it is durable.
 
-Writes in quick succession share a batch (`BatchPace`), and a write after a pause is flushed immediately. A batch
-is composed (signed and applied), persisted, acknowledged, and only then sent. It is sent directly to every connected
-member if the federation is small or writes are frequent. It is gossiped at most twice a second, because gossip is
-expensive, unless `gossip_writes` is set. Either path may drop a batch, and anti-entropy repairs the loss.
+Writes in quick succession share a batch (`BatchPace`), and a write after a pause is flushed immediately. A batch is
+composed (signed and applied), persisted, acknowledged, and only then sent. It is sent directly to every connected
+member if the federation is small or writes are frequent. Because gossip is expensive, at most two batches a second
+are gossiped, unless `gossip_writes` is set. Either path may drop a batch, and anti-entropy repairs the loss.
 
-`--replicated` waits until other members with a weak quorum of the weight have acknowledged the batch. A sole voter
-waits for any one member.
+With `--replicated`, a write waits until other members with at least a third of the voting weight have acknowledged
+the batch. If this swarm is the only voter, an acknowledgement from any member is enough.
 """
 
 from __future__ import annotations
@@ -47,10 +47,11 @@ Result = Mapping[str, object]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Write:
-    """A pending write, and the request that waits for it.
+    """A pending write, and the request that is waiting for it.
 
-    `finish` builds an op that depends on the state at flush time. It gets the batch's earlier op for the same key,
-    which it replaces, and the timestamp. It may raise UsageError. `told` returns extra fields for the reply.
+    If the op depends on the state at flush time, `finish` builds it then. `finish` receives the batch's earlier op
+    for the same key, which its result replaces, and the batch's timestamp. It may raise UsageError. `told` returns
+    extra fields for the reply.
     """
 
     op: Op
@@ -62,7 +63,7 @@ class Write:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Waiting:
-    """A `--replicated` write that is durable here and waits for others."""
+    """A `--replicated` write that is durable locally and is waiting for other members to acknowledge it."""
 
     request_id: int
     what: str
@@ -105,7 +106,7 @@ class Writer(Service):
     # writing
 
     def submit(self, write: Write, out: Outbox) -> None:
-        """Queue one write; it is answered by a later flush."""
+        """Queue a write. Its request is answered when the write is flushed."""
         if len(self._pending) >= self._context.config.max_pending_ops:
             message = "too many writes are waiting for the disk: try again shortly"
             out.reply(write.request_id, _failure(FailureKind.FAILED, message, 0.2))
@@ -146,7 +147,10 @@ class Writer(Service):
             self._write_batch(self._take_batch(), now, out)
 
     def write_now(self, ops: Sequence[Op], now: Instant, out: Outbox) -> bool:
-        """Write a batch that no request waits for. Return False if this node may not write, or its log is full."""
+        """Write a batch that is not tied to a request.
+
+        Return False if this node may not write, or its log is full.
+        """
         if not self._context.signing or self._contact.closed(now):
             return False
         try:
@@ -212,8 +216,10 @@ class Writer(Service):
         return batch, head.seq
 
     def _correct_clock(self, now: Instant, out: Outbox) -> None:
-        """Write a clock correction if this log's timestamps are ahead and the clock is right again.
-        Otherwise other nodes would order shared values by the wrong timestamps, and ignore later writes.
+        """Write a clock correction if this log's timestamps are in the future but the local clock is now correct.
+
+        Without the correction, other nodes would order shared values by the wrong timestamps, and would ignore this
+        node's later writes.
         """
         context = self._context
         self._next_correction = now + CORRECTION_PAUSE
@@ -239,7 +245,7 @@ class Writer(Service):
         self._next_tidy = now + TIDY_PAUSE
 
     def _fall_back(self, writes: list[Write], error: UsageError, now: Instant, out: Outbox) -> None:
-        """Retry a refused batch one write at a time, so that only the write that is over a limit fails."""
+        """Retry a rejected batch one write at a time, so that only the write that exceeds a limit fails."""
         if len(writes) > 1:
             for write in writes:
                 self._write_batch([write], now, out)
@@ -261,7 +267,10 @@ class Writer(Service):
     def acknowledge(
         self, request_id: int, what: str, result: Result, replicated: bool, seq: int, now: Instant, out: Outbox
     ) -> None:
-        """Reply to a request once batch `seq` is durable, or replicated. `what` names the write in an error."""
+        """Reply to a request once batch `seq` is durable or, with `replicated`, once enough members have stored it.
+
+        `what` describes the write in the error message for a timeout.
+        """
         if not replicated:
             out.add(Reply(request_id=request_id, outcome=Success(result=result), until=self._contact.until(now)))
             return
@@ -271,10 +280,11 @@ class Writer(Service):
         self._context.timers.set(("replicated", request_id), deadline, partial(self._give_up, waiting))
 
     def _disseminate(self, batch: bytes, now: Instant, out: Outbox, replicated: bool = False) -> None:
-        """Send a batch on all links, or by gossip. Gossip reaches each node several times and can fill a slow link.
+        """Send a batch directly on all links, by gossip, or both.
 
-        Both are used if a small federation is not fully linked, and if a write waits for others: they acknowledge
-        only what comes on a link.
+        Gossip is used sparingly, because it reaches each node several times and can saturate a slow link. Both paths
+        are used if a small federation is not fully connected. Both are also used while a write is waiting for
+        acknowledgements, because members acknowledge only the batches that arrive on a link.
         """
         context, config = self._context, self._context.config
         small = len(context.chain.members()) <= config.direct_members and not config.gossip_writes
@@ -292,7 +302,7 @@ class Writer(Service):
     # acknowledgements
 
     def on_held(self, link: Link, held: Held, now: Instant, out: Outbox) -> None:
-        """Record how much of our log a member holds durably. Only its queen's acknowledgement counts."""
+        """Record how much of our log a member has stored durably. Acknowledgements from backups are ignored."""
         if link.swarm is None or not link.queen:
             return
         acked = self._acks.setdefault(link.swarm, {})

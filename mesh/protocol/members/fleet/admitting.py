@@ -1,9 +1,9 @@
-"""Admits the machines of a member's fleet that have no federation yet.
+"""Admits machines that are in this member's fleet but have no federation yet.
 
-A voter issues a non-voting ticket to each machine that proves the secret. Other members only point to the voters. So
-a secret is rotated as soon as the voters have the new one.
+A voter issues a non-voting ticket to each machine that proves that it knows the fleet secret. Non-voting members only
+refer the machine to the voters. Rotating the secret therefore takes effect as soon as the voters have the new one.
 
-The secret does not let a machine take a member's name. If a machine's name is taken, a suffix is added.
+Knowing the secret does not let a machine take a member's name. If a machine's name is taken, a suffix is added.
 """
 
 from __future__ import annotations
@@ -43,18 +43,18 @@ _MAX_NAME = 64
 
 
 def with_suffix(name: str, peer: PeerId) -> str:
-    """Return the name of a machine whose own name is taken."""
+    """Return `name` with a suffix derived from `peer`, for a machine whose name is already taken."""
     return f"{name[: _MAX_NAME - _SUFFIX - 1]}-{sha256(peer.encode()).hex()[:_SUFFIX]}"
 
 
 def _own_name(member: Member) -> str:
-    """Return a member's name without the suffix, if it has one."""
+    """Return a member's name without the suffix that `with_suffix` may have added."""
     name = member.name[: -_SUFFIX - 1]
     return name if member.name == with_suffix(name, member.peer) else member.name
 
 
 class FleetAdmission(Service):
-    """Answers FLEET_REQUEST."""
+    """Answers FLEET_REQUEST messages, and issues tickets to machines that know the fleet secret."""
 
     def __init__(self, context: Context, holder: Holder, make_ticket: MakeTicket) -> None:
         self._context = context

@@ -23,7 +23,11 @@ MAX_KNOWN = 256
 
 @dataclass(slots=True)
 class Known:
-    """One fleet peer. `host` is set while it is connected, and `said` once it has proven the secret on that link."""
+    """One fleet peer.
+
+    `host` is set while the peer is connected. `said` is its latest message, and is set once the peer has proven on
+    this link that it knows the secret.
+    """
 
     places: KnownAddresses
     host: str | None = None
@@ -92,7 +96,10 @@ class Contacts:
         return {peer: Heard(one.said, one.host or "") for peer, one in self.known.items() if one.said is not None}
 
     def to_share(self) -> tuple[Contact, ...]:
-        """Return the members and potential founders, lowest peer ID first, since one of those will be the founder."""
+        """Return the contacts to share with other peers: members, and machines that could found the federation.
+
+        The lowest peer IDs are listed first, because the election prefers them as the founder.
+        """
         shared = [
             Contact(peer, tuple(one.places.addresses[:ADDRESSES_OF_ONE]))
             for peer, one in sorted(self.known.items())
@@ -101,7 +108,7 @@ class Contacts:
         return tuple(shared[:MAX_CONTACTS])
 
     def awaits_first_answer(self) -> bool:
-        """Return True if a peer that this node has to dial has neither answered nor failed yet."""
+        """Whether any peer with a known address has neither responded nor failed yet."""
         return any(one.places.addresses and one.said is None and not one.failures for one in self.known.values())
 
     def tick(self, now: Instant, out: Outbox) -> None:

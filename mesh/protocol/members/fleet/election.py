@@ -1,21 +1,20 @@
 """Elects the one machine in a fleet that founds its federation.
 
 1. A node that sees the expected number of machines, and no candidate, becomes a candidate.
-
 2. A node that has not chosen yet pledges itself to the candidate with the lowest peer ID.
-
-3. A candidate that sees a lower one withdraws, and pledges itself to that one.
-
+3. A candidate that sees a candidate with a lower peer ID withdraws, and pledges itself to that candidate.
 4. A candidate founds the federation once it has enough pledges, including one from every machine that it sees.
 
-Each choice is persisted before it is sent. A pledge is binding until its candidate sends a later serial, which means
-that it has withdrawn. Pledges never time out, because a silent candidate may have founded the federation. So each
-machine supports one founder, and two federations would require twice the expected number of machines.
+Each choice is persisted before it is sent. A pledge is binding until its candidate sends a later serial number, which
+means that the candidate has withdrawn. Pledges never time out, because a silent candidate may have founded the
+federation. So each machine supports one founder, and two federations would require twice the expected number of
+machines.
 
-A node that meets a member pledges itself to that member, which never withdraws, so the node can no longer found.
+A node that meets a member of an existing federation pledges itself to that member. A member never withdraws, so the
+node can no longer become a founder.
 
-A wiped machine cannot withdraw, because it has lost its key. It counts as gone once a machine with the same name
-responds from the same host. A new secret also releases all pledges.
+A machine whose disk was wiped cannot withdraw, because it has lost its key. Pledges to it are released once a machine
+with the same name responds from the same host. Changing the secret also releases all pledges.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ class Heard:
 
     @property
     def machine(self) -> tuple[str, str]:
-        """The name and the host, which a machine keeps when its disk is wiped."""
+        """The machine's name and host, which identify it even after its disk is wiped."""
         return self.said.name, self.host
 
 
@@ -56,7 +55,7 @@ class Chosen(Struct, frozen=True, array_like=True):
 
 
 def last_choice(records: Iterable[tuple[int, bytes]]) -> Chosen:
-    """Return the latest choice in a journal. Raises DecodeError."""
+    """Return the latest choice of founder in the journal `records`. Raises DecodeError."""
     bodies = [body for kind, body in records if kind == RecordKind.FOUNDER]
     return cbor.decode_as(bodies[-1], Chosen) if bodies else Chosen()
 
@@ -100,7 +99,10 @@ class Election:
         return not self.missing(heard) and not self.undecided(heard)
 
     def missing(self, heard: Mapping[PeerId, Heard]) -> int:
-        """Return how many machines are still missing. If their `--expect` values differ, the highest applies."""
+        """Return how many more machines are needed.
+
+        If the machines' `--expect` values differ, the highest applies.
+        """
         others = _founders(heard)
         expected = max([self._expect, *(said.expect for said in others.values())])
         machines = {heard[peer].machine for peer in others}  # the link of a wiped machine may linger
@@ -111,7 +113,7 @@ class Election:
         return sorted(said.name for said in _founders(heard).values() if said.pledge != self.chosen.pledge)
 
     def is_released(self, heard: Mapping[PeerId, Heard]) -> bool:
-        """Return True if the machine that has this node's pledge will never use it."""
+        """Whether this node's pledge is void, because its candidate has withdrawn or was wiped."""
         pledge = self.chosen.pledge
         if pledge is None or self.stands:
             return False

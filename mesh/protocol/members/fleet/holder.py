@@ -1,4 +1,4 @@
-"""Fleet state shared by a member's services: the secret, and the tickets issued to machines that proved it."""
+"""Fleet state shared by a member's services: the secret, and the tickets issued to machines that know it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from wire.time import Instant
 
 
 class Given(NamedTuple):
-    """A ticket issued to a machine that proved the secret. It is reissued to the same machine until `until`."""
+    """A ticket issued to a machine that knows the secret. Repeated requests get the same ticket until `until`."""
 
     text: str
     id: bytes
@@ -37,7 +37,10 @@ class Holder:
         return self.secret is not None and self.secret.proves(proof, link.peer, self._context.me.peer)
 
     def answer_to(self, peer: PeerId) -> FleetAnswer:
-        """Return this member's state with its proof. Apart from the proof, a join request reveals the same data."""
+        """Build a FLEET_ANSWER with this member's state and its proof of the secret.
+
+        It is safe to send to an unverified peer: apart from the proof, a join request would reveal the same data.
+        """
         assert self.secret is not None, "this requires a fleet secret"
         context = self._context
         return FleetAnswer(
@@ -52,7 +55,10 @@ class Holder:
         )
 
     def mark_for(self, ticket: bytes | None) -> Mark | None:
-        """Return the function that marks an admission proposal, if `ticket` was issued for the fleet secret."""
+        """Return the function that derives an admission proposal's ID from the fleet secret.
+
+        Return None unless `ticket` was issued to a machine that proved the secret.
+        """
         if self.secret is not None and any(one.id == ticket for one in self.given.values()):
             return self.secret.proposal_id
         return None

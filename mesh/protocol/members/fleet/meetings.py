@@ -1,7 +1,7 @@
 """Lets fleet members announce that they want a vote, and detects two federations founded with one secret.
 
-A member sends FLEET_ANSWER first on each link that it dials to a non-member. It precedes HELLO on the same channel,
-so a member of another federation responds to it before rejecting the link.
+When a member dials a non-member, it sends FLEET_ANSWER before HELLO, on the same channel. A member of another
+federation therefore responds to the FLEET_ANSWER before the HELLO makes it close the link.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class _Met(NamedTuple):
 
 
 class FleetMeetings(Service):
-    """Sends and handles the FLEET_ANSWER of members."""
+    """Exchanges FLEET_ANSWER messages with other members, including members of other federations."""
 
     def __init__(self, context: Context, holder: Holder) -> None:
         self._context = context
@@ -59,7 +59,10 @@ class FleetMeetings(Service):
             self._tell(link.peer, out)
 
     def warnings(self, now: Instant) -> Iterator[str]:
-        """Warn once about each other federation. Both sides agree that the one with more members is kept."""
+        """Warn once about each other federation with the same secret.
+
+        Both sides recommend keeping the federation that has more members.
+        """
         context = self._context
         recent = sorted((met for met in self._met.values() if now < met.at + REMEMBERED), key=_usefulness)
         for met in {met.said.federation: met for met in recent}.values():
@@ -88,7 +91,10 @@ class FleetMeetings(Service):
             self.linked(link, now, out)
 
     def _found(self, found: PeerFound, now: Instant, out: Outbox) -> None:
-        """Dial a fleet machine that mDNS found in another federation. The dialer handles the seed hosts."""
+        """Dial a fleet machine that mDNS found in another federation.
+
+        Bootstrap hosts are dialled by the dialer instead.
+        """
         context, federation = self._context, found.attributes.get("zm.fed")
         if self._holder.secret is None or ADVERTISED not in found.attributes:
             return

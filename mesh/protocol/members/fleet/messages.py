@@ -36,14 +36,17 @@ Contacts = Annotated[tuple[Contact, ...], Meta(max_length=MAX_CONTACTS)]
 
 
 class Pledge(Struct, frozen=True, array_like=True):
-    """The sender's choice of a founder: a peer, and the `serial` with which that peer stood as a candidate."""
+    """The sender's choice of founder: a peer, and the `serial` at which that peer became a candidate."""
 
     peer: PeerText
     serial: Natural
 
 
 class FleetRequest(Struct, frozen=True, array_like=True):
-    """The state of a node without a federation. `serial` counts its choices, and a candidate pledges to itself."""
+    """The election state of a node without a federation.
+
+    `serial` is incremented each time the node changes its choice of founder. A candidate's `pledge` refers to itself.
+    """
 
     proof: Bytes32
     name: Name
@@ -56,7 +59,11 @@ class FleetRequest(Struct, frozen=True, array_like=True):
 
 
 class FleetAnswer(Struct, frozen=True, array_like=True):
-    """A member's response to a fleet request. `contacts` are voters. A ticket comes with the name to join under."""
+    """A member's response to a fleet request.
+
+    `contacts` lists the voters. If a `ticket` is included, `your_name` is the name under which the requester must
+    join.
+    """
 
     proof: Bytes32
     name: Name

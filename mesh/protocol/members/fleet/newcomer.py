@@ -1,8 +1,9 @@
 """The state machine of a node that has a fleet secret but no federation yet.
 
-It dials every discovered machine, and the machines that those report. If it meets a voter, it requests a ticket and
-passes it to a `Joiner`. It retries whenever a join fails, so no operator is needed. If it meets no member and was
-started with `--expect`, it takes part in the `Election`. Either way it ends with `Joined`.
+The node dials every machine that it discovers, and every machine that its peers report. If it meets a voter, it
+requests a ticket and passes the ticket to a `Joiner`. It retries whenever a join fails, so no operator is needed. If
+it meets no member and was started with `--expect`, it takes part in the `Election` of a founder. In both cases it
+finishes by emitting `Joined`.
 """
 
 from __future__ import annotations
@@ -61,7 +62,10 @@ JOIN_PATIENCE = seconds(30)  # after this, another voter is asked
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Signer:
-    """The steps that need the root key. `named` returns the applicant under a name, and `found` signs a genesis."""
+    """Callbacks for the steps that require the root key.
+
+    `named` returns an `Applicant` with the given swarm name, and `found` returns a signed genesis.
+    """
 
     named: Callable[[str], Applicant]
     found: Callable[[], bytes]
@@ -69,7 +73,7 @@ class Signer:
 
 @dataclass(slots=True)
 class _Attempt:
-    """One request for a ticket at one voter, and then the join with it."""
+    """One attempt to get a ticket from a voter and to join with that ticket."""
 
     voter: PeerId
     until: Instant
@@ -99,7 +103,7 @@ class FleetNewcomer:
         self._started = self._now = now
         self._look_until = now + LOOK
         self._next_request = now
-        self._needs_seed = has_seeds  # until one of them proves the secret, or turns out to be this node
+        self._needs_seed = has_seeds  # until a bootstrap peer proves the secret, or turns out to be this node
         self._silent: Mapping[str, str] = {}
         self._contacts = Contacts(config, applicant.peer)
         self._addresses: tuple[str, ...] = ()
@@ -210,7 +214,7 @@ class FleetNewcomer:
         self._contacts.hear(peer, said, now)
         if is_new and isinstance(said, FleetRequest):
             out.add(Trust(peer=peer, trusted=True))  # more machines may be waiting than the limit on non-member links
-            self._next_request = now  # it needs an answer, and the others need its address
+            self._next_request = now  # the new peer needs a response, and the other peers need its address
         if isinstance(said, FleetAnswer) and self._attempt is not None and self._attempt.voter == peer:
             self._take_ticket(self._attempt, said, now, out)
 
@@ -253,7 +257,10 @@ class FleetNewcomer:
         self._finish(Joined(genesis=self._signer.found(), certificate=b"", anchor=None), out)
 
     def _has_looked(self, now: Instant) -> bool:
-        """Return True if this node may found a federation. It first waits for a seed, which may already have one."""
+        """Whether this node has searched for an existing federation for long enough to found a new one.
+
+        A node with bootstrap peers must first hear from one of them, because that peer may already have a federation.
+        """
         self._needs_seed &= not any(one.is_seed and one.said for one in self._contacts.known.values())
         return not self._needs_seed and now >= self._look_until and not self._contacts.awaits_first_answer()
 
@@ -293,8 +300,9 @@ class FleetNewcomer:
         self._asked[attempt.voter] = now
 
     def _take_ticket(self, attempt: _Attempt, answer: FleetAnswer, now: Instant, out: Outbox) -> None:
-        """Start the join through the voter that issued the ticket, since only it can link the ticket to the
-        secret.
+        """Start joining through the voter that issued the ticket.
+
+        Only that voter knows that the ticket was issued to a machine with the fleet secret.
         """
         if answer.reason:
             self._setback = answer.reason
@@ -318,7 +326,10 @@ class FleetNewcomer:
                 out.add(effect)
 
     def _finish(self, joined: Joined, out: Outbox) -> None:
-        """Emit `Joined`. Only the link to the voter is kept, because the new node has not vetted the others."""
+        """Emit `Joined`, and close all links except the one to the voter.
+
+        The full node that replaces this machine has not vetted the other peers.
+        """
         self._is_done = True
         voter = self._attempt.voter if self._attempt else None
         for peer, known in self._contacts.known.items():

@@ -1,4 +1,7 @@
-"""The notices about a fleet. The runtime sends the first two, also to a node without a federation."""
+"""Notices about a fleet.
+
+The runtime sends `SecretChanged` and `HostsTried`, even to a node that has no federation.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ class SecretChanged(Struct, frozen=True):
 
 
 class HostsTried(Struct, frozen=True):
-    """The seed hosts were tried. `silent` maps each host where no peer was found to the cause."""
+    """Reports an attempt to contact the bootstrap hosts. `silent` maps each host without a peer to the cause."""
 
     silent: Mapping[str, str]
 

@@ -1,15 +1,15 @@
 """Makes a fleet's automatic decisions. They are ordinary proposals, so the chain needs no special rule.
 
-A voter with the secret marks such a proposal through its ID (`Secret.proposal_id`), and the other voters with the
-secret approve it. There are two kinds.
+A voter with the secret *marks* such a proposal by deriving its ID from the secret (`Secret.proposal_id`). The other
+voters with the secret recognize the mark and approve the proposal. There are two kinds.
 
-`admit` is for a machine that has proven the secret when its inviter has reached the invitation limit. A ticket from
-`zenmesh invite` is never marked, so the limit still applies to a member's own invitees.
+`admit` is for a machine that has proven the secret, if its inviter has reached the invitation limit. An admission
+with a ticket from `zenmesh invite` is never marked, so the limit still applies to a member's own invitees.
 
-`set_weight` is for a member started with `--expect`, until the federation has had that many voters. These are decided
-one at a time. A vote that is removed later is not granted again, so the secret cannot undo a decision, and someone
-who steals it cannot wait for a vacancy. A member with clock skew gets its vote only once the clocks agree: as the
-second voter, it would block all decisions.
+`set_weight` grants a vote to a member that was started with `--expect`, until the federation has had that many
+voters. These proposals are decided one at a time. A vote that is removed later is not granted again automatically. So
+the secret cannot undo a decision, and someone who steals the secret cannot wait for a vacancy. A member with clock
+skew gets its vote only once the clocks agree, because as the second voter it would block all decisions.
 """
 
 from __future__ import annotations
@@ -100,7 +100,10 @@ class FleetVotes(Service):
         self._context.timers.set("fleet votes", now, self._act)
 
     def _act(self, now: Instant, out: Outbox) -> None:
-        """Cast any due ballots and create any due proposal. Check again soon, since either may be rejected now."""
+        """Vote on marked proposals, and propose the next voter if one is needed.
+
+        Either step may be rejected for now, so another check is scheduled shortly afterwards.
+        """
         context, secret = self._context, self._holder.secret
         if secret is None or not self._holder.votes:
             return
@@ -127,9 +130,9 @@ class FleetVotes(Service):
             context.timers.set("fleet votes", now + _CLOCKS_AGAIN, self._act)
 
     def _choice_on(self, proposal: Proposal, weights: list[Proposal]) -> str:
-        """Return this queen's vote on a marked proposal, or "".
+        """Return this queen's vote on a marked proposal, or "" to cast none for now.
 
-        `weights` are the open `set_weight` ones, oldest first.
+        `weights` lists the open, marked `set_weight` proposals, oldest first.
         """
         body = proposal.body
         details = read_details(body.subject, body.action, body.details)
@@ -142,7 +145,7 @@ class FleetVotes(Service):
         return Choice.APPROVE.name if proposal == weights[0] else ""
 
     def _candidates(self) -> list[SwarmId]:
-        """Return the members for which this voter may propose a vote now."""
+        """Return the members that this node may currently propose as voters."""
         decided = self._context.chain.standing.outcomes
         if not self._has_room() or any(proposal not in decided for proposal in self._proposed.values()):
             return []

@@ -20,7 +20,10 @@ class Wait(NamedTuple):
 
 
 def wait_of(contacts: Contacts, election: Election | None, silent: Mapping[str, str]) -> Wait:
-    """Describe the wait. `election` is None on a machine that never founds. `silent` is from `HostsTried`."""
+    """Describe what a fleet node without a federation is waiting for.
+
+    `election` is None on a machine that never founds a federation. `silent` comes from `HostsTried`.
+    """
     heard = contacts.heard()
     if answers := [one.said for one in heard.values() if isinstance(one.said, FleetAnswer)]:
         return _for_a_ticket(answers)

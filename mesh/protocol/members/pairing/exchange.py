@@ -5,14 +5,15 @@
                                           ◄──    COMMITTED: the hash of its nonce
     PAIR_REQUEST with its own nonce       ──►    lists the request and its code
     shows the code                        ◄──    WAITING: its nonce
-    the same request, again and again     ──►
+    the same request, repeated            ──►
                                           ◄──    ADMITTED: a ticket, once the operator has agreed
 
-This is Bluetooth's numeric comparison, on a link that authenticates both peer IDs. A machine in the middle needs one
-pairing with each end. It must fix its nonce before it sees that of the other end, so the two codes match only by
-chance.
+This is Bluetooth's numeric comparison, on a link that authenticates both peer IDs. A man in the middle needs a
+separate pairing with each end. In each pairing it must choose its nonce before it sees the other end's, so the two
+codes match only by chance.
 
-The member commits, and so it learns the code first. In the other order, an attacker could drop unwanted codes unseen.
+The member is the side that commits, so it learns the code first and lists every attempt. If the roles were reversed,
+an attacker could silently abandon attempts until the code matched.
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ class PairResponse(Struct, frozen=True, array_like=True):
 
 
 class Parties(Struct, frozen=True, array_like=True, kw_only=True, forbid_unknown_fields=True):
-    """The federation and both parties of a pairing, as one side sees them. The peer IDs come from the link."""
+    """The federation and both peers of a pairing, as one side sees them. The peer IDs come from the link."""
 
     federation: bytes
     federation_name: str

@@ -1,6 +1,7 @@
 """Messages between a joiner and the worker that performs its pairing.
 
-The joiner does not pair on its own link. Each pairing needs a new peer ID, because a member keeps one request per ID.
+The joiner cannot pair over its own connection. A member keeps one pairing request per peer ID, so each attempt needs
+a new peer ID.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ class Pair(Struct, frozen=True, kw_only=True):
 
 
 class CodeKnown(Struct, frozen=True, kw_only=True):
-    """Reports that the member has listed the pairing request under this code."""
+    """Reports that the member has registered the pairing request, and gives the code to compare."""
 
     member: str
     code: str

@@ -1,7 +1,8 @@
-"""The member's side of a pairing: it lists requests from non-members, and issues a ticket to an approved one.
+"""The member's side of a pairing: it lists requests from non-members, and issues a ticket for an approved request.
 
-Each request with a code is one guess for an attacker. So there are only a few slots, and a request occupies its slot
-for its whole lifetime. Requests are not persisted: after a restart, the joining node must ask again.
+Each request that receives a code gives an attacker one guess. To limit guessing, there are only a few slots, and a
+request occupies its slot for its whole lifetime. Requests are not persisted: after a restart, the joining node must
+ask again.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class _Pairing:
 
 
 class PairingRequests(Service):
-    """Answers PAIR_REQUEST, and the operator's `federation admit --code`."""
+    """Answers PAIR_REQUEST messages and the operator's `federation admit --code` command."""
 
     def __init__(self, context: Context, signing: Signing, make_ticket: MakeTicket, secrets: Secrets) -> None:
         self._context = context
@@ -97,7 +98,7 @@ class PairingRequests(Service):
         return response(status, value=pairing.nonce, ticket=pairing.ticket)
 
     def _obstacle(self, peer: PeerId, request: PairRequest, now: Instant) -> str:
-        """Return why this request cannot be listed; empty if it can."""
+        """Return the reason for rejecting a pairing request, or "" if it is acceptable."""
         if request.nonce is not None and peer not in self._committed:
             return _UNKNOWN
         if reason := self._signing.read_only_reason(now):
