@@ -44,7 +44,7 @@ def public_id(proposal: Proposal) -> ProposalId:
 
 
 def log_entry(deferred: ProposalId, raw: bytes | None) -> OwnEntryWanted:
-    """Return the request to publish a deferred proposal in this swarm's log, or with None to remove it."""
+    """Return a request to publish the deferred proposal `raw` in this swarm's log, or to remove it if None."""
     return OwnEntryWanted(COLLECTION, deferred.hex(), raw)
 
 
@@ -69,7 +69,11 @@ def deferred_by(context: Context, adoption: Proposal) -> Proposal | None:
 
 
 def id_on_chain(state: GovernanceState, proposal: ProposalId) -> ProposalId:
-    """Return the ID of a deferred proposal's adoption while that is open or if it failed, otherwise `proposal`."""
+    """Return the ID under which the chain tracks `proposal`.
+
+    For a deferred proposal whose adoption is open or has failed, this is the adoption's ID. In all other cases it is
+    `proposal` itself.
+    """
     if not proposal.endswith(ID_SUFFIX) or proposal in state.open or proposal in state.outcomes:
         return proposal
     adoption = paired_id(proposal)

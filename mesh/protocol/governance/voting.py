@@ -504,9 +504,9 @@ class Voting(Service):
         self._untold.discard(proposal)
 
     def _find_open(self, beginning: str) -> tuple[Proposal, Proposal]:
-        """Return the open proposal with this ID prefix, and the one that the user means. Raises UsageError.
+        """Find an open proposal by ID prefix, and return (proposal to vote on, proposal shown to the user).
 
-        The two differ only if the prefix is that of a deferred proposal.
+        The two differ only for a deferred proposal, where the vote is on its adoption. Raises UsageError.
         """
         pairs = [(one, one) for one in self._known()]
         pairs += [(one, shown) for one in self._known() if (shown := deferred.deferred_by(self._context, one))]
@@ -528,7 +528,11 @@ class Voting(Service):
         return found[0].proposal.id if len(found) == 1 and found[0].status is wanted else None
 
     def _why_not_approvable(self, proposal: Proposal, shown: Proposal) -> str:
-        """Return why approving would stop this node, or a node that joined after a proposal was deferred."""
+        """Return an error message if approving `proposal` would halt a node that is too old for its rules, or "".
+
+        This node is always checked. For a deferred proposal, the other nodes are checked too, because an old node
+        may have joined since the proposal was deferred.
+        """
         context = self._context
         reason = unsupported_version_reason(context, proposal.body)
         if not reason and shown is not proposal and decisions.adopted_rules(context, proposal):
@@ -709,7 +713,7 @@ class Voting(Service):
     def _store_deferred_ballot(
         self, proposal: Proposal, shown: Proposal, choice: Choice, reason: str, out: Outbox
     ) -> None:
-        """If `shown` is deferred, persist a ballot on it. `_repeat` submits that once the rules are adopted."""
+        """If `shown` is deferred, persist a ballot on it, which `_repeat` submits once the rules are adopted."""
         if shown is not proposal and shown.id not in self._ballots:
             self._ballots[shown.id] = self._sign_ballot(shown, choice, reason)
             out.persist(RecordKind.BALLOT, self._ballots[shown.id])
