@@ -188,6 +188,12 @@ def op_of(entry: bytes) -> bytes:
     return _fields(entry).op
 
 
+def address_of(entry: bytes) -> tuple[str, str, int]:
+    """Return the collection, key and kind of an already validated entry. This is much faster than `decode_entry`."""
+    collection, key, kind, *_ = cbor2.loads(cbor2.loads(entry)[3])
+    return collection, key, kind
+
+
 def stamp_of(entry: bytes) -> int:
     """Return the HLC stamp of an already validated entry, by reading its third CBOR number."""
     at = 1

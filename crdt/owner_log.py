@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 
 from crdt.batch import Batch, Head
-from crdt.ops import ELEMENTS, Author, decode_entry, decode_op, encode_entry, entry_digest, op_of
+from crdt.ops import ELEMENTS, Author, address_of, decode_entry, encode_entry, entry_digest
 from crdt.scan import effect_of
 from crdt.sorted_keys import SortedKeys
 from crdt.trie import Trie
@@ -114,9 +114,9 @@ class OwnerLog:
         """Return the keys of a collection's registers, including keys that hold only a tombstone."""
         if collection not in self._keys:
             name = collection.encode()
-            ops = (decode_op(op_of(entry)) for entry in self.entries.values() if name in entry)
+            found = (address_of(entry) for entry in self.entries.values() if name in entry)
             self._keys[collection] = SortedKeys(
-                op.key for op in ops if op.collection == collection and op.kind not in ELEMENTS
+                key for owner, key, kind in found if owner == collection and kind not in ELEMENTS
             )
         return self._keys[collection]
 
@@ -234,10 +234,10 @@ class OwnerLog:
         self.entries.update((path, entry) for path, entry in changes.items() if entry is not None)
         self.trie.update({path: entry if entry is None else entry_digest(entry) for path, entry in changes.items()})
         for path, entry in changes.items() if self._keys else ():
-            if named := entry or undo[path]:
-                op = decode_op(op_of(named))
-                if op.collection in self._keys and op.kind not in ELEMENTS:
-                    self._keys[op.collection].set(op.key, entry is not None)
+            if (entry is None) != (undo[path] is None):  # overwriting an entry does not change the keys
+                collection, key, kind = address_of(entry or undo[path] or b"")
+                if collection in self._keys and kind not in ELEMENTS:
+                    self._keys[collection].set(key, entry is not None)
         return undo
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 import typing
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import MISSING, dataclass, fields, is_dataclass
 
 import msgspec
@@ -168,13 +168,11 @@ def _explain(field: _Field, raw: bytes, error: Exception) -> str:
 def _check_depth(raw: bytes) -> None:
     level = [msgspec.json.decode(raw)]
     for _ in range(MAX_VALUE_DEPTH):
-        level = [inner for outer in level for inner in _children(outer)]
+        level = [inner for outer in level if type(outer) in (dict, list) for inner in _children(outer)]
         if not level:
             return
     raise BadRequest(f"the value is nested deeper than {MAX_VALUE_DEPTH} levels")
 
 
-def _children(value: object) -> list[object]:
-    if isinstance(value, dict):
-        return list(value.values())
-    return value if isinstance(value, list) else []
+def _children(value: dict[str, object] | list[object]) -> Iterable[object]:
+    return value.values() if isinstance(value, dict) else value

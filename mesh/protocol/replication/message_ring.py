@@ -24,7 +24,7 @@ import msgspec
 
 from crdt.ops import Op, OpKind, decode_entry, key_path, stamp_of
 from crdt.owner_log import Limits, OwnerLog
-from mesh.protocol.replication.memory import parse_json
+from mesh.protocol.core.nesting import MAX_NESTING, check_nesting
 from zenmesh.common.message_limits import MAX_MESSAGE
 
 COLLECTION = "messages"
@@ -64,10 +64,13 @@ def split_array(text: bytes) -> list[msgspec.Raw]:
     """Return the JSON text of each element of an array. Raises ValueError."""
     try:
         text.decode()
-        parse_json(text)
-        return _ARRAY.decode(text)
-    except msgspec.MsgspecError as error:
+        values = _ARRAY.decode(text)
+    except (msgspec.MsgspecError, RecursionError) as error:
         raise ValueError(str(error)) from error
+    for value in values:
+        if len(value) > MAX_NESTING:
+            check_nesting(bytes(value))
+    return values
 
 
 def pack(values: Sequence[msgspec.Raw]) -> Iterator[tuple[int, bytes]]:
