@@ -16,7 +16,10 @@ class LogFormat(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunOptions:
-    """Options of `zenmesh run`. `bootstrap` extends the configured addresses; the others override their settings."""
+    """The options of `zenmesh run`.
+
+    `bootstrap` adds to the addresses in config.toml. Every other option overrides the corresponding setting.
+    """
 
     listen: tuple[str, ...] = ()
     bootstrap: tuple[str, ...] = ()

@@ -1,7 +1,8 @@
 """Ensures that the three standard streams are open at startup and flushed at exit.
 
-If a program starts with one of them closed (`zenmesh run >&-`, some service managers), the next file that it opens
-reuses that descriptor. A journal could become standard error, where every library writes its warnings.
+If a program starts with a standard stream closed (`zenmesh run >&-`, some service managers), the next file that it
+opens reuses that descriptor. For example, the journal could be opened as descriptor 2, and library warnings would
+then be written into the journal.
 """
 
 from __future__ import annotations
@@ -12,8 +13,9 @@ import sys
 
 
 def keep_open() -> None:
-    """Point closed streams at /dev/null, and escape characters that the terminal cannot show. Call this before any
-    file is opened.
+    """Redirect any closed standard streams to /dev/null. Call this before opening any file.
+
+    Also configures standard output to escape characters that its encoding cannot represent.
     """
     for number, name, mode in ((0, "stdin", "r"), (1, "stdout", "w"), (2, "stderr", "w")):
         try:
@@ -38,7 +40,7 @@ def share_a_file() -> bool:
 def write_out() -> OSError | None:
     """Flush standard output, and return the error if that fails.
 
-    At interpreter exit, the same error would print a traceback and change the exit code.
+    If the flush were left to interpreter exit, the error would print a traceback and change the exit code.
     """
     try:
         sys.stdout.flush()

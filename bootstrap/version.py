@@ -12,9 +12,10 @@ __all__ = ["VERSION", "commit"]
 
 
 def commit() -> str | None:
-    """Return this code's git commit, with "-dirty" if it has changes.
+    """Return this code's git commit, with "-dirty" appended if there are uncommitted changes.
 
-    A build and `git archive` write it into `commit.txt`. In a checkout, that file has a placeholder.
+    Builds and `git archive` write the commit into `commit.txt`. In a checkout, that file contains a placeholder, so
+    the commit is read from git.
     """
     package = Path(__file__).parent
     if not (noted := (package / "commit.txt").read_text().strip()).startswith("$"):

@@ -32,7 +32,10 @@ class NotProven(ZenmeshError):
 
 @dataclass(frozen=True, slots=True)
 class Verified:
-    """A verified decision: its document, its signers, and a map from swarm ID to the swarm's name at that time."""
+    """A verified decision, with its document and the names of its signers.
+
+    `names` maps each swarm ID to the name that the swarm had when the decision was made.
+    """
 
     document: Document
     signers: tuple[str, ...]
@@ -45,7 +48,10 @@ def serialize_decision(document: Document, *, ascii_only: bool = False) -> str:
 
 
 def portable(document: Document) -> Document:
-    """Return a decision in the form that every release can verify: without `votes`, which its blocks also contain."""
+    """Return a decision without its `votes` field, so that every release can verify it.
+
+    No information is lost, because the decision's blocks also contain the votes.
+    """
     return {name: value for name, value in document.items() if name != "votes"}
 
 

@@ -1,6 +1,7 @@
-"""Contacts a member directly from a command, to identify its federation, pair with it, or join before a switch.
+"""Connects to a member directly from a CLI command, without going through a node.
 
-The command does not listen on a port or store anything, so a node with the same home can keep running.
+Commands use this to identify the member's federation, to pair with the member, or to be admitted before switching
+federations. The command does not listen on a port or store anything, so a node with the same home can keep running.
 """
 
 from __future__ import annotations
@@ -104,7 +105,9 @@ def federation_of(peer: PeerId, addresses: Sequence[str]) -> Genesis:
 
 
 def ticket_for_secret(secret: Secret, name: str, peer: PeerId, addresses: Sequence[str]) -> str:
-    """Prove knowledge of the secret to a member, or to a voter that it refers to, and return the ticket.
+    """Prove to a member that this node knows the fleet secret, and return the ticket that it issues.
+
+    A member that is not a voter responds with a list of voters, which are then tried in order.
 
     Raises:
         Rejected: the member has a different secret or does not issue a ticket.

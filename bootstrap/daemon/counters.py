@@ -1,6 +1,6 @@
 """Lists all counters that a node exports, so that each is exported as 0 from the start.
 
-An alert on growth would miss the first failure if its counter appeared only then.
+If a failure counter only appeared at the first failure, an alert on its rate of increase would miss that failure.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
 """The daemon: the composition root of `zenmesh run`.
 
 Resources are opened in order (lock, store, state machine, network, control socket, mDNS) and closed in reverse.
-Errors are reported before any port is open. One task then drives the node, and the others send it events: the
-network, the control API, discovery and the scrub. SIGTERM and SIGINT trigger a graceful shutdown: pending writes are
-flushed, the store is marked clean, and connections are closed. So does SIGHUP, which a terminal sends when it closes,
-unless the process runs under `nohup`.
+Errors are reported before any port is open. One task then drives the node. The tasks for the network, the control
+API, discovery and the disk scrub send events to that task.
+
+SIGTERM and SIGINT trigger a graceful shutdown: pending writes are flushed, the store is marked clean, and connections
+are closed. SIGHUP, which a terminal sends when it closes, has the same effect unless the process runs under `nohup`.
 """
 
 from __future__ import annotations
@@ -161,7 +162,7 @@ def _run_once(home: Home, config: Config, reporting: Reporting, between: Between
 
 @dataclass(frozen=True, slots=True)
 class _NewMachine:
-    """A new state machine (a node or a joiner), and the effects of its start."""
+    """A new state machine (a node or a joiner), and the effects that it returned when it started."""
 
     machine: Machine
     effects: list[Effect]
@@ -291,7 +292,8 @@ class Daemon:
 
     @asynccontextmanager
     async def _open_network(self) -> AsyncIterator[Libp2pNetwork]:
-        from mesh.runtime.network import NetworkConfig, open_network  # imports libp2p, so it must follow the stubs
+        # Imports libp2p, so the stubs must be installed first.
+        from mesh.runtime.network import NetworkConfig, open_network
 
         limits = self._config.limits
         config = NetworkConfig(
@@ -304,7 +306,7 @@ class Daemon:
             yield network
 
     async def _map_port(self, network: Libp2pNetwork, nursery: trio.Nursery) -> None:
-        from bootstrap.daemon.port_mapping.mapper import PortMapper  # few nodes need it and its XML parser
+        from bootstrap.daemon.port_mapping.mapper import PortMapper  # lazy import: few nodes map ports
 
         self._mapper = PortMapper(network.listening, network.set_mapped)
         nursery.start_soon(self._mapper.run)
@@ -321,7 +323,10 @@ class Daemon:
         self._loop.post(Notice(body=body))
 
     async def _watch_machine(self) -> None:
-        """Periodically report the CPU load and available memory to the node. A configured amount of memory wins."""
+        """Periodically report the CPU load and available memory to the node.
+
+        If config.toml specifies the amount of memory, that value is reported in place of the measured one.
+        """
         while True:
             await trio.sleep(MACHINE_PAUSE_S)
             self._notice(CpuLoad(permille=cpu_load()))
@@ -439,7 +444,11 @@ class Daemon:
         self._notice(CloneHeard(address=address))
 
     def _mdns_interfaces(self) -> tuple[InterfaceAddress, ...]:
-        """Return the interfaces for mDNS. A loopback-only node avoids the LAN unless it must find a member there."""
+        """Return the network interfaces to use for mDNS.
+
+        A node that listens only on loopback does not use the LAN interfaces, unless it needs to find a member on the
+        LAN.
+        """
         assert self._network is not None, "mDNS only runs while the network is open"
         addresses = self._network.interfaces.addresses()
         return addresses if self._on_lan else tuple(one for one in addresses if one.scope is Scope.LOOPBACK)
@@ -473,7 +482,10 @@ class Daemon:
     # the control API
 
     async def execute(self, operation: Operation) -> Outcome:
-        """Execute an API operation, here or in the node, and add process-level information to status results."""
+        """Execute an API operation, either in the daemon or by passing it to the node's state machine.
+
+        Information about the process is added to status results.
+        """
         assert self._loop is not None, "the API is only served while the node loop exists"
         if isinstance(operation, ReloadAgents):
             return await self._pools.reload()
@@ -557,7 +569,7 @@ _END = object()
 
 
 async def _watch_own_files() -> None:
-    """Log a warning to restart once an upgrade has replaced the files that this node is running from."""
+    """Wait until an upgrade replaces this node's program files, then log a warning that asks for a restart."""
     while not own_files.have_changed():
         await trio.sleep(MACHINE_PAUSE_S)
         await trio.to_thread.run_sync(own_files.glance)

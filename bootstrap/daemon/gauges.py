@@ -1,4 +1,4 @@
-"""Reads a node's gauges for the metrics, and the machine's free memory and load for its capabilities."""
+"""Reads a node's gauges for the metrics endpoint, and the machine's free memory and CPU load."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def gauges_of(node: Node) -> dict[str, int | float]:
 
 
 def cpu_load() -> int:
-    """Return the load average of the last minute, in thousandths of the machine's cores."""
+    """Return the one-minute load average per core, in thousandths."""
     return round(1000 * os.getloadavg()[0] / (os.cpu_count() or 1))
 
 

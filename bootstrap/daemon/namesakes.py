@@ -1,8 +1,9 @@
 """Detects another federation with the same name on the LAN.
 
-Machines that start simultaneously do not see each other before each creates a federation, so a node that is still the
-only member keeps looking. A node with other members does not: it cannot switch, and any non-member could flood its
-status with warnings.
+Machines that start simultaneously may each create a federation before they discover each other. A node therefore
+keeps looking for a duplicate federation for as long as it is the only member of its own. It stops once other members
+have joined, because it can then no longer switch federations, and any non-member could flood its status with
+warnings.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class Namesakes:
                 LOGGER.warning("%s", switch_advice(found, self._home))
 
     def warnings(self, chain: Chain, now: Instant) -> list[str]:
-        """Return one warning for each such federation."""
+        """Return one warning for each other federation on the LAN that has the same name as this node's."""
         self._forget(chain, now)
         members = sorted((found for found, _ in self._seen.values()), key=lambda one: (one.pairs, one.peer))
         by_federation = {one.federation: one for one in members}

@@ -28,7 +28,10 @@ class Notifier:
         self._failures: dict[str, str] = {}  # command name -> error of its last run
 
     def send(self, order: Notify, command: Sequence[str], name: str = OF_THE_NODE) -> None:
-        """Queue a run of `command`, unless it is empty. Warnings use `name`, since the arguments may be secret."""
+        """Queue a run of `command`, unless it is empty.
+
+        Warnings refer to the command as `name`, because its arguments may contain secrets.
+        """
         try:
             if command:
                 self._enter.send_nowait((order, command, name))

@@ -1,7 +1,7 @@
 """Pairs with a member when only its address is known, then joins with the resulting ticket.
 
-The pairing code is not confirmed on this side. The address contains the member's key, so no other machine can
-respond.
+The joining node does not ask its user to confirm the pairing code. The address contains the member's public key, so
+no other machine can impersonate the member.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class PairingWorker:
             self._fail(outcome.message)
 
     async def _pair(self, order: Pair) -> str:
-        from bootstrap.client.visits import PairingVisit  # few nodes ever need it
+        from bootstrap.client.visits import PairingVisit  # lazy import: few nodes ever pair
 
         visit = PairingVisit(order.swarm, order.name, order.peer, order.addresses)
         newcomer = visit.newcomer

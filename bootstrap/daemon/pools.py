@@ -68,7 +68,7 @@ _CHECKS_BY = BUILT_IN.command, BUILT_IN.mode, True, True
 
 
 class Pools:
-    """The pools of a running node. The constructor raises ConfigError."""
+    """The agent pools of a running node. The constructor raises ConfigError if a pool is misconfigured."""
 
     def __init__(self, home: Home, config: Config, report: Report, chunks: ChunkStore) -> None:
         self._home = home
@@ -204,7 +204,7 @@ def images_of(pool: Pool, stored: Sequence[Stored], *, offered: bool) -> PoolIma
 
 
 def status_of(pool: Pool, sandbox: Sandbox, on_ray: Sequence[RayAgent] = ()) -> PoolStatus:
-    """Return the isolation status of a pool's agents. On Ray, this is that of the least protected worker."""
+    """Return the isolation status of a pool's agents. For a Ray pool, report the least isolated worker."""
     if pool.engine is Engine.RAY:
         lack = max((agent.sandbox_problem for agent in on_ray), default="")
         return {
@@ -220,7 +220,10 @@ def status_of(pool: Pool, sandbox: Sandbox, on_ray: Sequence[RayAgent] = ()) -> 
 
 
 def sandbox_of(home: Home, config: Config | None = None) -> Sandbox:
-    """Return the sandbox that hides `home`, its copies, its socket and all key files, if this machine has one."""
+    """Return this machine's sandbox, set up to hide `home`, its backups, its control socket and all key files.
+
+    If no sandbox is available, the `problem` attribute of the result explains why.
+    """
     pools = config.agents if config else ()
     keys = sorted(Path(os.path.expanduser(pool.key_file)) for pool in pools if pool.key_file)
     keys += (Path(os.path.expanduser(IndexToken.parse(one).file)) for pool in pools for one in pool.index_tokens)
@@ -235,10 +238,10 @@ def sandbox_of(home: Home, config: Config | None = None) -> Sandbox:
 def trial(
     home: Home, config: Config, type_: str, command: tuple[str, ...] | None = None
 ) -> Iterator[tuple[tuple[str, ...], dict[str, str]]]:
-    """Yield the command and environment that run a pool's agent, or `command`, in its sandbox with temporary
-    directories.
+    """Yield the command line and environment for a trial run of a pool's agent in its sandbox.
 
-    Raises ConfigError if the pool requires a sandbox that cannot start.
+    The run uses temporary directories. If `command` is given, it runs in place of the agent. Raises ConfigError if
+    the pool requires a sandbox that cannot start.
     """
     sandbox = sandbox_of(home, config)
     pool = next(pool for pool in pools_of(home, config, sandbox) if pool.type == type_)
@@ -291,14 +294,14 @@ def pools_of(home: Home, config: Config, sandbox: Sandbox) -> tuple[Pool, ...]:
             pool = replace(pool, lend_to=())
         if pool.type == CHECKER:
             pool = replace(pool, images=pool.images or BUILT_IN.images)
-        elif pool.images and missing_programs():  # its tasks are then routed to lenders that can pull images
+        elif pool.images and missing_programs():  # tasks that need an image then go to other lenders
             pool = replace(pool, images=())
         pools.append(replace(pool, command=command, readable=tuple(dict.fromkeys(shown)), tools=tools))
     return tuple(pools)
 
 
 def _located(word: str, home: Home, *, needed: bool) -> str:
-    """Resolve a command argument that may name a file. A `needed` file is resolved even if it does not exist."""
+    """Resolve a command argument that may name a file. If `needed` is true, the file does not have to exist."""
     if word.startswith("~/"):
         return os.path.expanduser(word)
     inside = home.agents / word

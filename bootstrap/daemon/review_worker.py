@@ -98,9 +98,9 @@ class ReviewWorker:
                 nursery.start_soon(self._compare_bases, order)
 
     async def _compare_bases(self, order: CompareBases) -> None:
-        """Check which bases have moved.
+        """Check whether the base branch of each change has new commits, and report the result to the node.
 
-        If git hangs (on a network drive, say), it blocks one thread per repository.
+        If git hangs, for example on a network drive, at most one thread per repository is blocked.
         """
         moved = dict.fromkeys(order.changes, NO_ANSWER)
 

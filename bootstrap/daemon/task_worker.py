@@ -1,6 +1,8 @@
-"""Performs the I/O for a node's own tasks: writes the archive, runs agents' calls, merges and measures results.
+"""Performs the I/O for a node's own tasks.
 
-The code that reads results is imported on first use, because it costs memory and only plans and best-of need it.
+This includes writing the task archive, executing API calls made by agents, and merging and measuring results. The
+code that reads results is imported on first use, because it uses extra memory and only plans and best-of tasks need
+it.
 """
 
 from __future__ import annotations
@@ -33,7 +35,10 @@ Order = WriteArchive | ExecuteCall | CombineResults | MeasureResult | FindUnreso
 
 
 class TaskWorker:
-    """Executes each order, and reports its outcome in one notice. The node limits the number of orders."""
+    """Executes the node's task I/O orders, and reports the outcome of each order in one notice.
+
+    The worker has no concurrency limit of its own, because the node limits the number of orders.
+    """
 
     def __init__(
         self,

@@ -1,6 +1,7 @@
-"""The output file of `zenmesh run --trace`. It is only diagnostic, so a full disk does not stop the node.
+"""The output file of `zenmesh run --trace`.
 
-If `logrotate` moves the file, the next record creates a new one.
+The trace is only a diagnostic aid, so a write error such as a full disk does not stop the node. If `logrotate` moves
+the file, a new file is created when the next record is written.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ def open_trace(path: Path) -> io.TextIOWrapper:
 
 
 class _Appended(io.RawIOBase):
-    """Appends to the file at `path`, and creates it again if it was moved away."""
+    """Appends to the file at `path`, and recreates the file if it has been moved."""
 
     _handle = -1  # Python calls `close` even if opening the file failed
 

@@ -26,15 +26,19 @@ def function_of(command: Sequence[str]) -> tuple[str, Sequence[str]]:
 
 
 def importable_paths(command: Sequence[str]) -> list[str]:
-    """Return the paths that a closed sandbox must expose for a lent function.
+    """Return the paths that a closed sandbox must expose to run a lent Python function.
 
-    These are the modules and packages in its import directories, without hidden files, `.env` files and private keys.
+    These are the modules and packages in the function's import directories, excluding hidden files, `.env` files and
+    private keys.
     """
     return [str(path) for entry in _importable(command) for path in _without_secrets(entry)]
 
 
 def code_version(pool: Pool) -> str:
-    """Return a value that changes when a long-running agent's code is edited, or "" if no process outlives a task."""
+    """Return a fingerprint that changes when the code of a long-running agent is edited.
+
+    Returns "" for pools that start a new process for each task.
+    """
     if pool.mode is not Mode.LINES:
         return ""
     paths = [*(Path(word) for word in pool.command if os.path.isabs(word) and os.path.isfile(word))]
@@ -72,7 +76,7 @@ def _children(directory: Path, *, hidden: bool = False) -> list[Path]:
 
 
 def _stamps(path: Path, *, is_named: bool = False) -> Iterable[str]:
-    """Yield one string for each entry below `path`. It is empty unless the entry is code.
+    """Yield a fingerprint for each source file under `path`, and an empty string for every other entry.
 
     Data files are ignored, because an agent's logs and databases change all the time.
     """
@@ -94,7 +98,7 @@ def _stamps(path: Path, *, is_named: bool = False) -> Iterable[str]:
 
 
 def _without_secrets(path: Path) -> list[Path]:
-    """Return `[path]` if all of it may be exposed. Otherwise, return the parts that may."""
+    """Return `[path]` if it contains no secrets or hidden files. Otherwise, return the safe paths inside it."""
     from zenmesh.files.borrower.secret_files import looks_secret
 
     if path.name.startswith("."):

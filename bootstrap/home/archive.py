@@ -1,16 +1,16 @@
 """Implements `zenmesh home export` and `home restore`: save a home to an archive, and recreate it from one.
 
 The archive is an uncompressed tar of the home's files, in sorted order. A final MANIFEST entry lists the size and
-SHA-256 of each. A restore verifies everything first, so it either succeeds completely or changes nothing. The archive
-excludes runtime files (lock, socket, agents' directories and logs), files set aside as damaged and, unless requested,
-every copy of the root key.
+SHA-256 of each file. A restore verifies everything first, so it either succeeds completely or changes nothing. The
+archive excludes runtime files (lock, socket, agents' directories and logs), files set aside as damaged and, unless
+requested, every copy of the root key.
 
-Symlinks are followed, for example to keys on an encrypted disk, and the archive stores their contents. Agent programs
-keep their hidden files, symlinks and execute permission.
+Symlinks are followed, for example to keys on an encrypted disk, and the archive stores the contents of their targets.
+Agent programs keep their hidden files, symlinks and execute permission.
 
-An archive contains old state. A node that resumed from it would sign the same log positions again and fork its log.
-So a restored home is marked, and starts in a new term. Access grants are also excluded, so that a restore cannot
-bring back revoked ones.
+The state in an archive may be out of date. A node that resumed from that state would sign log positions that it had
+already signed, and so fork its log. To prevent this, a restored home is marked and must start in a new term. Access
+grants are not archived, so that a restore cannot bring back revoked grants.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ MANIFEST = "MANIFEST"
 ARCHIVED_CONFIG = "config.archived.toml"  # where the archive's config.toml is saved if the home already has one
 
 _KIND = "home archive"
-_UNPACKED = ".unpacked"  # inside the new home, which may be the only directory of its disk that this user can write
+_UNPACKED = ".unpacked"  # inside the new home, which may be the only writable directory on that disk
 _LEFT_OUT = re.compile(
     r"lock|restored|config\.archived\.toml|access|service\.env|lost\+found|control\..*|.*\.damaged|[^/]*\.tar"
-    rf"|node\.log(\.1)?|({'|'.join(PRESETS)})\.key"  # the API key of a first chat, like those in service.env
+    rf"|node\.log(\.1)?|({'|'.join(PRESETS)})\.key"  # API keys saved by a first chat
     r"|(?!agents/)(.*/)?\..*"  # hidden files: unfinished writes, and files of editors and desktops
     r"|agents/(\.private|[^/]+(/(work|task|out)|-standby/\d+|\.log(\.1)?))"
 )
@@ -95,7 +95,10 @@ def restore_home(file: Path, path: Path) -> Home:
 
 
 def _fit_to_config(unpacked: Home, home: Home) -> None:
-    """Set the archive's config.toml aside, since `home` has one. The swarm keeps its names."""
+    """Rename the archive's config.toml, because `home` already has one.
+
+    The archived swarm and project names are preserved in `config.defaults`.
+    """
     archived = read_defaults(unpacked.path) | unpacked.given_settings()
     names = {name: archived[name] for name in ("swarm", "project") if name in archived}
     settings = read_defaults(unpacked.path) | names
@@ -107,7 +110,10 @@ def _fit_to_config(unpacked: Home, home: Home) -> None:
 
 
 def _move_up(unpacked: Home, home: Home) -> None:
-    """Move the verified files, except `format`, into the home. config.toml is last, as a retry never removes it."""
+    """Move the verified files, except `format`, into the home.
+
+    config.toml is moved last, because the cleanup after an interrupted restore never removes that file.
+    """
     with disk_errors(home.path):
         names = sorted(set(os.listdir(unpacked.path)) - {FILE, LOCK, CONFIG})
         mark_unfinished(home.path, [_UNPACKED, *names])

@@ -1,12 +1,12 @@
-"""The home's small files: readable text with a checksum.
+"""The format of the small files in a home: readable text with a checksum.
 
     zenmesh node key
     public: 4f1c…
     secret: 9a07…
     check: 1b7e…            SHA-256 (hex) of everything before this line
 
-A read parses the file, renders it again and compares the bytes. Each file has exactly one rendering, so every change
-is detected, even in spaces and line ends.
+To verify a file, the reader parses it, serializes the fields again and compares the bytes. The serialization is
+canonical, so every change is detected, even in whitespace and line endings.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def read(path: Path, kind: str, remedy: str) -> dict[str, str]:
 
 
 def _as_written(raw: bytes) -> bytes:
-    """Undo an editor's or a shell's re-encoding of the bytes from `render`."""
+    """Convert a file that an editor or shell has re-encoded back to the encoding that `render` produces."""
     try:
         return saved_text(raw).encode()
     except UnicodeError:

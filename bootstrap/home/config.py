@@ -172,7 +172,7 @@ def _swarm_name(value: object) -> str:
 
 
 def _project_name(value: object) -> str:
-    """Accept letters of any language, normalized so that ü has only one encoding."""
+    """Validate a project name, which may use letters of any script, and return it in Unicode NFC form."""
     if isinstance(value, str):
         name = unicodedata.normalize("NFC", value)
         kinds = [unicodedata.category(letter)[0] for letter in name]  # L: letters, M: marks on them, N: digits
@@ -369,7 +369,7 @@ def _cost(value: object) -> int:
 
 
 def _optional(check: Callable[[list[str]], object], what: str) -> Callable[[object], str]:
-    """Return a validator for one string that may be empty. `check` is the validator for a list of such strings."""
+    """Return a validator for an optional string, built from `check`, which validates a list of such strings."""
 
     def checked(value: object) -> str:
         if not isinstance(value, str):
@@ -670,7 +670,7 @@ def _pool(table: Mapping[str, object], number: int) -> Pool:
 
 
 def _implied(table: Mapping[str, object]) -> dict[str, object]:
-    """Return the defaults that follow from a pool's other fields."""
+    """Return the default values that depend on a pool's other fields, such as its preset."""
     implied: dict[str, object] = {}
     if preset := PRESETS.get(str(table.get("preset"))):
         implied |= {"command": list(preset.command), "mode": "acp", "model_api": next(iter(preset.apis))}
@@ -988,7 +988,7 @@ def _toml(value: object) -> str:
 
 
 def _flatten(values: Mapping[str, object]) -> dict[str, object]:
-    """Flatten nested tables to dotted names, such as `limits.max_links`. `agents` stays as it is."""
+    """Flatten nested tables to dotted names, such as `limits.max_links`. `agents` is not flattened."""
     flat: dict[str, object] = {}
     for name, value in values.items():
         if isinstance(value, dict) and name != "agents":

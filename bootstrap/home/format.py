@@ -1,4 +1,7 @@
-"""Finds a home and checks its format. Commands that only call the node need no other module of the home."""
+"""Finds a home and checks its format.
+
+Commands that only call the node's API import this module, and can skip the rest of `bootstrap.home`.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +61,11 @@ def format_of(home: Path) -> int:
 
 
 def mark_unfinished(home: Path, unpacked: Iterable[str] = ()) -> None:
-    """Mark the home as unfinished. A restore lists the entries that it adds in `unpacked`, so they can be removed."""
+    """Mark the home as unfinished.
+
+    A restore passes the names of the entries that it adds as `unpacked`, so that they can be removed if it is
+    interrupted.
+    """
     checksummed_file.write(home / FILE, "home format", {"version": str(UNFINISHED), "unpacked": "/".join(unpacked)})
 
 
@@ -84,7 +91,7 @@ def occupied(path: Path) -> ConfigError:
 
 
 def check_format(home: Path) -> int:
-    """Return the layout's version, if it is supported. Raises ConfigError."""
+    """Return the home's format version. Raises ConfigError if it is missing or unsupported."""
     if not (home / FILE).exists():
         rule = f"not a zenmesh home yet; create one with `zenmesh up --home {home}`"
         rule += ", and add `--join -` if a teammate has invited you"
@@ -113,7 +120,7 @@ def check_format(home: Path) -> int:
 def holder_of(home: Path) -> int | None:
     """Return the ID of the process that holds the home's lock, if /proc/locks shows it.
 
-    Trying to acquire the lock instead could cause a node that is starting at that moment to fail.
+    This does not test the lock by acquiring it, because a node that is starting at the same moment could then fail.
     """
     try:
         lock = home / LOCK

@@ -72,8 +72,8 @@ from wire.ids import sha256
 from wire.keys import SigningKey
 
 Migration = Callable[[Path], None]
-# Migrations from each format to the next. An interrupted one runs again. Format 2 adds a queen's votes and ballots to
-# the same files. An older version would drop them and could vote twice.
+# Migrations from each format to the next. An interrupted migration is run again. Format 2 adds a queen's votes and
+# ballots to the existing files. An older release would drop those records and could vote twice.
 MIGRATIONS: dict[int, Migration] = {1: lambda path: None}
 
 _COPIED = """Migrated {path} to the current format. A backup is in {copy}, including the node and queen keys
@@ -119,7 +119,7 @@ class Home:
 
     @staticmethod
     def locate(option: str | None) -> Path:
-        """Return the home's path: the option, else $ZENMESH_HOME, else ~/.zenmesh."""
+        """Return the home's path: `option` if given, otherwise $ZENMESH_HOME, otherwise ~/.zenmesh."""
         return locate(option)
 
     @classmethod
@@ -184,7 +184,10 @@ class Home:
         return home
 
     def is_free(self) -> bool:
-        """Roll back any interrupted creation, and return True if a home can be created here. Raises HomeInUse."""
+        """Roll back any interrupted creation, and return True if a home can be created at this path.
+
+        Raises HomeInUse if another process is creating one.
+        """
         if not self.path.is_dir():
             return not self.path.exists()
         if self._is_unfinished():
@@ -199,7 +202,7 @@ class Home:
         return os.path.lexists(self.config_file)
 
     def given_settings(self) -> dict[str, Any]:
-        """Return the fields of a config.toml that was placed here before the home's creation. Raises ConfigError."""
+        """Return the fields of a config.toml that existed before the home was created. Raises ConfigError."""
         return read_fields(self.config_file) if self.has_config else {}
 
     def check_settings(self, settings: Mapping[str, object]) -> None:
@@ -249,7 +252,7 @@ class Home:
         make_private(self.path, self.keys)
 
     def _undo(self) -> None:
-        """Remove the files of an unfinished home. `format` is removed last, so this is safe to interrupt."""
+        """Remove the files of an unfinished home. `format` is removed last, so an interrupted cleanup can resume."""
         if not self._is_unfinished():
             return
         made = (self.keys, self.agents, self.state, self.defaults_file, self.backup_file, self.ticket_file)
@@ -277,7 +280,7 @@ class Home:
         return format_of(self.path)
 
     def check_format(self) -> int:
-        """Return the layout's version, if it is supported. Raises ConfigError."""
+        """Return the home's format version. Raises ConfigError if it is missing or unsupported."""
         return check_format(self.path)
 
     def mark_format(self, version: int) -> None:
@@ -404,14 +407,18 @@ class Home:
             POSIX.sync_directory(self.path)
 
     def copies(self) -> list[Path]:
-        """Return the backups that migrations created next to the home. They contain its keys."""
+        """Return the backups that format migrations created next to the home. Backups contain the node's keys."""
         return list(filter(Path.exists, map(self._beside, range(1, FORMAT))))
 
     def _beside(self, version: int) -> Path:
         return self.path.with_name(f"{self.path.name}.format-{version}")
 
     def _copy_of(self, version: int) -> Path:
-        """Return the path for a migration's backup. If the home is a volume, its keys must not leave that volume."""
+        """Return the path for the backup that is made before a migration.
+
+        The backup normally goes next to the home. It goes inside the home if the parent directory is not writable, or
+        if the home is a mount point, so that the keys stay on that volume.
+        """
         if os.path.ismount(self.path) or not os.access(self.path.parent, os.W_OK):
             return self.path / f".format-{version}"
         return self._beside(version)

@@ -112,9 +112,10 @@ def read_key(directory: Path, name: KeyName) -> SigningKey:
 
 
 def read_key_file(path: Path, name: KeyName) -> SigningKey:
-    """Read the key `name` from any file, such as a root key on a USB stick. Raises the same errors as `read_key`.
+    """Read the key `name` from any file, such as a root key on a USB stick.
 
-    Most sticks are read-only or do not store permissions. `chmod` cannot help there, so any mode is accepted.
+    Raises the same errors as `read_key`, but accepts any file mode. Most USB sticks are read-only or do not store
+    permissions, so the user could not fix the mode with `chmod`.
     """
     return _read(path, name, private=False)
 
@@ -147,7 +148,7 @@ def _permissions_advice(path: Path) -> str:
 
 
 def _supports_chmod(path: Path) -> bool:
-    """Return True if `chmod 600` would make the file private. Tries it, then undoes it."""
+    """Return True if `chmod 600` would make the file private. The test changes the mode and then restores it."""
     found = path.stat()
     if os.geteuid() not in (0, found.st_uid):
         return True
@@ -166,7 +167,10 @@ def has_key(directory: Path, name: KeyName) -> bool:
 
 
 def holds_root_key(data: bytes) -> bool:
-    """Return True if `data` is the start of a root key file. An editor or user may have copied one to any name."""
+    """Return True if `data` is the start of a root key file.
+
+    The contents are checked because an editor or a user may have copied the key to a file with any name.
+    """
     return _ROOT_KEY.search(data[:MAX_KEY_FILE].replace(b"\0", b"")) is not None  # in UTF-16 every other byte is 0
 
 

@@ -37,7 +37,7 @@ class TypedAddress:
 
 
 def parse_typed(text: str) -> TypedAddress:
-    """Parse a multiaddr. Raises ValueError, with a message that is meant to follow the address."""
+    """Parse a multiaddr. Raises ValueError, whose message omits the address so that the caller can prepend it."""
     if not text.startswith("/") or "%" in text:
         raise ValueError("expected a multiaddr, such as /ip4/192.0.2.1/tcp/4150")
     parts = text[1:].split("/")

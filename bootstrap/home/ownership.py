@@ -24,7 +24,10 @@ _OTHERS = stat.S_IRWXG | stat.S_IRWXO
 
 
 def owner_of(home: Path) -> os.stat_result:
-    """Return a stat result that identifies the node's user: that of the home, or of `keys` if root owns the home."""
+    """Return a stat result whose owner is the user that the node runs as.
+
+    This is the stat result of `home`, or of its `keys` directory if root owns `home`.
+    """
     found = home.stat()
     if found.st_uid == 0:
         with suppress(FileNotFoundError):
@@ -33,10 +36,11 @@ def owner_of(home: Path) -> os.stat_result:
 
 
 def make_private(home: Path, keys: Path) -> None:
-    """Remove group and other permissions from `home` and the key files in `keys`. Warn if a key had any.
+    """Remove group and other permissions from `home` and from the key files in `keys`.
 
-    If the directory's mode cannot be changed, each of the user's files and directories in it is made private instead,
-    which protects everything below them. Errors are ignored: `read_key` rejects a key that is still accessible.
+    Prints a warning if a key was accessible to other users. If the mode of `home` cannot be changed, each of the
+    user's files and directories directly inside it is made private, which protects everything below them. Errors are
+    ignored, because `read_key` rejects a key that is still accessible.
     """
     with suppress(OSError):
         user = owner_of(home).st_uid
@@ -96,7 +100,7 @@ def _prune(directory: str, directories: list[str]) -> None:
 
 
 def chown_to_parent_owner(directory: Path) -> None:
-    """Give the new `directory` the same owner as its parent, for when root creates a home for another user."""
+    """Give the new `directory` the same owner as its parent, if root is creating a home for another user."""
     owner = directory.parent.stat()
     if os.geteuid() == 0 and owner.st_uid != 0:
         with suppress(PermissionError):  # root in a container may lack this capability
@@ -104,7 +108,10 @@ def chown_to_parent_owner(directory: Path) -> None:
 
 
 def inaccessible_files(home: Path) -> Iterator[Path]:
-    """Yield other users' files in `home` that this user cannot read or write. Yield none on a read-only disk."""
+    """Yield the files in `home` that belong to another user and that this user cannot read or write.
+
+    Yields nothing if the file system is read-only.
+    """
     if os.statvfs(home).f_flag & os.ST_RDONLY:
         return
     for directory, directories, files in os.walk(home):

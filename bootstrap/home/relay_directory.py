@@ -58,7 +58,7 @@ class RelayDirectory:
             replace_file(self.address_file, [f"{relay.text}\n".encode() for relay in relays])
 
     def federations(self) -> tuple[LightClient, ...]:
-        """Read the federations that the relay has followed."""
+        """Load the stored membership of each federation that the relay has served."""
         found = []
         for file in sorted(self.path.glob("*.members")):
             try:

@@ -1,7 +1,7 @@
-"""Reads and writes a fleet's secret file. It is outside the home, wherever the operator's tools put it.
+"""Reads and writes a fleet's secret file, which is stored outside the home at a path that the operator chooses.
 
-Its owner and mode are not checked, because Kubernetes mounts a secret as a root-owned file that the whole pod can
-read.
+The file's owner and mode are not checked, because Kubernetes mounts a secret as a root-owned file that the whole pod
+can read.
 """
 
 from __future__ import annotations

@@ -32,8 +32,8 @@ def socket_directory(home: Path) -> Path:
 def prepare_socket(home: Path, place: Path | None = None) -> Path:
     """Prepare and return the socket path for the daemon of `home`, which must be an absolute path.
 
-    `place` is what `socket_directory` returned at the daemon's start, because that is the directory hidden from its
-    agents. Only the node's user can access it.
+    `place` is the directory that `socket_directory` returned when the daemon started. The socket must be created
+    there, because that is the directory that the sandbox hides from agents. Only the node's user can access it.
 
     Raises:
         ConfigError: the short directory belongs to another user.
@@ -75,7 +75,10 @@ def find_socket(home: Path) -> Path:
 
 
 def release_socket(home: Path) -> None:
-    """Remove the socket of `home`, and its short directory and record if it has them. Never raises."""
+    """Remove the control socket of `home`. Never raises.
+
+    If the socket is outside the home, also remove its directory and the file that records its path.
+    """
     with contextlib.suppress(OSError, ConfigError, NotRunning):
         path = find_socket(home)
         path.unlink(missing_ok=True)

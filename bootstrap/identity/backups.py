@@ -64,7 +64,9 @@ def _keep(home: Home, request: Request, ticket: Ticket) -> None:
 
 
 def named(row: Row, federation: str, request: Request, rank: int | None, until_ms: int) -> list[Backup]:
-    """Return a member's backups with this one added or updated. By default, an existing backup keeps its rank.
+    """Return a member's list of backups, with the backup in `request` added or updated.
+
+    If `rank` is None, an existing backup keeps its rank and a new one is ranked last.
 
     Raises:
         UsageError: the request is for another swarm or federation, or there are too many backups.
@@ -97,9 +99,9 @@ def without(row: Row, peer: str) -> list[Backup]:
 def certified(
     row: Row, federation: str, root: SigningKey, backups: Sequence[Backup], wall_ms: int, until_ms: int | None = None
 ) -> bytes:
-    """Sign a member's certificate with these backups. Raises UsageError if `root` is another swarm's root key.
+    """Sign a member certificate that lists `backups`. Raises UsageError if `root` is another swarm's root key.
 
-    It is valid for a year or until `until_ms`, and always expires later than the old certificate.
+    The certificate is valid until `until_ms`, or for a year by default, and always expires later than the old one.
     """
     if swarm_id_of(root.public).hex() != row["swarm_id"]:
         raise UsageError(f"this is not the root key of {row['swarm']}")

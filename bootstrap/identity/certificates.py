@@ -1,10 +1,10 @@
-"""The certificates that the root key of a home signs for its own queen.
+"""Signs certificates for a home's queen with the home's root key.
 
     certify(home, federation, now)                    to join, in the home's first term
     certify(home, federation, now, member=member)     to rejoin, in the term after that of `member`
     certify_term(home, federation, root, term, …)     for a given term
 
-A new home with an old root key has none of its swarm's history. So the term comes from the chain.
+A new home that uses an old root key has none of its swarm's history, so it reads the last term from the chain.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ JOINING = "joining requires the root key to sign this swarm's certificate: put i
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Claims:
-    """The claims of a certificate other than its keys. A new term keeps them."""
+    """The claims of a certificate other than its keys. They carry over unchanged to a new term."""
 
     name: str
     project: str
@@ -94,7 +94,10 @@ def certify(
 def certify_term(
     home: Home, federation: FederationId, root: SigningKey, term: int, claims: Claims, ends_ms: int
 ) -> bytes:
-    """Create the key of `term`, or reuse one from an interrupted attempt. Then sign and save its certificate."""
+    """Sign and save the certificate for `term`.
+
+    Creates the term's queen key first, unless an interrupted attempt has already created it.
+    """
     if not has_key(home.keys, queen(term)):
         write_key(home.keys, queen(term), new_key())
     raw = certificate_of(home, federation, root, term, claims, ends_ms)
@@ -122,7 +125,10 @@ def certificate_of(
 
 
 def root_of(home: Home, file: Path | None = None, rule: str = _ONCE) -> SigningKey:
-    """Read the root key from `file`, else from the home. Raises ConfigError with `rule` if absent."""
+    """Read the root key from `file` if given, otherwise from the home.
+
+    Raises ConfigError, with `rule` as its advice, if the home has no root key.
+    """
     if file is not None:
         return read_key_file(file, ROOT)
     if not has_key(home.keys, ROOT):

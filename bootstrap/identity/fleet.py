@@ -22,7 +22,10 @@ DEFAULT_NAME = "fleet"
 
 
 def uses_secret(outsider: Outsider, wall_ms: int) -> bool:
-    """Return whether to join using the secret. Backups, which their queen admits, and ticket holders do not."""
+    """Return whether the node should join using the fleet secret.
+
+    The secret is not used by a backup, which is admitted by its queen, or by a node that has an unexpired ticket.
+    """
     ticket = outsider.intent.ticket if outsider.intent else None
     return not outsider.applicant.backup and (ticket is None or ticket.expires_ms <= wall_ms)
 
@@ -43,7 +46,7 @@ def signer_of(home: Home, config: Config, applicant: Applicant, wall_ms: Callabl
         return replace(applicant, name=name, certify=lambda *known: certify_as(name, *known))
 
     def found() -> bytes:
-        # Left by an earlier join attempt; the genesis contains the new one.
+        # Remove any certificate from an earlier join attempt. The genesis contains the new certificate.
         home.certificate_file.unlink(missing_ok=True)
         root, now_ms = root_of(home), wall_ms()
         term = max(queen_terms(home.keys))

@@ -46,8 +46,8 @@ INVITES = Params().max_unvouched_per_inviter
 class NewTerm:
     """The term that a home will use from its next start.
 
-    `waiting`: an earlier attempt already prepared it. `ordered`: it has begun. `confirmable`: this home knows of
-    another member that can confirm it.
+    `waiting` is true if an earlier attempt had already prepared the term. `ordered` is true if the term has already
+    begun. `confirmable` is true if this home knows of another member that can confirm the term.
     """
 
     swarm: str
@@ -85,7 +85,7 @@ def found_federation(
 ) -> Genesis:
     """Create a federation with this home as its only member, and drop any pending join.
 
-    Each member may invite `invites` others that can vote immediately.
+    Each member may invite up to `invites` swarms that get the right to vote immediately.
 
     Raises:
         Rejected: the home already belongs to a federation.
@@ -200,7 +200,10 @@ def begin_new_term(home: Home, root_file: Path | None, wall_ms: int, *, alone: b
 
 
 def _adopt_root_key(home: Home, file: Path) -> NewTerm:
-    """Install an earlier home's root key in a new home, setting its own aside. Joining then starts the next term."""
+    """Install the root key of an earlier home in a new home, and set the new home's own root key aside.
+
+    When the new home joins the federation, it starts the swarm's next term.
+    """
     if home.backup_file.exists():
         raise NotMember("this backup has not joined a federation yet, so there is nothing to recover")
     root, own = read_key_file(file, ROOT), home.keys / ROOT.file
@@ -221,7 +224,7 @@ def rename_swarm(home: Home, name: str) -> None:
         ConfigError: the name is invalid, a read-only config.toml sets the old name, or the root key is missing.
         HomeInUse: the node is running.
     """
-    from bootstrap.home.config_edit import editing  # the node loads this module too, and needs no tomlkit
+    from bootstrap.home.config_edit import editing  # lazy import: the daemon does not need tomlkit
 
     check_name("swarm", name)
     with home.lock():
@@ -256,7 +259,7 @@ def genesis_of(home: Home) -> Genesis | None:
 
 
 def _fresh_start(home: Home) -> NewTerm:
-    """Start over in a home that was archived before it joined: a new key, and no certificate."""
+    """Create a new queen key and remove the certificate, in a home that was archived before it had joined."""
     if not home.restored:
         raise NotMember(
             "this home does not belong to a federation, so there is nothing to recover. To rejoin as a previous"
@@ -270,7 +273,10 @@ def _fresh_start(home: Home) -> NewTerm:
 
 
 def _held_certificate(home: Home, genesis: Genesis) -> MemberCert | None:
-    """Return the home's newest certificate, or None if it is lost or damaged. A new term replaces it then."""
+    """Return the home's newest certificate, or None if it is missing or damaged.
+
+    A damaged certificate is not an error, because the new term replaces it.
+    """
     try:
         raw = home.certificate()
         if raw is not None:

@@ -62,7 +62,7 @@ def load_membership(home: Home, wall_ms: Callable[[], int]) -> Member | Outsider
 
 
 def load_member(home: Home, raw: bytes) -> Member:
-    """Load the identity of a home that has this genesis. Raises ConfigError."""
+    """Load the identity of a home, given the encoded genesis `raw` of its federation. Raises ConfigError."""
     try:
         genesis = parse_genesis(raw)
     except RemoteError as error:
@@ -114,7 +114,7 @@ def _backup_identity(home: Home) -> Identity:
 
 
 def names_of(member: Member, config: Config) -> tuple[tuple[str, str], list[str]]:
-    """Return the certified (swarm, project), and a warning for each that differs in config.toml."""
+    """Return the swarm and project names in the certificate, and a warning for each that config.toml contradicts."""
     names = member.identity.name, member.identity.project
     said = {"swarm": (config.swarm, names[0]), "project": (config.project, names[1])}
     return names, [
@@ -181,7 +181,7 @@ def _applicant(home: Home, peer: PeerId, wall_ms: Callable[[], int]) -> Applican
 
 
 def _swarm(home: Home) -> SwarmId:
-    """Return the home's swarm ID. Once there is a certificate, the root key may be stored elsewhere."""
+    """Return the home's swarm ID, derived from the root key, or from the certificate if the key is offline."""
     raw = None if has_key(home.keys, ROOT) else home.certificate()
     if raw is None:
         return swarm_id_of(root_of(home, rule=JOINING).public)
@@ -192,7 +192,10 @@ def _swarm(home: Home) -> SwarmId:
 
 
 def _certificate(home: Home, genesis: Genesis) -> MemberCert:
-    """Return the home's certificate: from its file, or from the genesis for a creator in its first term."""
+    """Return the home's certificate from `member.cert`.
+
+    A federation's creator has no such file during its first term, so its certificate is read from the genesis.
+    """
     raw = home.certificate()
     if raw is not None:
         for federation in (genesis.federation_id, None):

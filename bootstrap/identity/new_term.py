@@ -1,9 +1,10 @@
 """Starts a new term for a swarm that is the federation's only voter, using a block signed by its root key.
 
-The old queen key is lost, and no other voter can confirm the new one. So the root key signs the block, which is saved
-before the node starts. The block closes the old term at this home's last record. Only the operator can know that
-there are no other voters, because an archive may predate them. If there is one, its chain continues without this
-block, and the nodes report a fork.
+The old queen key is lost, and there is no other voter to confirm the new key. The root key therefore signs the block,
+which is saved before the node starts. The block closes the old term at this home's last record.
+
+Only the operator can know that there are no other voters, because the home may have been restored from an archive
+that predates them. If another voter does exist, its chain continues without this block, and the nodes report a fork.
 """
 
 from __future__ import annotations

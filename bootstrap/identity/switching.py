@@ -5,7 +5,7 @@ The swarm only leaves the old federation once the new one has admitted it, or th
 at each start, removes that federation from the home. The node then joins as usual. Every step is safe to repeat after
 a crash.
 
-No other member is consulted, and the old federation's chain does not change. So no quorum is required or forced.
+Switching does not involve the other members or change the old federation's chain, so it does not require a quorum.
 """
 
 from __future__ import annotations
@@ -105,10 +105,11 @@ def root_for_switch(home: Home, leaving: MembershipStatus, file: Path | None) ->
 def next_certificate(
     home: Home, leaving: MembershipStatus, root: SigningKey, federation: FederationId | None, ends_ms: int
 ) -> bytes:
-    """Sign a certificate for the next federation, without saving it: the current one is used until the switch.
+    """Sign a certificate for the next federation.
 
-    A swarm that is known to other members starts a new term. Its votes are deleted, so their key must never sign
-    again.
+    The certificate is not saved, because the current one remains in use until the switch. If other members know this
+    swarm, the certificate is for a new term with a new key: the switch deletes the swarm's record of its votes, so
+    the key that signed those votes must never sign again.
     """
     term = max([*queen_terms(home.keys), leaving.term + (not leaving.is_alone)])
     if not has_key(home.keys, queen(term)):
@@ -124,15 +125,16 @@ def save_pending_switch(home: Home, leaving: MembershipStatus, to: Ticket | Gene
 
 
 def carries_entries(leaving: MembershipStatus, to: Ticket | Genesis) -> bool:
-    """Return whether the swarm's entries move to the new federation.
+    """Return whether the swarm's shared memory entries move to the new federation.
 
-    They do not if a lone swarm joins its first team, because they were not written for others to read.
+    They are left behind when a swarm that was the only member joins an existing federation, because they were not
+    written for other swarms to read.
     """
     return not leaving.is_alone or isinstance(to, Genesis)
 
 
 def federation_to_leave(home: Home) -> Genesis | None:
-    """Return the home's federation if a switch away from it is not finished."""
+    """Return the genesis of the federation that this home is switching away from, or None if no switch is pending."""
     pending = home.pending_join() or {}
     leaves = pending.get(_LEAVES) or pending.get(_ABANDONS)
     genesis = genesis_of(home) if leaves else None
@@ -140,7 +142,7 @@ def federation_to_leave(home: Home) -> Genesis | None:
 
 
 def memory_file(home: Home, genesis: Genesis) -> Path:
-    """Return the path of the file that preserves the entries of a federation that this home has left."""
+    """Return the path of the file that preserves the shared memory of a federation that this home has left."""
     return home.path / f"memory-{genesis.name}-{genesis.federation_id.hex()[:8]}.json"
 
 
@@ -170,7 +172,10 @@ def finish_switch(home: Home) -> None:
 
 
 def _replace_identity(home: Home, pending: Mapping[str, str]) -> None:
-    """Replace the identity files. The genesis is last, because the old one marks the switch as unfinished."""
+    """Replace the home's identity files with those of the new federation.
+
+    The genesis is replaced last, because the presence of the old genesis marks the switch as unfinished.
+    """
     for file in (home.certificate_file, home.anchor_file, home.backup_file):
         file.unlink(missing_ok=True)
     POSIX.sync_directory(home.path)
@@ -184,7 +189,7 @@ def _replace_identity(home: Home, pending: Mapping[str, str]) -> None:
 
 
 def _prepare(home: Home, genesis: Genesis, directory: Path, *, abandon: bool) -> None:
-    """Export the entries to a file, and copy everything that is not federation-specific to a new store."""
+    """Export the shared memory to a file, and copy all records that are not federation-specific to a new store."""
     shutil.rmtree(directory, ignore_errors=True)
     try:
         if not abandon:

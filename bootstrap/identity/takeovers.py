@@ -60,7 +60,10 @@ class Request:
 
     @property
     def others(self) -> list[str]:
-        """The names of the members that are not supporters. They cannot vote until they prove that they are alive."""
+        """The names of the members that do not support the takeover.
+
+        After the takeover, these members cannot vote until they prove that they are alive.
+        """
         return sorted(name for name in self.names.values() if name not in self.supporters)
 
     def name_of(self, swarm: SwarmId) -> str:

@@ -1,9 +1,10 @@
-"""The part of `install.sh` that deals with services and running nodes.
+"""The part of `install.sh` that manages services and running nodes.
 
     python -m bootstrap.system refresh|keep|remove [ENVIRONMENT]
 
-After an upgrade, `refresh` restarts the nodes, and `keep` lets them run. `remove` stops them, and removes the
-services. ENVIRONMENT is where the scripts of 0.5 and 0.6 install. Those also call this module, without the argument.
+After an upgrade, `refresh` restarts the nodes, and `keep` leaves them running. `remove` stops the nodes and removes
+their services. ENVIRONMENT is the Python environment that the install scripts of zenmesh 0.5 and 0.6 used. Those
+older scripts also call this module, but without that argument.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Downloads for `lend --install` and `lent update`: coding agents, Node.js if required, and the price table.
 
-They are stored in zenmesh's data directory, because sandboxes never expose a home. Each version has its own
-directory, so running agents keep their files. A directory is only used once it is marked as complete.
+Downloads are stored in zenmesh's data directory, not in a home, because sandboxes cannot access a home. Each version
+has its own directory, so an update does not affect running agents. A directory is only used once it is marked as
+complete.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ Tell = Callable[[str], None]
 
 
 class Installation(NamedTuple):
-    """The installed copy of an agent that a command runs."""
+    """An installed copy of a coding agent, with the arguments that a pool's command passes to it."""
 
     version: str
     program: Path
@@ -80,10 +81,10 @@ def install_agent(preset: Preset, tell: Tell) -> None:
 
 @contextmanager
 def provisional_install(preset: Preset, tell: Tell) -> Iterator[None]:
-    """Install an agent, and delete the new copy if the block raises ZenmeshError.
+    """Install an agent, and delete the new copy if the `with` block raises ZenmeshError.
 
-    npm succeeds even if it fails to download an optional package, such as the agent's binary. Only reinstalling fixes
-    that.
+    npm reports success even if it fails to download an optional package, such as the agent's binary. Deleting the
+    broken copy makes the next attempt reinstall it.
     """
     mark = _agent_directory(preset) / _COMPLETE
     is_new = not mark.exists()
@@ -111,7 +112,10 @@ def installed_command(preset: Preset) -> list[str] | None:
 
 
 def installation_of(preset: Preset, command: Sequence[str]) -> Installation | None:
-    """Find the preset's npm package that a command runs. Return None if it runs something else, such as a wrapper."""
+    """Return the installation of the preset's npm package that `command` runs.
+
+    Returns None if `command` runs something else, such as a wrapper script.
+    """
     for place, word in enumerate(command):
         program = Path(os.path.realpath(shutil.which(word) or word))
         for directory in program.parents:
@@ -124,7 +128,10 @@ def installation_of(preset: Preset, command: Sequence[str]) -> Installation | No
 
 
 def newest_of(preset: Preset, command: Sequence[str]) -> Preset:
-    """Return the preset with the version that `command` runs, if zenmesh installed it and it is newer than tested."""
+    """Return `preset`, updated to the agent version that `command` runs.
+
+    The preset is returned unchanged unless zenmesh installed that version and it is newer than the preset's.
+    """
     found = installation_of(preset, command)
     if found is None or not is_newer(found.version, preset.version):
         return preset
@@ -187,7 +194,10 @@ def _node_directory() -> Path:
 
 
 def _node_for(preset: Preset) -> Path | None:
-    """Return the Node.js that zenmesh has fetched, else the one on the PATH if it is new enough and has npm."""
+    """Return the path of the Node.js to use, or None if there is no suitable one.
+
+    Prefers the copy that zenmesh downloaded. The one on the PATH is used only if it is recent enough and has npm.
+    """
     if (_node_directory() / _COMPLETE).exists():
         return _node_directory() / "bin" / "node"
     found = shutil.which("node")
@@ -242,7 +252,10 @@ def _fetch_node(place: Path, scratch: Path) -> None:
 
 
 def _fetch_agent(preset: Preset, node: Path, place: Path, scratch: Path) -> None:
-    """Install the agent with npm, running only its own install script, which opencode needs to select its binary."""
+    """Install the agent with npm, without running the install scripts of its dependencies.
+
+    The agent's own install script is run, because opencode needs it to select its binary.
+    """
     variables = _npm_variables(node, scratch)
     failure = f"failed to install {preset.package} with npm"
     options = ["--prefix", str(place), "--no-audit", "--no-fund", "--ignore-scripts", "--include=optional"]
@@ -264,13 +277,19 @@ def _npm_variables(node: Path, cache: Path) -> dict[str, str]:
 
 
 def _index_for(program: str, variable: str, kind: str) -> dict[str, str]:
-    """If `program` has no index configured, return a variable that sets the one from another package manager."""
+    """Return an environment variable that points `program` to another package manager's index.
+
+    Returns an empty dict if `program` has its own index configured, or if no other package manager has one.
+    """
     others = values_of("index", *PROGRAMS[kind])
     return {variable: others[0]} if others and not values_of("index", program) else {}
 
 
 def _proxy_variables(host: str, scratch: Path) -> dict[str, str]:
-    """Return environment variables for the proxy and CA certificates, which may only be set for another tool."""
+    """Return the environment variables that give a download the user's proxy and CA certificates.
+
+    The user may have configured these settings only in another tool, which the download would not consult.
+    """
     variables: dict[str, str] = {}
     proxy, exempt = own_proxy(host)
     if proxy and not getproxies_environment().keys() - {"no"}:

@@ -1,4 +1,4 @@
-"""Starts a node without a terminal or a service manager, and stops a node however it was started."""
+"""Starts a node as a background process, and stops a node regardless of how it was started."""
 
 from __future__ import annotations
 
@@ -40,7 +40,8 @@ def start(home: Path, variables: Mapping[str, str] | None = None) -> subprocess.
 def stop(home: Path) -> bool:
     """Stop the node gracefully and wait for it to exit. Return False if it was not running.
 
-    It exits with 0, so a service manager does not restart it before the next login. Raises ZenmeshError or OSError.
+    The node exits with status 0, so a service manager does not restart it until the next login. Raises ZenmeshError
+    or OSError.
     """
     if (pid := _node_of(home)) is None:
         return False
@@ -55,7 +56,10 @@ def stop(home: Path) -> bool:
 
 
 def _node_of(home: Path) -> int | None:
-    """Return the PID of a home's node. On Linux this works even if the node hangs; elsewhere it must respond."""
+    """Return the PID of a home's node, or None if it is not running.
+
+    On Linux, this works even if the node hangs. On other systems, the node must respond to a status request.
+    """
     if sys.platform != "linux":
         from zenmesh import Client
 

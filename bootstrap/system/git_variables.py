@@ -1,6 +1,7 @@
 """`git.json` in the home: the environment variables that git uses to locate the user's global ignore rules.
 
-Codex does not pass them to an MCP server. Without them, git would not ignore those files, and they would be sent.
+Codex does not pass these variables to an MCP server. Without them, git would not apply the global ignore rules, and
+files that the user has excluded would be sent to the lender.
 """
 
 from __future__ import annotations
@@ -15,7 +16,11 @@ _NAMES = ("XDG_CONFIG_HOME", "GIT_CONFIG_GLOBAL", "GIT_CONFIG_SYSTEM")
 
 
 def save(home: Path, *, from_shell: bool) -> None:
-    """Save this process's values. A service lacks some of them, so saved values are only dropped if `from_shell`."""
+    """Save this process's values of the git variables.
+
+    A previously saved variable that is now unset is dropped only if `from_shell` is true, because a service does not
+    inherit all of the user's environment.
+    """
     old = _saved(home)
     new = {name: os.path.abspath(value) for name in _NAMES if (value := os.environ.get(name))}
     if (values := new if from_shell else old | new) != old:

@@ -106,7 +106,10 @@ class LaunchdService(Service):
         return None if ran.returncode else ran.stdout
 
     def _unload(self) -> None:
-        """Unload the service, and wait: `bootout` may return early, and `bootstrap` fails until the node stops."""
+        """Unload the service and wait for the node to stop.
+
+        `launchctl bootout` may return early, and `launchctl bootstrap` fails while the old node is still running.
+        """
         manage(["launchctl", "bootout", self._target], check=False)
         deadline = time.monotonic() + 2 * STOP_S
         while self._printed() is not None and time.monotonic() < deadline:

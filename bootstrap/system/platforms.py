@@ -9,7 +9,7 @@ from pathlib import Path
 
 
 class Platform(StrEnum):
-    """The environment that this Linux runs in."""
+    """A special environment that Linux can run in: WSL or a container."""
 
     WSL1 = "WSL 1"
     WSL2 = "WSL 2"
@@ -21,7 +21,11 @@ _CONTAINER_GROUPS = re.compile(r"/(docker|kubepods|lxc|libpod)[-/.]")
 
 
 def platform_of(root: Path = Path("/")) -> Platform | None:
-    """Detect WSL or a container, else return None. Containers may use WSL's kernel, and WSL a container's image."""
+    """Detect whether this system is WSL or a container. Return None for plain Linux.
+
+    The order of the checks matters: a container may run on WSL's kernel, and a WSL distribution may have been created
+    from a container image.
+    """
     kernel = _read(root / "proc/sys/kernel/osrelease")
     if kernel.endswith("-Microsoft"):
         return Platform.WSL1

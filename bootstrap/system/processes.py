@@ -1,4 +1,4 @@
-"""Finds the processes that run from an installation: nodes, and others such as a chat or a relay."""
+"""Finds the processes that are running from a zenmesh installation, such as nodes, chats and relays."""
 
 from __future__ import annotations
 

@@ -59,7 +59,10 @@ class Service(ABC):
 
     @classmethod
     def installed(cls, environments: Collection[Path] = ()) -> Iterator[Self]:
-        """Yield the services that run the zenmesh of one of these environments. Default: this installation's."""
+        """Yield the installed services that run zenmesh from one of `environments`.
+
+        Defaults to the environments of the current installation.
+        """
         environments = environments or versions.environments()
         for file in sorted(cls.directory().glob("zenmesh*")):
             command = cls.command_in(file) if file.is_file() else []
@@ -109,7 +112,7 @@ class Service(ABC):
 
     @abstractmethod
     def start(self) -> None:
-        """Start or restart the node, now and at each login. Raises ZenmeshError."""
+        """Start or restart the node, and enable it to start at each login. Raises ZenmeshError."""
 
     @abstractmethod
     def rewrite(self) -> None:

@@ -56,7 +56,10 @@ def variables_of_service(home: Path) -> dict[str, str]:
 
 
 def environment_with_absolute_paths() -> dict[str, str]:
-    """Return this process's environment with certificate and settings paths made absolute, as nodes run in /."""
+    """Return this process's environment, with the paths of certificate and settings files made absolute.
+
+    Relative paths would not work for a background node, whose working directory is /.
+    """
     variables = dict(os.environ)
     for name in _EGRESS:
         if not name.upper().endswith("PROXY") and os.path.exists(variables.get(name, "")):
@@ -72,7 +75,10 @@ def _unquoted(text: str) -> str:
 
 
 def save_variables(home: Path, config: Config) -> None:
-    """Write this process's values of the needed variables to `service.env`; keep other lines. Raises UsageError."""
+    """Write the environment variables that the service needs to `service.env`, using this process's values.
+
+    Other lines in the file are preserved. Raises UsageError if a value contains a newline.
+    """
     own = environment_with_absolute_paths()
     values = {name: own[name] for name in (*_ALWAYS, *named_by_pools(config)) if name in own}
     values["PATH"] = os.pathsep.join(dict.fromkeys(filter(os.path.isabs, os.get_exec_path())))

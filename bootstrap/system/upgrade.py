@@ -24,9 +24,10 @@ _LOOK_S = 0.5
 
 
 class Installation:
-    """All versions that the script has installed for this user. `earlier` lists those outside its own directory.
+    """All versions of zenmesh that `install.sh` has installed for this user.
 
-    A failure in one home is added to `failures` and does not affect the others.
+    `earlier` lists the environments that older install scripts created outside the `versions` directory. A failure in
+    one home is added to `failures` and does not affect the other homes.
     """
 
     def __init__(self, earlier: list[Path], say: Callable[[str], None]) -> None:
@@ -43,7 +44,10 @@ class Installation:
                 service.rewrite()
 
     def restart_nodes(self) -> None:
-        """Restart services and background nodes. Nodes in a terminal keep running, as nothing would restart them."""
+        """Restart services and background nodes.
+
+        Nodes that were started in a terminal are left running, because nothing would restart them.
+        """
         for service in self._services:
             with self._attempt(service.home):
                 if service.is_started():
@@ -57,7 +61,9 @@ class Installation:
                     self._restart_in_background(home, node.process)
 
     def remove_unused(self) -> None:
-        """Remove the old versions that are no longer in use, and report the processes that still use the others."""
+        """Remove the old versions that are no longer in use, and report each process that still runs an old
+        version.
+        """
         left = list(running_from(self._old))
         pids = {one.process.pid for one in left}
         for one in left:

@@ -1,9 +1,10 @@
-"""The directories of `install.sh`: one for each version, and a symlink to the current one.
+"""The directory layout that `install.sh` creates: one directory per version, and a symlink to the current one.
 
     DATA/versions/NAME/zenmesh    a Python environment, whose files never change
-    DATA/current                  a link to versions/NAME
+    DATA/current                  a symlink to versions/NAME
 
-The command in an environment refers to its Python by the real path, so a running process keeps its version.
+Each environment's `zenmesh` command refers to its interpreter by the real path, so switching the symlink does not
+affect running processes.
 """
 
 from __future__ import annotations

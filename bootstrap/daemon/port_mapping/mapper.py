@@ -1,7 +1,8 @@
 """Maintains a port mapping on the router while the node is running.
 
-Every minute it checks the route, the router's external address and the mapping, and repairs whatever has changed.
-This single rule renews the lease and handles router restarts, new external addresses and moves to another network.
+Every minute, the mapper checks the route, the router's external address and the mapping, and repairs whatever has
+changed. This periodic check also renews the mapping, and handles router restarts, new external addresses and moves to
+another network.
 """
 
 from __future__ import annotations
@@ -27,9 +28,10 @@ NOT_MAPPED = "the port is not mapped"
 
 
 class PortMapper:
-    """Keeps the node's port mapped.
+    """Keeps the node's port mapped on the router.
 
-    `listening` returns its multiaddrs; `announce` receives the mapped one, if any.
+    `listening` returns the multiaddrs that the node listens on. `announce` is called with the external multiaddr, or
+    with an empty tuple if the port is not mapped.
     """
 
     def __init__(

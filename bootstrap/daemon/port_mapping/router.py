@@ -29,7 +29,7 @@ class NoAnswer(RouterError):
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """The IPv4 addresses of the router, and of the local interface that leads to it."""
+    """The IPv4 addresses of the router and of the local interface through which it is reached."""
 
     gateway: str
     local: str
@@ -66,7 +66,7 @@ class Router(ABC):
 
 
 def default_route() -> Route | None:
-    """Return the route to the default gateway. Nothing is sent to find it."""
+    """Return the route to the default gateway, without sending any packets."""
     try:
         gateway = linux_gateway(Path("/proc/net/route").read_text()) if sys.platform == "linux" else _bsd_gateway()
     except (OSError, ValueError, subprocess.SubprocessError):
@@ -76,7 +76,10 @@ def default_route() -> Route | None:
 
 
 def linux_gateway(table: str) -> str | None:
-    """Return the gateway of the default route with the lowest metric. VPN routes have none, and are skipped."""
+    """Return the gateway of the default route with the lowest metric.
+
+    Routes without a gateway, such as VPN routes, are skipped.
+    """
     found = []
     for line in table.splitlines()[1:]:
         _, destination, gateway, flags, _, _, metric, mask, *_ = line.split()

@@ -54,7 +54,7 @@ class _Fault(RouterError):
 
 
 class Upnp(Router):
-    """A UPnP client. It reads before it writes, so it never replaces or removes another program's mapping."""
+    """A UPnP client. It looks up a port before changing it, so it never overwrites another program's mapping."""
 
     protocol = "UPnP"
 
@@ -83,9 +83,10 @@ class Upnp(Router):
         return max(addresses)
 
     async def map(self, wanted: int) -> Mapping:
-        """Map a port.
+        """Map the external port `wanted`, or a fallback port if `wanted` is taken.
 
-        The fallback ports are the same at each start, so that tickets stay valid and a stale mapping is reused.
+        The same fallback ports are tried after every restart, so that tickets stay valid and a stale mapping is
+        reused.
         """
         others = random.Random(f"{self.route.local}:{self.port}").sample(range(10_000, 60_000), OTHER_PORTS)
         refusal = _Fault(718)
@@ -118,7 +119,7 @@ class Upnp(Router):
             return IPv4Address(0)
 
     async def _is_ours(self, port: int) -> bool | None:
-        """Return whether the mapping at `port` leads to this node, or None if the router has no mapping there."""
+        """Return whether the external port `port` is forwarded to this node, or None if it is not mapped."""
         try:
             entry = await self._call("GetSpecificPortMappingEntry", **_key(port))
         except _Fault:
@@ -150,7 +151,11 @@ class Upnp(Router):
         raise RouterError(f"the UPnP request failed with HTTP status {status}")
 
     async def _discover(self) -> list[tuple[str, str]]:
-        """Discover the router's WAN services by multicast and unicast. Firewalls only let replies to unicast in."""
+        """Discover the router's WAN services.
+
+        The search is sent by both multicast and unicast, because a firewall only accepts replies to the unicast
+        request.
+        """
         seen: set[str] = set()
         failure: RouterError = NoAnswer()
         with suppress(OSError), trio.socket.socket(trio.socket.AF_INET, trio.socket.SOCK_DGRAM) as channel:
@@ -251,7 +256,7 @@ def _parsed(answer: bytes) -> ElementTree.Element:
 
 
 def _named(root: ElementTree.Element, name: str) -> Iterator[ElementTree.Element]:
-    """Yield the elements with the tag `name` in any XML namespace, because routers use different ones."""
+    """Yield the elements with the tag `name`, ignoring XML namespaces, which vary between routers."""
     return (one for one in root.iter() if one.tag.rpartition("}")[2] == name)
 
 
