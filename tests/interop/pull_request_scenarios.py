@@ -474,7 +474,7 @@ def test_pull_request_lifecycle(nodes, shop):
         chat.shows("The first commit concludes your merge")
         choose("Commit with this message?")
         chat.shows("Made 2 commits on add-my-line")
-        assert "takes away" not in chat.text
+        assert "overwrote your uncommitted" not in chat.text
 
         def decline_the_rest():
             chat.enter("/pr fix")
